@@ -6,14 +6,16 @@ several processes, which may all start for the first time at once, and which
 may be forks of one that had it open.
 """
 
+import errno
 import functools
 import os
 import sqlite3
+import stat
 import threading
 import time
 import weakref
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import Any
 from urllib.parse import quote
 
@@ -26,7 +28,6 @@ _TURN_SECONDS = 10.0
 _FORK_SECONDS = 75.0
 # Each idle connection has a cache of its own.
 _IDLE_MAXIMUM = 8
-_MODES = slice(18, 20)  # of the header: 2 and 2 for write-ahead logging
 
 
 def _told(call: Callable[..., Any]) -> Callable[..., Any]:
@@ -85,6 +86,21 @@ def connect(
     )
 
 
+def _logs_ahead(uri: str) -> bool:
+    """Say whether a database is in write-ahead logging.
+
+    Its header tells, but only SQLite may open the file: a process that closes
+    any descriptor of it loses the locks of all its connections. So SQLite is
+    asked to read without locks, which it refuses for just such databases.
+    """
+    with closing(connect(f'{uri}&nolock=1', uri=True)) as connection:
+        try:
+            connection.execute('PRAGMA user_version')
+        except sqlite3.Error as error:
+            return error.sqlite_errorcode == sqlite3.SQLITE_CANTOPEN
+    return False
+
+
 def read_only(path: str) -> sqlite3.Connection:
     """Open a database that is there, so that nothing can be written to it.
 
@@ -96,16 +112,17 @@ def read_only(path: str) -> sqlite3.Connection:
     :raises FileNotFoundError, OSError: it is not there, or no file
     :raises sqlite3.Error: it is no database (perhaps at the first query)
     """
-    with open(path, 'rb') as file:
-        logging = file.read(100)[_MODES] == b'\2\2'
+    if stat.S_ISDIR(os.stat(path).st_mode):
+        raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), path)
+    if not os.access(path, os.R_OK, effective_ids=True):
+        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
+    name = f'file:{quote(os.path.abspath(path))}?mode=ro'
     try:
         log = os.path.getsize(f'{path}-wal')
     except FileNotFoundError:
         log = 0
-    still = '&immutable=1' if logging and not log else ''
-    connection = connect(
-        f'file:{quote(os.path.abspath(path))}?mode=ro{still}', uri=True
-    )
+    still = '&immutable=1' if not log and _logs_ahead(name) else ''
+    connection = connect(name + still, uri=True)
     connection.execute('PRAGMA query_only=ON')
     return connection
 

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The SQLite database of the chunk store's index: connections and errors."""
 
+import os
 import sqlite3
+import threading
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -39,11 +41,17 @@ class Database:
     def __init__(self, path: Path):
         self.path = path
         self._connections = sqlite.Connections(path, self._connect)
+        self._readers = sqlite.Connections(path, self._connect_reader)
+        self._readers.close()  # None is kept: there may be room again soon.
+        # The connections of a process share the log's index. One that is
+        # opened beside such a reader would have it read-only for good.
+        self._opening = threading.Lock()
 
     def _connect(self) -> sqlite3.Connection:
         made = sqlite.connect(self.path)
         try:
-            sqlite.use(made)
+            with self._opening:
+                sqlite.use(made)
             made.execute(f'PRAGMA journal_size_limit={_WAL_KEPT}')
         except BaseException:
             made.close()
@@ -132,23 +140,26 @@ class Database:
     def _read_only(
         self, sql: str, arguments: Sequence[Any]
     ) -> list[tuple[Any, ...]]:
-        """Read without what SQLite writes to read: the log's index.
+        """Read without what SQLite writes to read: the log's index."""
+        with (
+            self._told(),
+            self._readers.lend() as connection,
+            self._opening,
+            closing(connection),
+        ):
+            return connection.execute(sql, arguments).fetchall()
 
-        Without locks, so that nothing is written; where something could be,
-        this is not come to. A chunk that is read at a wrong place has a wrong
-        name, so the worst is that it is not found.
-        """
+    def _connect_reader(self) -> sqlite3.Connection:
         log = self.path.with_name(f'{self.path.name}-wal')
-        how = (
-            'mode=ro&vfs=unix-none'
-            if log.exists() and log.stat().st_size
-            else 'immutable=1'
-        )
-        try:
-            with closing(
-                sqlite.connect(f'file:{quote(str(self.path))}?{how}', uri=True)
-            ) as connection:
-                connection.execute('PRAGMA locking_mode=EXCLUSIVE')
-                return connection.execute(sql, arguments).fetchall()
-        except sqlite3.Error as error:
-            raise self._failure(error) from error
+        name = f'file:{quote(str(self.path))}'
+        if not (log.exists() and log.stat().st_size):
+            # A chunk that is read at a wrong place has a wrong name, so if the
+            # file changes all the same, the worst is that one is not found.
+            return sqlite.connect(f'{name}?immutable=1', uri=True)
+        if os.access(self.path.parent, os.W_OK):
+            return sqlite.connect(f'{name}?mode=ro&readonly_shm=1', uri=True)
+        # A connection without locks believes that it is the last one, and
+        # removes the log when it is closed. It is safe only where it can't.
+        made = sqlite.connect(f'{name}?mode=ro&vfs=unix-none', uri=True)
+        made.execute('PRAGMA locking_mode=EXCLUSIVE')
+        return made
