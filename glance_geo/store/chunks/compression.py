@@ -16,6 +16,7 @@ RAW, ZSTD = 0, 1
 
 # A chunk that compression shrinks by less than this is stored as it is.
 _WORTHWHILE = 0.94
+_BATCHES = 'multi_compress_to_buffer'
 
 _local = threading.local()
 
@@ -41,10 +42,11 @@ def compress_all(chunks: Sequence[Data]) -> list[tuple[int, Data]]:
     """Return (codec, stored bytes) of chunks.
 
     In one call without Python's lock: 1.2 to 1.5 times as fast as one by
-    one.
+    one, as it is done with a build of zstandard that lacks the call (Debian's,
+    and any other that uses the system's libzstd).
     """
-    if not chunks:
-        return []
+    if not (chunks and _BATCHES in zstandard.backend_features):
+        return [compress(data) for data in chunks]
     small: Any = _compressor().multi_compress_to_buffer(
         list(chunks), threads=0
     )
