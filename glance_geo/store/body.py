@@ -71,6 +71,7 @@ class ImageBody:
         self._multihash = hashlib.new(hashing_algo)
         self._workers = ExitStack()
         self._first = b''
+        self._surplus = b''
         self.size = 0
 
     def __enter__(self) -> ImageBody:
@@ -94,13 +95,16 @@ class ImageBody:
 
     def _block(self) -> bytes:
         """Return a block of full size, or what is left at the end; sources
-        give as little as they like."""
-        parts: list[bytes] = []
-        length = 0
+        give as little as they like, and Glance 30 under uWSGI gives whole HTTP
+        chunks, also if that is more than was asked for."""
+        parts = [self._surplus] if self._surplus else []
+        length = len(self._surplus)
         while length < BLOCK and (data := self._source.read(BLOCK - length)):
             parts.append(data)
             length += len(data)
-        return parts[0] if len(parts) == 1 else b''.join(parts)
+        came = parts[0] if len(parts) == 1 else b''.join(parts)
+        self._surplus = came[BLOCK:]
+        return came[:BLOCK]
 
     def _blocks(self) -> Iterator[bytes]:
         block, self._first = self._first, b''
@@ -116,7 +120,8 @@ class ImageBody:
             if self._announced and self.size > self._announced:
                 raise SizeMismatch.to_all(
                     f'image {self._image}: body is longer than the '
-                    f'{self._announced} bytes announced'
+                    f'{self._announced} bytes announced. Upload it again with '
+                    f'its true size'
                 )
             hashing.append(
                 [
@@ -136,7 +141,8 @@ class ImageBody:
         if self._announced and self.size != self._announced:
             raise SizeMismatch.to_all(
                 f'image {self._image}: body has {self.size} bytes, '
-                f'{self._announced} were announced'
+                f'{self._announced} were announced. Check its size, and '
+                f'upload it again'
             )
 
     @property
