@@ -8,6 +8,7 @@ import threading
 import pytest
 
 from glance_geo.core import errors
+from glance_geo.core.interfaces.sources import Reading
 from glance_geo.replication.api.listeners import serve_local
 from glance_geo.replication.peers.local import LocalAgent
 from glance_geo.store.chunks import packs
@@ -199,3 +200,17 @@ def test_nobody_has_it(pair, monkeypatch):
         errors.BitsUnavailable, match='site paris.*not kept here: .*MiB free'
     ):
         read(rennes, manifest)
+
+
+def test_p3_a_read_does_not_fail_for_chunks_that_it_needs_only_later(
+    pair, through, monkeypatch
+):
+    _, rennes, manifest, _ = pair
+    _read_only(rennes, monkeypatch)
+    names = [manifest, bytes(32)]  # Nobody gives the second one.
+    reading = Reading('reader', 0, 9, 1, False)
+    assert [*through.ensure(IMAGE, manifest, names, reading=reading)] == [
+        manifest
+    ]
+    with pytest.raises(errors.BitsUnavailable):
+        through.ensure(IMAGE, manifest, names[::-1], reading=reading)

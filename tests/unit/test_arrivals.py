@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Chunks that come are stored, whatever the disk does."""
 
+import queue
+
 import pytest
 
 from glance_geo.core import errors
+from glance_geo.core.images.manifest import name_of
 from glance_geo.replication.transfer.arrivals import Arrivals
 from tests.support import chunks
 
@@ -27,3 +30,17 @@ def test_p8_a_writer_that_can_not_end_leaves_nothing_behind(
             arrivals.close_idle_sessions(force=True)
     assert kept._lock.closed
     assert not list(store.folder.sessions.iterdir())
+
+
+def test_p2_storing_goes_on_if_nobody_could_be_told_of_a_chunk(store):
+    """There is one writer: all later reads would wait for it for ever."""
+    failures = queue.Queue()
+
+    def kept(arrivals):
+        raise errors.StoreFull('no room to note it')
+
+    arrivals = Arrivals(store, kept, lambda _, error: failures.put(error))
+    for data in (b'first', b'second'):
+        arrivals.put(name_of(data), data, '', None)
+        assert isinstance(failures.get(timeout=60), errors.StoreFull)
+    arrivals.close_idle_sessions(force=True)

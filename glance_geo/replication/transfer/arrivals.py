@@ -110,10 +110,9 @@ class Arrivals:
                 arrivals = list(its)
                 try:
                     self._keep(project, arrivals)
+                    self._kept(arrivals)
                 except Exception as error:
                     self._failed(arrivals, error)
-                else:
-                    self._kept(arrivals)
 
     def _keep(self, project: str, arrivals: Iterable[Arrival]) -> None:
         """Store chunks durably."""

@@ -131,6 +131,7 @@ class Passer:
         purpose: Purpose,
         reading: Reading | None,
     ) -> Mapping[bytes, bytes]:
+        later = names[reading.needed :] if reading else ()
         if not kept:
             return self.bring(
                 image,
@@ -138,6 +139,7 @@ class Passer:
                 names,
                 'what is stored can not be read',
                 purpose,
+                later,
             )
         try:
             self._keep(
@@ -150,6 +152,7 @@ class Passer:
                 self._store.view([image], manifest).missing(names),
                 str(error),
                 purpose,
+                later,
             )
         self._touched(image, manifest)
         return {}
@@ -161,10 +164,12 @@ class Passer:
         names: Sequence[bytes],
         why: str,
         purpose: Purpose = Purpose.READ,
+        later: Sequence[bytes] = (),
     ) -> dict[bytes, bytes]:
         """Return chunks, each verified.
 
         :param why: they can't be kept
+        :param later: those that are not needed yet, and may be left out
         :raises BitsElsewhere, BitsUnavailable: see ``ChunkSource``
         """
         self._permit(image, manifest)
@@ -178,7 +183,7 @@ class Passer:
             data = future.result()
             if data is not None:
                 found[name] = data
-        left = [name for name in names if name not in found]
+        left = set(names).difference(found, later)
         if left:
             raise errors.BitsUnavailable(
                 f'image {image}: {len(left)} chunks are not at this site and '
