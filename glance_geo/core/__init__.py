@@ -17,4 +17,6 @@ Nothing here reads a clock, a network, a file or an option.
   them counts as away
 - ``errors`` as facts, and ``telling`` users of them; ``health``: what an
   agent's status means; ``units``: sizes and times for people
+- ``headway``: how far long work has come
+- ``sql_events``: the troubles with a database that are counted
 """

@@ -188,6 +188,10 @@ class BitsElsewhere(GeoError):
     """Placement keeps an image's bits at sites that this is not."""
 
 
+class CopyNeeded(GeoError):
+    """A copy of an image may not be evicted; the text says why."""
+
+
 class BitsUnavailable(GeoError):
     """No reachable node has the bytes that a read needs."""
 

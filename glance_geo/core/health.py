@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The health of a site, judged by its agent's status, for monitoring."""
 
-from collections.abc import Iterator, Mapping
-from enum import IntEnum
+from collections.abc import Iterator, Mapping, Sequence
+from enum import IntEnum, StrEnum
 from typing import Any, NamedTuple
 
 from glance_geo.core import units
@@ -27,11 +27,25 @@ class Level(IntEnum):
     CRITICAL = 2
 
 
+class Readiness(StrEnum):
+    """Whether a node should get requests."""
+
+    READY = 'ready'
+    DEGRADED = 'degraded'
+    """Something needs attention, and the node does its local work."""
+    FAILING = 'failing'
+
+
 class Finding(NamedTuple):
-    """One thing that is not as it should be, in a few words."""
+    """One thing that is not as it should be, in a few words.
+
+    :ivar disables: it keeps the node from its local work. No cut link does
+        (P3), and no damage to single images
+    """
 
     level: Level
     text: str
+    disables: bool = False
 
 
 def findings(status: Mapping[str, Any]) -> list[Finding]:
@@ -47,7 +61,14 @@ def findings(status: Mapping[str, Any]) -> list[Finding]:
         *_copies(status),
         *_bits(status),
     ]
-    return sorted(found, key=lambda each: -each.level)
+    return sorted(found, key=lambda each: (-each.level, not each.disables))
+
+
+def readiness(found: Sequence[Finding]) -> Readiness:
+    """Return what a node's findings mean to a load balancer."""
+    if any(each.disables for each in found):
+        return Readiness.FAILING
+    return Readiness.DEGRADED if found else Readiness.READY
 
 
 def summary(status: Mapping[str, Any]) -> tuple[Level, str]:
@@ -70,16 +91,19 @@ def summary(status: Mapping[str, Any]) -> tuple[Level, str]:
 def _metadata(status: Mapping[str, Any]) -> Iterator[Finding]:
     if status['behind']:
         yield Finding(
-            Level.CRITICAL, f'this site does not write: {status["behind"]}'
+            Level.CRITICAL,
+            f'this site does not write: {status["behind"]}',
+            disables=True,
         )
     left = status.get('metadata_free_bytes')
     if left is not None and left < _LITTLE:
         yield Finding(
             Level.CRITICAL,
             f'the disk of the metadata has {units.size(left)} left',
+            disables=True,
         )
     if status['site'] in status['retired']:
-        yield Finding(Level.CRITICAL, 'this site is retired')
+        yield Finding(Level.CRITICAL, 'this site is retired', disables=True)
     if status['unreadable']:
         yield Finding(
             Level.CRITICAL,
@@ -101,7 +125,7 @@ def _nodes(status: Mapping[str, Any]) -> Iterator[Finding]:
     for worker in status.get('workers', ()):
         if worker['name'] == 'nodes' and worker['error']:
             # Another agent runs under the name of this one, or of its site.
-            yield Finding(Level.CRITICAL, worker['error'])
+            yield Finding(Level.CRITICAL, worker['error'], disables=True)
 
 
 def _links(status: Mapping[str, Any]) -> Iterator[Finding]:
@@ -130,7 +154,12 @@ def _links(status: Mapping[str, Any]) -> Iterator[Finding]:
                 f'the clocks here and at site {peer["site"]} differ by '
                 f'{abs(ahead)} s: it is {"ahead" if ahead > 0 else "behind"}',
             )
-    waiting = [peer['site'] for peer in peers if peer['reachable'] is None]
+    # In a large cloud most sites are no partners, and may never be tried.
+    waiting = [
+        peer['site']
+        for peer in peers
+        if peer['reachable'] is None and peer.get('partner', True)
+    ]
     if waiting:
         yield Finding(Level.WARNING, f'not tried yet: {", ".join(waiting)}')
 

@@ -30,7 +30,8 @@ _TEXTS: dict[type[BaseException], str] = {
         'needed, or use another site.'
     ),
     errors.LocationInvalid: (
-        'This location was not issued for {image} by a store of {site}.'
+        'This location was not issued for {image} by a store of {site}. '
+        'Upload or import the data instead.'
     ),
     errors.EngineUnavailable: (
         f'Image metadata is unavailable at {{site}} now{{why}}. {_AGAIN}'
@@ -43,7 +44,14 @@ _TEXTS: dict[type[BaseException], str] = {
         'Nothing can be changed at {site} any more: it was retired. Use '
         'another site.'
     ),
-    errors.RecordTooLarge: 'This is more than can be stored as metadata.',
+    errors.RecordTooLarge: (
+        'This is more than can be stored as metadata. Use fewer or shorter '
+        'values.'
+    ),
+    errors.DiskFull: (
+        'Nothing more can be stored at {site}: a disk is full. Use another '
+        'site, or tell the operator.'
+    ),
     errors.RecordCorrupt: (
         'Metadata that this needs can not be read at {site}. Tell its '
         'operator.'
@@ -51,6 +59,13 @@ _TEXTS: dict[type[BaseException], str] = {
     errors.RecordTooNew: (
         'Metadata that this needs is of a later release than {site} has. '
         'Use another site.'
+    ),
+}
+# What to do, after a text for users that says only what is wrong.
+_ADVICE: dict[type[BaseException], str] = {
+    errors.RecordTooLarge: 'Use fewer or shorter values.',
+    errors.ProjectFull: (
+        'Delete what is not needed, or ask the operator for a higher limit.'
     ),
 }
 _ANY = (
@@ -72,9 +87,18 @@ def told(
     )
     plain = getattr(error, 'plain', None)
     if plain and '{why}' not in text:
-        return str(plain)
+        advice = _ADVICE.get(type(error))
+        return f'{plain}. {advice}' if advice else str(plain)
     return text.format(
         site=f'site {site}' if site else 'this site',
         image=f'image {image}' if image else 'the image',
         why=f' ({plain})' if plain else '',
+    )
+
+
+def not_readable(image: str, site: str, why: str) -> errors.BitsElsewhere:
+    """Return the error for a read at a site that placement refuses."""
+    return errors.BitsElsewhere.to_all(
+        f'image {image} can not be read at site {site}: {why}. Read it at a '
+        f'site that may have it, or ask its owner to change its placement'
     )

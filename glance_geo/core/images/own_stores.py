@@ -13,6 +13,8 @@ from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
 
+_SUPERSEDED = 'geo_superseded'
+
 
 @dataclasses.dataclass(frozen=True, order=True)
 class OwnLocation:
@@ -63,3 +65,28 @@ def owing(record: Record, sites: Collection[str]) -> list[OwnLocation]:
     if record.kind != 'image':
         return []
     return [own for own in own_locations(shown(record)) if own.site in sites]
+
+
+def superseded(
+    data: Mapping[str, Any], status: str, now: int
+) -> dict[str, Any]:
+    """Return a location's value once the geo store has taken its place.
+
+    :param status: ``pending_delete`` until its bits are gone, then ``deleted``
+    :param now: in microseconds since 1970
+    """
+    metadata = {**json.loads(data['metadata']), _SUPERSEDED: True}
+    return {
+        **data,
+        'metadata': json.dumps(metadata, sort_keys=True),
+        'status': status,
+        'removed': True,
+        'deleted_at': now,
+    }
+
+
+def is_superseded(data: Mapping[str, Any]) -> bool:
+    """Say whether a location's value is one that ``superseded`` returned."""
+    return bool(data['removed']) and _SUPERSEDED in json.loads(
+        data['metadata']
+    )

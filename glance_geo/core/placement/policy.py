@@ -61,6 +61,13 @@ class Decision:
     why: str
     share: Share | None = None
 
+    @property
+    def verdict(self) -> str:
+        """The decision in a word: ``wanted``, ``allowed`` or ``refused``."""
+        if self.wanted:
+            return 'wanted'
+        return 'allowed' if self.allowed else 'refused'
+
 
 def parse_list(value: str | None) -> list[str]:
     """Return the names in ``geo_sites``, or the patterns in ``geo_zones``."""
@@ -209,10 +216,9 @@ def decide(
             return Decision(True, True, 'home: the image was created here')
         unknown = sorted(set(wanted) - set(known_sites)) if known_sites else []
         note = f'; unknown site: {",".join(unknown)}' if unknown else ''
+        at = ' and '.join(map(str, dict.fromkeys([home, *wanted])))
         return Decision(
-            False,
-            False,
-            f'geo_policy=sites: the bits stay at {home} and {listed}{note}',
+            False, False, f'geo_policy=sites: the bits stay at {at}{note}'
         )
     if policy in CHOSEN:
         why = (

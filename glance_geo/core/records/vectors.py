@@ -78,6 +78,16 @@ def joined(mine: Context, theirs: Mapping[str, int]) -> Vector:
     return Vector(join(mine, theirs)).compact()
 
 
+def lead(vector: Mapping[str, int], other: Mapping[str, int]) -> int:
+    """Return how many writes a vector has seen that another has not."""
+    theirs = Vector(other)
+    return sum(
+        max(0, gapless(number) - gapless(theirs.get(name, 0)))
+        for name, number in vector.items() - theirs.items()
+        if name != settled(incarnation_site(name))
+    )
+
+
 def shortened(vector: Context, most: int, sites: Collection[str]) -> Vector:
     """Return a vector without what somebody made up: nobody would take one
     that is too long. What it leaves out is sent again, which is no harm.

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from glance_geo import logs
-from glance_geo.core import errors
+from glance_geo.core import errors, headway
 from glance_geo.store.chunks import agreement, compression, locks, packs
 from glance_geo.store.chunks.collect import forget_packs
 from glance_geo.store.chunks.folder import RESERVE
@@ -284,7 +284,8 @@ def compact(
         done: list[tuple[int, Path, int]] = []
         work = f'Compaction in chunk store {store.path}'
         try:
-            for pack, live, path in _candidates(store):
+            worth = _candidates(store)
+            for pack, live, path in headway.counted('packs', worth):
                 size = path.stat().st_size
                 if live + _ROOM > store.folder.free() + RESERVE:
                     _remove(store, rewriter, done, result)

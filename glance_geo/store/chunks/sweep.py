@@ -13,7 +13,7 @@ from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from glance_geo.core import errors
+from glance_geo.core import errors, headway
 from glance_geo.core.images.manifest import Keeps
 from glance_geo.store.chunks import packs
 from glance_geo.store.chunks.marks import Marks, ranges
@@ -135,10 +135,13 @@ def sweep(
     :raises Unreadable: what some images need is not known
     """
     ((total,),) = store.index.query('SELECT count(*) FROM chunks')
+    seen = 0
     for low, high in ranges(total, _NAMES_PER_PASS):
         kept, spare = mark(store, refs, low, high, evictable, partly)
         dead: list[tuple[Any, ...]] = []
         for rows in _rows(store, low, high):
+            headway.tell('chunks', seen, total)
+            seen += len(rows)
             live, only_spare = [], True
             for row in rows:
                 name, domain, epoch = row[0], row[1], row[6]

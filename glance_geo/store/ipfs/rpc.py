@@ -111,12 +111,11 @@ class NodeRPC:
     @contextmanager
     def _translated(self) -> Iterator[None]:
         name = f'IPFS node {self.address}'
+        silent = f'{name} did not answer within {self.timeout:g} s'
         try:
             yield
         except (exceptions.TimeoutError, requests.Timeout) as error:
-            raise errors.Unreachable(
-                f'{name} did not answer within {self.timeout:g} s'
-            ) from error
+            raise errors.Unreachable(silent) from error
         except exceptions.ErrorResponse as error:
             text = str(error)
             if 'deadline exceeded' in text:
@@ -139,8 +138,10 @@ class NodeRPC:
                 f'{name} can not be reached: {_cause(error)}'
             ) from error
         except (exceptions.Error, requests.RequestException) as error:
+            # To the library, silence in a body is a broken connection.
+            why = _cause(error)
             raise errors.Unreachable(
-                f'{name} broke off: {_cause(error)}'
+                silent if why == 'timed out' else f'{name} broke off: {why}'
             ) from error
 
     def _ask(
