@@ -67,7 +67,8 @@ def _answering(
                 explanation='A value can not be stored: it has half a '
                 'character, or is too large a number'
             ) from error
-        except (errors.GeoError, OSError) as error:
+        except (errors.GeoError, OSError, ValueError) as error:
+            # Glance would show a ValueError's text to whoever uploads.
             raise answers.refusal(
                 call.__name__, error, records.site
             ) from error

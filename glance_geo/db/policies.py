@@ -71,5 +71,6 @@ def check_placement(context: Any, image: Mapping[str, Any]) -> None:
         raise webob.exc.HTTPForbidden(
             explanation=f'You may not set where the bits of image '
             f'{image["id"]} are kept ({", ".join(PROPERTIES)}): '
-            f'the policy rule {SET_PLACEMENT} refuses it'
+            f'the policy rule {SET_PLACEMENT} refuses it. Leave them as '
+            f'they are, or ask an administrator'
         ) from error

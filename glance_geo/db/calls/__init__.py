@@ -5,7 +5,7 @@
   ``image_members``, ``image_usage``, ``image_cache``, ``tasks``
 - ``image_access``: who may see and change an image; ``image_home``: at which
   site its bits are put; ``placing``: where they are to be; ``image_values``,
-  ``location_changes``: what is stored
+  ``location_changes``: what is stored; ``readings``: what of it was meant
 - ``namespaces``, ``namespace_contents``, ``resource_types``: metadata
   definitions; ``namespace_access``: who may see them; ``namespace_rows`` and
   ``contents``: what they hold, read and changed

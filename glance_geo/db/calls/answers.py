@@ -36,7 +36,7 @@ def refusal(
     :param name: the call of the data API that failed
     """
     text = telling.told(error, site)
-    if text != str(error):
+    if not (str(error) and text.startswith(str(error))):
         INCIDENTS.failed(
             _METADATA
             if isinstance(error, errors.EngineUnavailable)

@@ -12,6 +12,7 @@ from glance_geo.core.records.families import TAGS
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import shown
+from glance_geo.db.calls import readings
 from glance_geo.db.calls.base import Calls, check_4byte, not_found
 from glance_geo.db.calls.image_access import ImageAccess
 from glance_geo.db.lists import planner
@@ -158,23 +159,26 @@ class TagCalls(Calls):
         return image_fields.tags(values)
 
     def image_tag_get_all(self, context, image_id):
-        return self._tags(image_id)
+        tags = self._tags(image_id)
+        readings.of_tags_read(image_id).tags = set(tags)
+        return tags
 
     def image_tag_set_all(self, context, image_id, tags):
+        reading, tags = readings.of_tags_saved(image_id), list(tags)
+
         def change(present: Any) -> dict[str, Any] | None:
             if present is None:
                 raise not_found(image_id)
-            return (
-                image_fields.tag_changes(
-                    shown(present), tags, self._records.clock.next()
-                )
-                or None
-            )
+            current, now = shown(present), self._records.clock.next()
+            wanted = reading.merged_tags(tags, image_fields.tags(current))
+            return image_fields.tag_changes(current, wanted, now) or None
 
         self._update_image(image_id, change)
+        reading.tags = set(tags)
 
     def image_tag_create(self, context, image_id, value):
         check_4byte(value)
+        readings.saved(None)
 
         def change(present: Any) -> dict[str, Any] | None:
             if present is None:

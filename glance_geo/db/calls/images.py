@@ -15,6 +15,8 @@ from glance_geo.core import errors
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.site_properties import property_fields
+from glance_geo.db.calls import readings, rows
 from glance_geo.db.calls.base import Calls, check_4byte, now_us
 from glance_geo.db.calls.image_access import (
     ImageAccess,
@@ -54,6 +56,7 @@ class ImageCalls(Calls):
         image = self._access.row(
             context, record, show_deleted=force_show_deleted
         )
+        readings.attach(image)
         return db_utils.mutate_image_dict_to_v1(image) if v1_mode else image
 
     def is_image_mutable(self, context, image):
@@ -119,6 +122,9 @@ class ImageCalls(Calls):
                 f'Image ID {values["id"]} already exists!'
             ) from error
         image = self._access.row(context, record)
+        reading = readings.Reading(record.id)
+        reading.tags = set()
+        readings.saved(reading)
         return db_utils.mutate_image_dict_to_v1(image) if v1_mode else image
 
     def image_update(
@@ -137,6 +143,7 @@ class ImageCalls(Calls):
         values = db_utils.ensure_image_dict_v2_compliant(dict(values))
         properties = stored_properties(values.pop('properties', {}))
         locations = stored_locations(values.pop('locations', None))
+        reading = readings.behind(image_id, values)
         if 'owner' in values and not values['owner']:
             values['owner'] = None
         for name in ('created_at', 'updated_at', 'deleted_at', 'deleted'):
@@ -145,6 +152,7 @@ class ImageCalls(Calls):
         wanted = column_values(values)
         wanted['updated_at'] = now_us()
         binds = from_state == 'queued' and wanted.get('status') in BINDING
+        site = self._records.site
 
         def change(present: Any, claimed: list[str]) -> dict[str, Any]:
             record = self._access.checked(context, image_id, present)
@@ -159,16 +167,18 @@ class ImageCalls(Calls):
                     f'{wanted.get("status")} in update '
                     f'(wanted from_state={from_state})'
                 )
-            changes = image_fields.image_changes(current, wanted)
+            changes = image_fields.image_changes(
+                current, reading.changed(wanted)
+            )
             ends = wanted.get('status') in ('deleted', 'pending_delete')
+            names = (name for _, name, _ in property_fields(current, site))
+            left = {
+                *(atomic_props or ()),
+                *reading.untouched(properties, names),
+            }
             changes.update(
                 image_fields.property_changes(
-                    current,
-                    properties,
-                    self._records.site,
-                    purge_props,
-                    atomic_props or (),
-                    keep=ends,
+                    current, properties, site, purge_props, left, keep=ends
                 )
             )
             if not ends:
@@ -178,11 +188,19 @@ class ImageCalls(Calls):
                     )
                 )
             if locations:
-                changes.update(self._locations.replacing(record, locations))
+                there = rows.locations(current, site, False, False)
+                merged = reading.locations(locations, there)
+                changes.update(self._locations.replacing(record, merged))
                 self._locations.check_reach(record, changes)
             return changes
 
-        record = self._home.update(image_id, change, whole=True)
+        try:
+            record = self._home.update(image_id, change, whole=True)
+        except errors.EngineUnavailable:
+            reading.forget()
+            raise
+        reading.knows(wanted, properties, locations)
+        readings.saved(reading)
         image = self._access.row(context, record)
         return db_utils.mutate_image_dict_to_v1(image) if v1_mode else image
 

@@ -11,6 +11,7 @@ from typing import Any
 import webob.exc
 from glance.common import exception
 
+from glance_geo.core.images.own_stores import is_superseded
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Record
@@ -78,6 +79,7 @@ class LocationChanges:
 
         :raises NotFound: the image has no location of that id
         :raises BadStoreUri: (400) the new URL was not issued for the image
+        :raises HTTPConflict: ``store adopt`` has deleted its bits
         """
         field = LOCATIONS.field(location['id'])
         current = shown(record).get(field)
@@ -85,6 +87,13 @@ class LocationChanges:
             raise exception.NotFound(
                 f'No location found with ID {location["id"]} from image '
                 f'{record.id}'
+            )
+        if location['status'] == 'active' and is_superseded(current):
+            # Glance saves the locations that it read. A slow request would
+            # trade the new location for one whose bits are gone.
+            raise webob.exc.HTTPConflict(
+                explanation=f'Image {record.id} was moved to another store '
+                f'during this request. Try again.'
             )
         if location['url'] != current['url']:
             self._check_issued(record.id, location['url'], record)

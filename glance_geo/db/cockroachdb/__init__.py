@@ -6,5 +6,6 @@
 - ``connection`` saves round trips and makes commits certain, with
   ``commits``; ``watchdog`` ends what a silent server keeps waiting
 - ``calls`` repeats Glance's data API, as ``call_context`` allows
+- ``events`` tells of retries and lost answers
 - ``schema`` brings up the tables; ``locality`` places them
 """

@@ -22,11 +22,13 @@ import webob.exc
 from oslo_db import exception
 
 from glance_geo.core import errors
+from glance_geo.core.sql_events import SQLEvent
 from glance_geo.db.calls import answers
 from glance_geo.db.cockroachdb import (
     call_context,
     database_errors,
     error_translation,
+    events,
 )
 
 LOG = logging.getLogger(__name__)
@@ -181,6 +183,7 @@ class _Call:
                 return self._answer(arguments, options)
             except _RETRYABLE as error:
                 if allowed.committed or time.monotonic() > deadline:
+                    events.tell(SQLEvent.FAILURE)
                     raise unavailable(error) from error
                 LOG.debug(
                     '%s: once more, after %s',
@@ -191,7 +194,9 @@ class _Call:
                     or error,
                 )
             except _REFUSED as error:
+                events.tell(SQLEvent.FAILURE)
                 raise unavailable(error) from error
+            events.tell(SQLEvent.RETRY)
             # Full jitter: concurrent writers must not meet again.
             time.sleep(random.random() * pause)
             pause = min(2 * pause, _LONGEST_PAUSE)

@@ -19,7 +19,13 @@ import psycopg2
 from psycopg2 import errorcodes, extensions, sql
 
 from glance_geo import forks
-from glance_geo.db.cockroachdb import call_context, commits, database_errors
+from glance_geo.core.sql_events import SQLEvent
+from glance_geo.db.cockroachdb import (
+    call_context,
+    commits,
+    database_errors,
+    events,
+)
 from glance_geo.db.cockroachdb.watchdog import Watchdog
 
 LOG = logging.getLogger(__name__)
@@ -301,7 +307,9 @@ class Connection(extensions.connection):
             )
         )
         if happened is None:
+            events.tell(SQLEvent.UNKNOWN)
             raise database_errors.AmbiguousCommit(error) from error
+        events.tell(SQLEvent.COMMITTED if happened else SQLEvent.ABORTED)
         LOG.warning(
             'The commit %s',
             'had happened' if happened else 'had not happened, and never will',

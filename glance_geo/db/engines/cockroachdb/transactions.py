@@ -11,7 +11,13 @@ from oslo_db.exception import DBError
 
 from glance_geo import forks
 from glance_geo.core import errors
-from glance_geo.db.cockroachdb import call_context, error_translation, plugin
+from glance_geo.core.sql_events import SQLEvent
+from glance_geo.db.cockroachdb import (
+    call_context,
+    error_translation,
+    events,
+    plugin,
+)
 
 _LOST = ('40001', '40P01', '25006')
 _SECONDS = 15.0
@@ -59,13 +65,16 @@ class Transactions:
                     or error.connection_invalidated
                 )
                 if not again or time.monotonic() > deadline:
+                    events.tell(SQLEvent.FAILURE)
                     raise errors.EngineUnavailable(
                         error_translation.explain(error)
                     ) from error
             except (sa.exc.SQLAlchemyError, DBError) as error:
+                events.tell(SQLEvent.FAILURE)
                 raise errors.EngineUnavailable(
                     error_translation.explain(error)
                 ) from error
+            events.tell(SQLEvent.RETRY)
             time.sleep(random.random() * pause)
             pause = min(2 * pause, _LONGEST_PAUSE)
 
