@@ -5,7 +5,8 @@
   repeated safely; ``metadata``: what else opens records
 - ``store_details``: our stores among those that Glance describes
 - ``stores``: the node's chunk store; ``bits``: what metadata says of the bits
-  that may be at a node
+  that may be at a node; ``adoption``: another store, to be taken over
 - ``agent``, with its way to ``ipfs`` and to the site's ``own_stores``;
   ``local``: how the node's other processes find it
+- ``rest``: what the HTTP API needs
 """

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import functools
+import os
 import socket
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -288,7 +289,7 @@ def _holding_rules(conf: cfg.ConfigOpts) -> HoldingRules:
 
 
 def start(conf: cfg.ConfigOpts, made: Agent, shows: Credentials) -> None:
-    """Start an agent on the configured addresses."""
+    """Start an agent on the configured addresses, and tell systemd."""
     group = conf[options.GROUP]
     made.start(
         agent_options.address(conf, 'listen'),
@@ -299,4 +300,8 @@ def start(conf: cfg.ConfigOpts, made: Agent, shows: Credentials) -> None:
         agent_options.address(conf, 'metrics_listen')
         if group.metrics_listen
         else None,
+        agent_options.address(conf, 'status_listen')
+        if group.status_listen
+        else None,
     )
+    made.monitor.notify(os.environ)

@@ -157,6 +157,7 @@ def _open_records(conf: cfg.ConfigOpts) -> RecordStore:
     from glance_geo.assembly.local import local_agent
     from glance_geo.db.site_records import open_records
 
+    sql.count_events(conf)
     group = conf[options.GROUP]
     return open_records(
         group.metadata_backend,

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from oslo_config import cfg
 
-from glance_geo.conf import options, registration
+from glance_geo.conf import agent_options, options, registration
 from glance_geo.core import errors
 
 if TYPE_CHECKING:
@@ -27,6 +27,14 @@ def local_agent(conf: cfg.ConfigOpts) -> LocalAgent:
     if path not in _local_agents:
         _local_agents[path] = LocalAgent(path, group.read_patience)
     return _local_agents[path]
+
+
+def known_sites(conf: cfg.ConfigOpts) -> set[str]:
+    """Return the sites that this node knows of by its configuration."""
+    return {
+        conf[options.GROUP].site_name,
+        *(site for site, _, _ in agent_options.peers(conf)),
+    }
 
 
 def chunk_source(conf: cfg.ConfigOpts) -> LocalAgent | None:

@@ -152,6 +152,7 @@ def records(conf: cfg.ConfigOpts) -> RecordStore:
         from glance_geo.db.glance_sql.records import SQLRecords
         from glance_geo.db.glance_sql.source import SQLSource
 
+        sql.count_events(conf)
         url = conf.database.connection
         _sql_records = SQLRecords(
             open_engine(url), conf[options.GROUP].site_name, SQLSource(url)

@@ -50,6 +50,15 @@ def configure(conf: cfg.ConfigOpts) -> None:
     )
 
 
+def count_events(conf: cfg.ConfigOpts) -> None:
+    """Have the node's agent count this process's retries and lost answers.
+    May be repeated."""
+    from glance_geo.assembly.local import local_agent
+    from glance_geo.db.cockroachdb import events
+
+    events.listen(local_agent(conf).sql_event)
+
+
 def open_data_api(conf: cfg.ConfigOpts) -> Any:
     """Return Glance's own data API: its lists bounded, its locations checked,
     and repeated safely on CockroachDB."""
@@ -63,6 +72,7 @@ def open_data_api(conf: cfg.ConfigOpts) -> Any:
         return BoundedAPI(CheckedAPI(stock, verify))
     from glance_geo.db.cockroachdb.calls import RetryingAPI
 
+    count_events(conf)
     group = conf[options.GROUP]
     return BoundedAPI(
         CheckedAPI(

@@ -12,7 +12,7 @@ from oslo_config import cfg
 from glance_geo.assembly import glance
 from glance_geo.assembly.metadata import records
 from glance_geo.conf import location_keys, options, registration, store_options
-from glance_geo.core import errors
+from glance_geo.core import errors, telling
 from glance_geo.core.images import location
 
 if TYPE_CHECKING:
@@ -103,9 +103,7 @@ def check_placement(conf: cfg.ConfigOpts, image: str, cid: str) -> None:
         bits = image_bits(record)
         decision = decisions.decide(known, bits, site, staged=False)
         if not decision.allowed and any(its.cid == cid for its in bits.files):
-            raise errors.BitsElsewhere.to_all(
-                f'image {image} can not be read at site {site}: {decision.why}'
-            )
+            raise telling.not_readable(image, site, decision.why)
 
 
 def keep_beside(conf: cfg.ConfigOpts, bits: ImageBits, image: str) -> Location:

@@ -24,6 +24,10 @@ from glance_geo.disk import ownership
 LOG = log.getLogger(__name__)
 
 _PROGRAM = 'glance-geo-agent'
+_DESCRIPTION = (
+    'Exchange metadata and image data with the other sites. SIGTERM and '
+    'Ctrl-C stop it; SIGHUP reloads certificates and options.'
+)
 _SIGNALS = 4096
 
 
@@ -103,7 +107,9 @@ def _configuration(arguments: list[str]) -> cfg.ConfigOpts:
 
     :raises ConfigurationInvalid: a file is missing or malformed
     """
-    conf = configuration.read(arguments, _PROGRAM, with_glance=False)
+    conf = configuration.read(
+        arguments, _PROGRAM, with_glance=False, description=_DESCRIPTION
+    )
     if conf[options.GROUP].metadata_backend == options.SQL:
         conf.clear()  # those modules register options of the command line
         conf = configuration.read(arguments, _PROGRAM)

@@ -4,12 +4,14 @@
 import dataclasses
 
 from glance_geo.assembly import local
-from glance_geo.cmd import output
+from glance_geo.cmd import bars, output
 from glance_geo.operations import agents
 
 
 class Status(output.ShowOne):
     """Show what this node's agent does."""
+
+    examples = ('status', 'status -f json')
 
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))
@@ -24,16 +26,20 @@ class Audit(output.Lister):
     those that it had where they do not belong.
     """
 
+    examples = ('audit',)
+
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))
         return (
             ('Site', 'Compared', 'Merged', 'Removed', 'Unreadable', 'Error'),
-            map(dataclasses.astuple, agents.audit(agent)),
+            map(dataclasses.astuple, agents.audit(bars.Followed(agent))),
         )
 
 
 class Sync(output.ShowOne):
     """Make the agent exchange records with every peer now."""
+
+    examples = ('sync',)
 
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))

@@ -18,6 +18,11 @@ class CAInit(output.ShowOne):
     Keep its folder where only you can read it; sites never need it.
     """
 
+    examples = (
+        'ca init --dir ~/glance-geo-ca',
+        'ca init --dir ~/new-ca --replaces ~/glance-geo-ca',
+    )
+
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
@@ -49,6 +54,10 @@ class CAInit(output.ShowOne):
 
 class SiteInit(output.ShowOne):
     """Make a node's key and certificate, signed by the authority."""
+
+    examples = (
+        'site init paris --ca-dir ca --dir keys --address paris.example.org',
+    )
 
     def get_parser(self, prog_name):
         parser = keys.days_of(super().get_parser(prog_name))

@@ -65,6 +65,8 @@ class BackupCreate(_OnFolder):
     projects: keep it private. Keys and configuration are not in it.
     """
 
+    examples = ('backup create /mnt/backup/paris',)
+
     bits_help = (
         'packs: with the bits of images (default); none: without, they come '
         'again from other sites'
@@ -135,6 +137,8 @@ class BackupRestore(_OnFolder):
     takes in what they have, deletions too, before it writes. Stop glance-api
     and the agent of this node before.
     """
+
+    examples = ('backup restore /mnt/backup/paris --dry-run',)
 
     bits_help = (
         'packs: with the bits of images, if the backup has them (default); '

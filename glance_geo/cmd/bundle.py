@@ -35,6 +35,8 @@ class BundleCreate(_OnFolder):
     where it was cut off, or brings it up to date.
     """
 
+    examples = ('bundle create --for rennes /media/usb/rennes',)
+
     dry_run_help = 'write nothing: say how much there is to carry'
 
     def get_parser(self, prog_name):
@@ -138,6 +140,8 @@ class BundleImport(_OnFolder):
     with 1 if something is missing or damaged.
     """
 
+    examples = ('bundle import /media/usb/rennes',)
+
     dry_run_help = 'check who signed it, and say what would be taken'
 
     def take_action(self, parsed_args):
@@ -204,6 +208,8 @@ class BundleHoldings(output.ShowOne):
     For a site of which others have not heard for long: the bundle that they
     make has exactly what it lacks then.
     """
+
+    examples = ('bundle holdings /media/usb/rennes.has',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)

@@ -13,6 +13,8 @@ class Check(output.ShowOne):
     are affected, or data may be lost), as monitoring systems expect.
     """
 
+    examples = ('check', 'check -f json')
+
     @property
     def formatter_default(self):
         return 'value'

@@ -20,6 +20,8 @@ def _columns(each):
 class ConflictsList(output.Lister):
     """List what several sites changed at the same time."""
 
+    examples = ('conflicts list',)
+
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
         return ('Kind', 'ID', 'Field', 'Site', 'Value', 'Written', 'State'), [
@@ -45,6 +47,8 @@ class _OnRecord(output.Command):
 class ConflictsShow(_OnRecord, output.Lister):
     """Show an image's conflicting values, the shown one first."""
 
+    examples = ('conflicts show $IMAGE_ID',)
+
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
         record = conflicts.find(records, parsed_args.kind, parsed_args.id)
@@ -68,6 +72,8 @@ def _choice(parsed_args):
 
 class ConflictsResolve(_OnRecord, output.ShowOne):
     """End a conflict: one value stays, at every site."""
+
+    examples = ('conflicts resolve $IMAGE_ID name --keep rennes',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)

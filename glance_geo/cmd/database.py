@@ -12,6 +12,8 @@ class DBSync(output.ShowOne):
     interrupted. Stop glance-api before an upgrade.
     """
 
+    examples = ('db sync',)
+
     def take_action(self, parsed_args):
         from glance_geo.operations import database
 
@@ -20,15 +22,14 @@ class DBSync(output.ShowOne):
             # The agents' tables are made here too: the agents' user may not
             # make any.
             metadata.sql_records_tables(conf)
-            present = database.upgrade(
-                engine,
-                lambda text: print(text, file=self.app.stderr, flush=True),
-            )
+            present = database.upgrade(engine, self.say)
         return ('revisions',), (list(present),)
 
 
 class DBVersion(output.ShowOne):
     """Show the revision of the schema, and the one that Glance wants."""
+
+    examples = ('db version',)
 
     def take_action(self, parsed_args):
         from glance_geo.operations import database
@@ -48,6 +49,8 @@ class DBCheck(output.Lister):
 
     Ends with 2 when something is to be done.
     """
+
+    examples = ('db check',)
 
     def take_action(self, parsed_args):
         from glance_geo.operations import database
@@ -87,6 +90,8 @@ class DBLocalityPlan(_Locality):
     clusters whose version and licence allow multi-region SQL.
     """
 
+    examples = ('db locality plan --primary paris',)
+
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
@@ -117,6 +122,8 @@ class DBLocalityApply(_Locality):
     By zone configurations and lease preferences, which need no licence. May
     be repeated, also after regions were added.
     """
+
+    examples = ('db locality apply --primary paris',)
 
     def take_action(self, parsed_args):
         from glance_geo.operations import database

@@ -21,6 +21,8 @@ class SiteDrain(output.ShowOne):
     switched off yet.
     """
 
+    examples = ('site drain', 'site drain --cancel')
+
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
@@ -79,6 +81,8 @@ class SiteLeave(output.ShowOne):
     glance-api before, or users may meet that. For a site that does not run
     any more there is "site retire", at another one.
     """
+
+    examples = ('site leave',)
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()

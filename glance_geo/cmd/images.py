@@ -7,10 +7,11 @@ import time
 from glance_geo.assembly import local, metadata
 from glance_geo.cmd import output
 from glance_geo.cmd.watching import Screen
-from glance_geo.conf import agent_options, options
+from glance_geo.conf import options
 from glance_geo.core import errors, units
 from glance_geo.core.images import progress
 from glance_geo.core.images.progress import State
+from glance_geo.core.placement.policy import POLICIES
 from glance_geo.operations import images as operations
 
 _FOR_PROGRAMS = (
@@ -48,18 +49,19 @@ _FOR_PEOPLE = (
     'For',
     'Next',
 )
-_IMAGES = ('ID', 'Name', 'Size', 'Home', 'Policy', 'Whole at', 'Missing at')
+_IMAGES = (
+    'ID',
+    'Name',
+    'Size',
+    'Home',
+    'Policy',
+    'Whole at',
+    'Missing at',
+    'At risk',
+)
 _WATCH_SECONDS = 1.0
 # How many of those who give some have a line each.
 _SOURCES = 4
-
-
-def _known(conf):
-    """Return the sites that this node knows of by its configuration."""
-    return {
-        conf[options.GROUP].site_name,
-        *(site for site, _, _ in agent_options.peers(conf)),
-    }
 
 
 def _for_programs(place, now):
@@ -204,6 +206,9 @@ class ImageShow(output.Lister):
     Programs are told more (-f json).
     """
 
+    examples = ('image show ubuntu-26.04 --watch',)
+    shows_elapsed = False
+
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
@@ -245,7 +250,7 @@ class ImageShow(output.Lister):
         """Return what tells where the image is."""
         conf = self.app.configuration()
         records, agent = metadata.records(conf), local.local_agent(conf)
-        site, known = conf[options.GROUP].site_name, _known(conf)
+        site, known = conf[options.GROUP].site_name, local.known_sites(conf)
         wanted = parsed_args.image
 
         def look():
@@ -283,7 +288,7 @@ class ImageShow(output.Lister):
         now = time.time_ns() // 1000
         for place in changed:
             if parsed_args.formatter == 'json':
-                names = map(self._normalize_column_name, _FOR_PROGRAMS)
+                names = map(output.field_name, _FOR_PROGRAMS)
                 line = json.dumps(
                     {
                         'at': units.moment(now),
@@ -303,9 +308,41 @@ class ImageList(output.Lister):
     """List the images that have bits: where they are whole, and which sites
     want them and have not all yet."""
 
+    examples = ('image list', 'image list --missing --site rennes')
+
+    def get_parser(self, prog_name):
+        parser = super().get_parser(prog_name)
+        parser.add_argument(
+            '--missing',
+            action='store_true',
+            help='only those that a site should have, and lacks',
+        )
+        parser.add_argument(
+            '--site',
+            help='only those that are whole there; with --missing, that are '
+            'missing there',
+        )
+        parser.add_argument(
+            '--policy', choices=POLICIES, help='only those with this policy'
+        )
+        parser.add_argument(
+            '--at-risk',
+            action='store_true',
+            help='only those with fewer than two copies, or than geo_copies',
+        )
+        return parser
+
     def take_action(self, parsed_args):
         conf = self.app.configuration()
-        found = operations.summaries(metadata.records(conf), _known(conf))
+        wanted = operations.Selection(
+            parsed_args.missing,
+            parsed_args.site,
+            parsed_args.policy,
+            parsed_args.at_risk,
+        )
+        found = operations.summaries(
+            metadata.records(conf), local.known_sites(conf), wanted
+        )
         return _IMAGES, [
             (
                 each.id,
@@ -315,6 +352,7 @@ class ImageList(output.Lister):
                 each.policy,
                 ','.join(each.whole_at),
                 ','.join(each.missing_at),
+                each.at_risk,
             )
             for each in found
         ]

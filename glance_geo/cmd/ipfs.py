@@ -21,6 +21,8 @@ class IPFSInit(output.ShowOne):
     the node.
     """
 
+    examples = ('ipfs init --repo /var/lib/ipfs --new-swarm-key',)
+
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
@@ -132,6 +134,8 @@ def _wanted(parsed_args):
 class IPFSShow(output.Lister):
     """Show what this site keeps at its node of IPFS, and for which image."""
 
+    examples = ('ipfs show',)
+
     def take_action(self, parsed_args):
         stores = ipfs.stores(self.app.configuration())
         return (
@@ -145,6 +149,8 @@ class IPFSCollect(output.Lister):
 
     What no image refers to any more is unpinned before, if the agent runs.
     """
+
+    examples = ('ipfs collect',)
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()

@@ -21,6 +21,8 @@ class SiteInvite(output.ShowOne):
     it is kept here.
     """
 
+    examples = ('site invite lyon --ca-dir ca --address lyon.example.org',)
+
     def get_parser(self, prog_name):
         parser = keys.days_of(keys.authority_of(super().get_parser(prog_name)))
         parser.add_argument('site', help='name of the new site')
@@ -72,6 +74,9 @@ class SiteJoin(output.ShowOne):
     all metadata from the site that invited it. Run it before glance-api and
     the agent are started. If it is cut off, run it again.
     """
+
+    examples = ('site join $TOKEN',)
+    shows_elapsed = False
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)

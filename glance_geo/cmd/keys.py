@@ -38,6 +38,8 @@ _COLUMNS = ('Site', 'Node', 'Days left', 'Ends', 'Signed by', 'Addresses')
 class KeysList(output.Lister):
     """List the certificates that an authority issued, by when they end."""
 
+    examples = ('keys list --ca-dir ~/glance-geo-ca',)
+
     def get_parser(self, prog_name):
         return authority_of(super().get_parser(prog_name))
 
@@ -53,6 +55,8 @@ class KeysRenew(output.Lister):
     site's are put in a folder of its own: copy site.key and site.crt to the
     site, whose agent takes them within a minute.
     """
+
+    examples = ('keys renew --ca-dir ~/glance-geo-ca --dir ./renewed paris',)
 
     def get_parser(self, prog_name):
         parser = days_of(authority_of(super().get_parser(prog_name)))
@@ -108,6 +112,8 @@ class KeysRevoke(output.ShowOne):
     on.
     """
 
+    examples = ('keys revoke lyon',)
+
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument('site', help='name of the site')
@@ -126,6 +132,8 @@ class CAFinish(output.ShowOne):
     Takes the one that was replaced out of ca.crt: copy that to the sites once
     all of them have certificates of the new one.
     """
+
+    examples = ('ca finish --ca-dir ~/new-ca',)
 
     def get_parser(self, prog_name):
         parser = authority_of(super().get_parser(prog_name))

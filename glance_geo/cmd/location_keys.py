@@ -18,6 +18,8 @@ class KeysRotate(output.ShowOne):
     other keys. Images are read and deleted whatever keys there are.
     """
 
+    examples = ('keys rotate --ca-dir ~/glance-geo-ca',)
+
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """``glance-geo``: the operator's command."""
 
+import logging
 import sys
 import warnings
 from collections.abc import Sequence
@@ -11,6 +12,7 @@ from cliff import app, commandmanager
 from stevedore import named
 
 from glance_geo import logs
+from glance_geo.cmd import console
 from glance_geo.core import errors
 
 
@@ -64,6 +66,10 @@ class GlanceGeo(app.App):
         super().configure_logging()
         if not self.options.debug:
             logs.quiet('stevedore', 'alembic')
+        if not self.options.debug and not self.options.verbose_level:
+            root = logging.getLogger()
+            root.removeHandler(root.handlers[-1])  # cliff's, of the console
+            root.addHandler(console.Console(self.stderr, self.LOG.name))
 
     def run_subcommand(self, argv):
         try:

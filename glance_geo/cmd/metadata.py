@@ -24,6 +24,8 @@ class MetadataExport(_OnFile):
     beside it, in FILE.incomplete.
     """
 
+    examples = ('metadata export /mnt/backup/paris.metadata',)
+
     def take_action(self, parsed_args):
         from glance_geo.operations import metadata as operations
 
@@ -37,6 +39,8 @@ class MetadataExport(_OnFile):
 
 class MetadataImport(_OnFile):
     """Merge the metadata of a file into this site; may be repeated."""
+
+    examples = ('metadata import /mnt/backup/paris.metadata',)
 
     def take_action(self, parsed_args):
         from glance_geo.operations import metadata as operations
@@ -55,6 +59,8 @@ class MetadataMigrate(output.ShowOne):
     the same key is left as it is. May be cut off and repeated. Stop what
     writes to either side before.
     """
+
+    examples = ('metadata migrate --from mysql+pymysql://glance@db/glance',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)

@@ -11,6 +11,11 @@ from glance_geo.cmd.bars import Bars
 class MetadefsLoad(output.ShowOne):
     """Load metadata definitions from JSON files; may be repeated."""
 
+    examples = (
+        'metadefs load',
+        'metadefs load --path /etc/glance-geo/metadefs',
+    )
+
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(

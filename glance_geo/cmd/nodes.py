@@ -11,6 +11,8 @@ from glance_geo.operations import nodes
 class NodeList(output.Lister):
     """List the nodes of this site, and which one leads."""
 
+    examples = ('node list',)
+
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))
         return (
@@ -25,6 +27,8 @@ class NodeRemove(output.ShowOne):
     What it held counts as lost. Images that it alone had are listed, and are
     given up with --force only.
     """
+
+    examples = ('node remove b',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)

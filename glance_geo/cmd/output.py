@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Answers of commands: tables for people, names and values for programs."""
 
+import argparse
 import io
 import textwrap
 from collections.abc import Iterable, Mapping, Sequence
@@ -8,10 +9,13 @@ from typing import Any
 
 from cliff import columns, command, lister, show
 
+from glance_geo.cmd import bars
+
 # Columns of a nested value's lines in a table.
 _WIDTH = 76
 _NOTE_WIDTH = 100
 _NAMED = 10
+_EXAMPLES = 'examples:'
 
 
 def named(found: Sequence[str]) -> str:
@@ -57,8 +61,30 @@ def _readable(values: Iterable[Any]) -> list[Any]:
     ]
 
 
+class _Help(argparse.HelpFormatter):
+    """Keeps paragraphs apart, and examples as they are to be typed."""
+
+    def _fill_text(self, text: str, width: int, indent: str) -> str:
+        if text.startswith(_EXAMPLES):
+            return text
+        fill = super()._fill_text
+        return '\n\n'.join(
+            fill(part, width, indent) for part in text.split('\n\n')
+        )
+
+
 class Command(command.Command):
-    """What our commands have in common."""
+    """What our commands have in common.
+
+    :cvar examples: command lines for ``--help``, without the program's name
+    """
+
+    examples: Sequence[str] = ()
+
+    def get_parser(self, prog_name: str) -> Any:
+        parser = super().get_parser(prog_name)
+        parser.formatter_class = _Help
+        return parser
 
     def get_epilog(self) -> str:
         """Return what to say below a command's help.
@@ -66,23 +92,44 @@ class Command(command.Command):
         cliff would add which package the command is from, and look through
         all that are installed for it each time a command runs: half a second.
         """
-        return self._epilog or ''
+        return '\n  glance-geo '.join((_EXAMPLES, *self.examples))
 
 
 class _Exits(Command):
     """A command that shows something, and may end with another code than 0:
-    ``take_action`` sets ``exit_code``."""
+    ``take_action`` sets ``exit_code``.
+
+    :cvar shows_elapsed: False for a command that reads from the terminal, or
+        draws on it itself
+    """
 
     app: Any
     exit_code = 0
+    shows_elapsed = True
 
     def say(self, *lines: str) -> None:
         """Tell people what is no part of the result."""
-        for line in lines:
-            self.app.stderr.write(f'{line}\n')
+        with bars.aside():
+            for line in lines:
+                self.app.stderr.write(f'{line}\n')
 
     def run(self, parsed_args: Any) -> int:
-        return super().run(parsed_args) or self.exit_code
+        if self.shows_elapsed:
+            bars.show_elapsed(self.cmd_name or 'glance-geo')
+        try:
+            return super().run(parsed_args) or self.exit_code
+        finally:
+            bars.clear()
+
+    def _run_after_hooks(self, parsed_args: Any, data: Any) -> Any:
+        # cliff calls this between the work and its output.
+        bars.clear()
+        return super()._run_after_hooks(parsed_args, data)
+
+
+def field_name(column: str) -> str:
+    """Return the name that programs get for a column of a table."""
+    return column.lower().strip().replace(' ', '_')
 
 
 class Lister(_Exits, lister.Lister):
@@ -101,9 +148,7 @@ class Lister(_Exits, lister.Lister):
         data: Iterable[Sequence[Any]],
     ) -> int:
         if parsed_args.formatter != 'table':
-            column_names = [
-                self._normalize_column_name(name) for name in column_names
-            ]
+            column_names = [field_name(name) for name in column_names]
         code = super().produce_output(
             parsed_args, column_names, [_readable(row) for row in data]
         )

@@ -45,6 +45,8 @@ class ReviewList(output.Lister):
     it is here, and no other site has given a readable one yet.
     """
 
+    examples = ('review list',)
+
     def take_action(self, parsed_args):
         records = metadata.records(self.app.configuration())
         return _FOUND, [
@@ -75,6 +77,8 @@ class _OnOne(output.Command):
 class ReviewShow(_OnOne, output.ShowOne):
     """Show something that was set aside, with the record's values."""
 
+    examples = ('review show $ID',)
+
     def take_action(self, parsed_args):
         its = review.details(
             metadata.records(self.app.configuration()), parsed_args.id
@@ -103,6 +107,8 @@ def _bytes(its):
 class ReviewRestore(_OnOne, output.ShowOne):
     """Write a record that was set aside anew, for every site."""
 
+    examples = ('review restore $ID',)
+
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
         made = review.restore(records, parsed_args.id)
@@ -115,6 +121,8 @@ class ReviewDiscard(_OnOne, output.ShowOne):
     What a peer sent is passed over from then on; what can't be read is
     removed here, and comes back if another site has it.
     """
+
+    examples = ('review discard $ID',)
 
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
@@ -196,6 +204,8 @@ class ReviewWrittenBy(_WrittenBySite):
     deleted and is forgotten, is not found.
     """
 
+    examples = ('review written-by lyon --since 2026-12-17T08:30',)
+
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
         operations_written.check_site(records, parsed_args.site, False)
@@ -221,6 +231,9 @@ class ReviewDrop(_WrittenBySite):
     --dry-run show before what goes. May be repeated: what a site had that was
     cut off meanwhile comes later.
     """
+
+    examples = ('review drop lyon --since 2026-12-17T08:30 --all --dry-run',)
+    shows_elapsed = False
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)

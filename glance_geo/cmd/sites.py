@@ -34,6 +34,8 @@ class SiteList(output.Lister):
     was never reached from here.
     """
 
+    examples = ('site list',)
+
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration())
         found = sites.standings(agent)
@@ -59,6 +61,8 @@ class SiteRetire(output.ShowOne):
     of it. Images that it alone holds are listed, and are given up with --force
     only. "site admit" lets it come back.
     """
+
+    examples = ('site retire lyon',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
@@ -111,6 +115,8 @@ class SiteAdmit(output.ShowOne):
     retired needs new keys, and begins anew with "site bootstrap".
     """
 
+    examples = ('site admit lyon',)
+
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument('site', help='name of the site')
@@ -133,6 +139,8 @@ class SiteResume(output.ShowOne):
     it writes, by itself. This is for when no other one can be reached. What
     is changed here meanwhile may turn out to be deleted, or changed, already.
     """
+
+    examples = ('site resume',)
 
     def take_action(self, parsed_args):
         behind = sites.resume(metadata.records(self.app.configuration()))
@@ -160,6 +168,8 @@ class SiteBootstrap(output.ShowOne):
     not seen is written to a file for review. Stop glance-api and the agent
     before.
     """
+
+    examples = ('site bootstrap --from paris',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)

@@ -93,6 +93,10 @@ class _OnImages(output.Lister):
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
+        self._add_selection(parser)
+        return parser
+
+    def _add_selection(self, parser):
         parser.add_argument(
             '--image',
             action='append',
@@ -118,7 +122,6 @@ class _OnImages(output.Lister):
             help='names of sites, or patterns for names of sites and zones, '
             'such as "eu-*"',
         )
-        return parser
 
     def _open(self):
         conf = self.app.configuration()
@@ -175,6 +178,10 @@ class Stage(_OnImages):
     ask again changes the time.
     """
 
+    examples = (
+        "stage --image ubuntu-26.04 --sites 'edge-*,paris' --by 06:00",
+    )
+
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
@@ -226,11 +233,39 @@ class Stage(_OnImages):
         return self._shown(parsed_args, found)
 
 
+class ImagePull(Stage):
+    """Bring images to this site now, and keep them for some days.
+
+    This is "stage" for this site: "stage list" shows how far they are, and
+    "stage cancel" takes it back.
+    """
+
+    examples = ('image pull debian-13 --wait',)
+
+    def _add_selection(self, parser):
+        parser.add_argument(
+            'image',
+            metavar='IMAGE',
+            nargs='+',
+            help='id of an image, or its name where one image has it',
+        )
+
+    def _images(self, parsed_args):
+        return staging.find_images(
+            self._records, self._site, parsed_args.image
+        )
+
+    def _sites(self, parsed_args):
+        return staging.find_sites(self._records, self._site, [self._site])
+
+
 class StageList(_OnImages):
     """List the images that are to be at sites early, and how far they are.
 
     Held is as "image show" has it.
     """
+
+    examples = ('stage list --sites paris',)
 
     def take_action(self, parsed_args):
         self._open()
@@ -243,6 +278,8 @@ class StageCancel(_OnImages):
 
     What is under way ends. What is there stays until its room is needed.
     """
+
+    examples = ('stage cancel --image ubuntu-26.04',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)

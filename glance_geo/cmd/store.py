@@ -7,7 +7,7 @@ import re
 
 from glance_geo.assembly import bits, local, stores
 from glance_geo.cmd import output
-from glance_geo.cmd.bars import Bars
+from glance_geo.cmd.bars import Bars, Followed
 from glance_geo.conf import store_options
 from glance_geo.core import errors
 from glance_geo.operations import stores as operations
@@ -38,6 +38,8 @@ class StoreCollect(output.ShowOne):
     stay that should make room.
     """
 
+    examples = ('store collect', 'store collect --compact')
+
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
@@ -50,13 +52,13 @@ class StoreCollect(output.ShowOne):
 
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))
-        done = operations.collect(agent)
+        done = operations.collect(Followed(agent))
         figures = dict(done.figures)
         for text in _in_the_way(done):
             self.say(text)
             self.exit_code = 1
         if parsed_args.compact:
-            for name, value in operations.compact(agent).items():
+            for name, value in operations.compact(Followed(agent)).items():
                 figures[f'compacted_{name}'] = value
         return zip(*sorted(figures.items()), strict=True)
 
@@ -86,6 +88,8 @@ class StoreShow(output.ShowOne):
     now; evictable: stored bytes that only copies use which may go.
     """
 
+    examples = ('store show',)
+
     def take_action(self, parsed_args):
         conf = self.app.configuration()
         store = stores.chunk_store(conf)
@@ -103,6 +107,8 @@ class StoreCheck(output.Lister):
     they are fetched from another site when they are read, or now with
     --repair. Exits with 2 if anything is wrong, and not repaired.
     """
+
+    examples = ('store check', 'store check --read-data 10% --repair')
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
@@ -154,6 +160,8 @@ class StoreRebuildIndex(output.ShowOne):
     Stop glance-api and the agent of this node before. The old index is kept
     beside.
     """
+
+    examples = ('store rebuild-index',)
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()

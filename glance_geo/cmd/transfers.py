@@ -28,6 +28,8 @@ class TransferList(output.Lister):
     Rates are those that count now, in bytes per second each way.
     """
 
+    examples = ('transfer list',)
+
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))
         found, waiting = transfers.moving(agent)
@@ -69,6 +71,8 @@ class TransferPause(_OfSome):
     resume" alone, from where they stopped. Metadata is exchanged as before.
     """
 
+    examples = ('transfer pause', 'transfer pause --site paris')
+
     def take_action(self, parsed_args):
         wanted = parsed_args.image
         image = None if wanted is None else self._image(wanted)
@@ -78,6 +82,8 @@ class TransferPause(_OfSome):
 
 class TransferResume(_OfSome):
     """Let transfers go on that were paused: all, or some."""
+
+    examples = ('transfer resume', 'transfer resume --site paris')
 
     def take_action(self, parsed_args):
         wanted = parsed_args.image

@@ -16,6 +16,8 @@ class TrashList(output.Lister):
     Their bits stay for geo_trash_days; "trash restore" gives one back.
     """
 
+    examples = ('trash list',)
+
     def take_action(self, parsed_args):
         conf = self.app.configuration()
         return ('ID', 'Name', 'Owner', 'Size', 'Goes at'), [
@@ -36,6 +38,8 @@ class TrashList(output.Lister):
 
 class TrashRestore(output.ShowOne):
     """Give a deleted image back, once, under a new id."""
+
+    examples = ('trash restore $IMAGE_ID',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)

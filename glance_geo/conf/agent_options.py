@@ -152,7 +152,16 @@ agent_opts = [
         default='',
         sample_default='127.0.0.1:9495',
         help='``address:port`` on which the agent serves metrics to '
-        'Prometheus, without authentication. Empty: none.',
+        'Prometheus, and ``/healthz``, without authentication. Empty: none.',
+    ),
+    cfg.StrOpt(
+        'status_listen',
+        default='',
+        sample_default='127.0.0.1:9496',
+        help='``address:port`` on which the agent serves its read-only status '
+        'page, and ``/healthz``. The page has no authentication and shows the '
+        "names of all projects' images: keep it on localhost, or behind a "
+        'proxy that admits operators only. Empty: none.',
     ),
     cfg.IntOpt(
         'collect_interval',

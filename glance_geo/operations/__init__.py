@@ -13,11 +13,15 @@ They know no command line, option or page: whoever asks shows the answer.
 - ``transfers``: what moves between sites, and stopping it; ``staging``:
   having images at sites before somebody asks for them there; ``awaited``: how
   far they are
+- ``placement``: where an image should be; ``pulls``: copies that come to this
+  node, or go; ``links``: how far other sites are; ``barriers``: whether a
+  change has arrived; ``events``: what changed of late
 - ``nodes``: those of this site, and removing one
 - ``certificates``, ``location_keys``: keys of sites, and changing them
 - ``agents``: what this node's agent tells and does
 - ``stores``: checking and mending the chunk store, by what ``listed_bits``
   finds in metadata
+- ``adoption``: taking over the images of an existing Glance
 - ``ipfs``, ``ipfs_setup``: the node of IPFS, and making one
 - ``backups`` of a node; ``restoring``: making it anew from one
 - ``bundles``: what another site lacks (``lacking``), in a folder that a person

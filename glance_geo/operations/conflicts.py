@@ -7,7 +7,7 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import RecordReader, RecordWriter
-from glance_geo.core.records import clock, collisions, image_fields
+from glance_geo.core.records import clock, collisions, fields, image_fields
 from glance_geo.core.records.families import PROPERTIES
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import conflicts, outcome
@@ -137,6 +137,12 @@ def _change(
                 'value': None if value is None else str(value),
                 'removed': value is None,
             }
+        # Other sites would refuse the whole record.
+        if not fields.is_value(record.kind, field, value):
+            raise errors.ConfigurationInvalid(
+                f'{name} can not have the value {by.value!r}: give one of '
+                f'the same type as those in conflict'
+            )
         return {field: value}
     if by.site is None:
         return {field: values[0]['value']}

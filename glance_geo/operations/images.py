@@ -11,11 +11,13 @@ from collections.abc import (
     Set,
 )
 
-from glance_geo.core import decisions, errors
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core import copies, decisions, errors
+from glance_geo.core.images.bits import ImageBits, image_bits
+from glance_geo.core.images.holdings import Holding, is_good, is_whole
 from glance_geo.core.images.progress import PULLS, Progress, State
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.records import RecordReader
+from glance_geo.core.placement import policy
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record
 from glance_geo.replication.holding import places
@@ -30,15 +32,18 @@ class ImageSummary:
     :ivar size: in bytes
     :ivar whole_at: the sites that have all of it
     :ivar missing_at: those that want it and have not
+    :ivar policy: None: whoever asks may not read it
+    :ivar at_risk: it has fewer than two copies, or than ``geo_copies``
     """
 
     id: str
     name: str | None
     size: int | None
     home: str | None
-    policy: str
+    policy: str | None
     whole_at: tuple[str, ...]
     missing_at: tuple[str, ...]
+    at_risk: bool
 
 
 def find(records: RecordReader, wanted: str, site: str) -> Record:
@@ -115,7 +120,16 @@ def where(
     :param known: sites that may have no record yet
     :raises ConfigurationInvalid: no image is meant, or several are
     """
-    record = find(records, wanted, site)
+    return whereabouts(records, agent, find(records, wanted, site), known)
+
+
+def whereabouts(
+    records: RecordReader,
+    agent: AgentCalls,
+    record: Record,
+    known: Iterable[str],
+) -> Whereabouts:
+    """Return where the image of a record is; see ``where``."""
     live, away, silent, missing = [], set(), None, None
     try:
         said = agent.call('/holdings', {'image': record.id})
@@ -163,7 +177,7 @@ def watch(
                 != now[each.name, each.store]
             ],
         )
-        if _is_settled(found.places):
+        if is_settled(found.places):
             return
         told = dict(now)
         wait()
@@ -179,45 +193,131 @@ def _worth_a_line(found: Progress) -> tuple[object, ...]:
     return found.state, *sorted((found.error or '').split('; '))
 
 
-def _is_settled(found: Sequence[Place]) -> bool:
+def is_settled(found: Sequence[Place]) -> bool:
+    """Say whether an image is wherever it is wanted, and nothing moves."""
     return any(
-        each.progress.state is State.WHOLE for each in found
+        each.progress.state in (State.WHOLE, State.SHARE) for each in found
     ) and not any(
         each.progress.state in PULLS or each.progress.moves for each in found
     )
 
 
-def summaries(
-    records: RecordReader, known: Iterable[str]
-) -> Iterator[ImageSummary]:
-    """Yield the images that have bits.
+@dataclasses.dataclass(frozen=True)
+class Selection:
+    """Which images a list is to have: those that meet all conditions.
+
+    :ivar missing: a site wants them, and lacks them
+    :ivar site: they are whole there; with ``missing``, they are missing there
+    """
+
+    missing: bool = False
+    site: str | None = None
+    policy: str | None = None
+    at_risk: bool = False
+
+    def has(self, image: ImageSummary) -> bool:
+        sites = image.missing_at if self.missing else image.whole_at
+        return (
+            (bool(sites) or not self.missing)
+            and self.site in (None, *sites)
+            and self.policy in (None, image.policy)
+            and (image.at_risk or not self.at_risk)
+        )
+
+
+class Summarizer:
+    """Sums up images, by the sites that take part when it is made.
 
     :param known: sites that may have no record yet
+    :ivar sites: those that take part -> their nodes
     """
-    sites = places.members(records, known).keys()
-    gone = membership.retired_sites(records.list('site'))
-    whole = places.whole_at(records)
-    # Few have any, and each would be one more read.
-    staged = {
-        record.id
-        for record in records.list('placement')
-        if decisions.requests_in(record)
-    }
-    for record in records.list('image'):
-        bits = image_bits(record)
-        if bits.deleted or not (bits.manifests or bits.files or bits.own):
-            continue
-        here = whole.get(bits.image, frozenset[str]()) - gone
-        yield ImageSummary(
+
+    def __init__(self, records: RecordReader, known: Iterable[str]):
+        self._records = records
+        self.sites = places.members(records, known)
+        self._gone = membership.retired_sites(records.list('site'))
+
+    def one(self, image: Record) -> ImageSummary | None:
+        """Return one image, and read no other; None: it has no bits."""
+        bits = image_bits(image)
+        if not _has_bits(bits):
+            return None
+        return self._summary(bits, self._holders(bits, is_whole), True)
+
+    def all(self) -> Iterator[ImageSummary]:
+        """Yield the images that have bits."""
+        whole = places.whole_at(self._records)
+        # Few have any, and each would be one more read.
+        staged = {
+            record.id
+            for record in self._records.list('placement')
+            if decisions.requests_in(record)
+        }
+        for bits in map(image_bits, self._records.list('image')):
+            if _has_bits(bits):
+                here = whole.get(bits.image, frozenset[str]()) - self._gone
+                yield self._summary(bits, here, bits.image in staged)
+
+    def _holders(
+        self, bits: ImageBits, counts: Callable[[Holding], bool]
+    ) -> set[str]:
+        nodes = [node for its in self.sites.values() for node in its]
+        return {
+            told.holding['site']
+            for told in copies.of_image(self._records, bits, nodes)
+            if counts(told.holding)
+        }
+
+    def _summary(
+        self, bits: ImageBits, here: Set[str], staged: bool
+    ) -> ImageSummary:
+        whole = {*here, *(each.site for each in bits.own)} - self._gone
+        count, name = len(whole), bits.properties.get('geo_policy')
+        placement = decisions.Placement(self._records, bits, staged)
+        if name == policy.SPREAD and (spread := placement.spread):
+            good = self._holders(bits, is_good)
+            count = max(count, spread.each - len({*spread.sites} - good))
+            here = here | {site for site in good if placement.at(site).share}
+        return ImageSummary(
             bits.image,
             bits.name,
             bits.size,
             bits.home,
-            bits.properties.get('geo_policy', 'on-demand'),
-            tuple(sorted(here | {each.site for each in bits.own} - gone)),
+            name or policy.DEFAULT_POLICY,
+            tuple(sorted(whole)),
             tuple(
                 places.missing_at(
-                    records, bits, here, sites, bits.image in staged
+                    self._records, bits, here, self.sites, staged
                 )
             ),
+            bits.ready and count < _safe_copies(bits),
         )
+
+
+def _has_bits(bits: ImageBits) -> bool:
+    return not bits.deleted and bool(bits.manifests or bits.files or bits.own)
+
+
+def _safe_copies(bits: ImageBits) -> int:
+    asked = bits.properties.get('geo_copies') if bits.asks_for_copies else None
+    return max(policy.DEFAULT_COPIES, policy.copies_of(asked) or 0)
+
+
+_ALL = Selection()
+
+
+def summaries(
+    records: RecordReader, known: Iterable[str], wanted: Selection = _ALL
+) -> Iterator[ImageSummary]:
+    """Return the images that have bits.
+
+    :param known: sites that may have no record yet
+    :raises ConfigurationInvalid: the selection's site does not take part
+    """
+    summarizer = Summarizer(records, known)
+    if wanted.site is not None and wanted.site not in summarizer.sites:
+        raise errors.ConfigurationInvalid(
+            f'no site {wanted.site} takes part; there are '
+            f'{", ".join(sorted(summarizer.sites))}'
+        )
+    return filter(wanted.has, summarizer.all())

@@ -123,7 +123,7 @@ def _create(
 
     values = shown(record)
     columns = image_fields.image_columns(record.id, values)
-    context = RequestContext(is_admin=True)
+    context = RequestContext(is_admin=True, overwrite=False)
     calls: Any = data_api
     calls.image_create(
         context,

@@ -4,4 +4,5 @@
 - ``config_source``: through which stock Glance loads us
 - ``geo_store``, ``ipfs_store``: drivers of glance_store; ``signed_store``:
   what they have in common
+- ``geo_api``: the filter for the paste pipeline of glance-api
 """

@@ -8,6 +8,7 @@ the words for users.
 from __future__ import annotations
 
 import logging
+import sqlite3
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any
@@ -49,6 +50,10 @@ _CHANGING: Answers = {
     errors.LocationInvalid: exceptions.BadStoreUri,
     Exception: _unavailable,
 }
+# Glance would show the text of a ValueError to whoever uploads, and give no
+# answer of its own to whoever reads. Its own errors, which come from an
+# upload's body, must pass.
+_UNFORESEEN = (ValueError, RuntimeError, sqlite3.Error)
 
 
 def _elsewhere_error(parsed: Elsewhere) -> errors.BitsElsewhere:
@@ -167,16 +172,13 @@ class SignedStore(driver.Store):
         work = f'{what} image {image}'
         try:
             yield
-        except (errors.GeoError, OSError) as error:
+        except (errors.GeoError, OSError, *_UNFORESEEN) as error:
             text = telling.told(
                 error, self.conf[options.GROUP].site_name, image
             )
             if text != str(error):
                 INCIDENTS.failed(
-                    work,
-                    error
-                    if isinstance(error, errors.GeoError)
-                    else str(error),
+                    work, str(error) if isinstance(error, OSError) else error
                 )
             raise next(
                 made

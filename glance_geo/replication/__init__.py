@@ -4,7 +4,8 @@
 - ``agent`` starts and stops the parts: ``contacts``, whom it talks to;
   ``exchange``, of records; ``transfers``, of image bits; ``storage``, which
   keeps them
-- ``status``, ``metrics``: how it fares, for people and for Prometheus
+- ``status``: how it fares; ``monitoring``: the same for Prometheus, load
+  balancers and browsers
 - ``nodes``: this node among those of its site; ``site_work``: what the one
   that leads does
 - ``worker``: what is done again and again; ``worker_pool``: by threads that

@@ -8,12 +8,13 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+from glance_geo.core import health
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.nodes import SiteNodes
 from glance_geo.core.interfaces.records import RecordLog
 from glance_geo.core.records.record import Context
 from glance_geo.core.topology import Address
-from glance_geo.replication import metrics, status
+from glance_geo.replication import status
 from glance_geo.replication.api.actions import Actions
 from glance_geo.replication.api.giving import Giving
 from glance_geo.replication.api.listeners import (
@@ -22,6 +23,7 @@ from glance_geo.replication.api.listeners import (
     Serving,
     serve_local,
     serve_metrics,
+    serve_page,
     serve_peers,
 )
 from glance_geo.replication.api.peers import PeerServer
@@ -37,6 +39,7 @@ from glance_geo.replication.holding import (
 from glance_geo.replication.holding.chunks import ARRIVED, HoldingRules
 from glance_geo.replication.holding.swarm import Swarm
 from glance_geo.replication.keys.credentials import Credentials
+from glance_geo.replication.monitoring.monitor import Monitor
 from glance_geo.replication.peers.client import PeerClient
 from glance_geo.replication.peers.expiry import Expiry
 from glance_geo.replication.peers.limits import Limits
@@ -116,6 +119,10 @@ class Agent:
             free,
         )
         self.chunks = self.storage.chunks
+        self.monitor = Monitor(
+            site, log, self.status, self.storage.underway.holdings
+        )
+        self.storage.follower.noted = self.monitor.catalogue.note
         self._forgetting = Worker(
             'tombstones', self._forget, first=intervals.tombstones
         )
@@ -187,6 +194,11 @@ class Agent:
                     hearsay.answer, self.syncs.ask
                 ),
                 '/transfers': traffic.state,
+                '/links': self.exchange.links,
+                '/events': storage.events.answer,
+                '/pulls': storage.underway.pulls,
+                '/retry': storage.underway.retry,
+                '/evict': self.chunks.evict,
                 '/pause': traffic.pause,
                 '/resume': traffic.resume,
             },
@@ -210,6 +222,7 @@ class Agent:
         timeout: float,
         limits: Limits = LIMITS,
         metrics_listen: tuple[str, int] | None = None,
+        status_listen: tuple[str, int] | None = None,
     ) -> None:
         """Begin to serve and to work.
 
@@ -234,12 +247,18 @@ class Agent:
         )
         if metrics_listen is not None:
             self._serving['metrics'] = serve_metrics(
-                metrics.application(self.status), metrics_listen, limits
+                self.monitor.metrics(), metrics_listen, limits
+            )
+        if status_listen is not None:
+            self._serving['page'] = serve_page(
+                self.monitor.page(status_listen[0]), status_listen, limits
             )
         self._hints = HintListener(
             hint_path(agent_socket),
             self.exchange.written,
-            self.storage.reads.take,
+            lambda told: (
+                self.storage.reads.take(told) or self.monitor.take(told)
+            ),
         )
         self.contacts.standing.marker = Path(retired_path(agent_socket))
         self.contacts.standing.mark()
@@ -274,6 +293,7 @@ class Agent:
             serving.stop()
         if self._hints is not None:
             self._hints.stop()
+        self.monitor.stop()
         self.exchange.stop()
         self.storage.stop()
         self.transfers.close()
@@ -298,6 +318,7 @@ class Agent:
         self.contacts.standing.mark()
         self.transfers.traffic.look()
         self.peer_server.refusals.log_ended()
+        self.monitor.catalogue.review()
         self.storage.own_stores.tidy()
         self.exchange.site_work.once()
         if self.storage.departure.progress is None:
@@ -344,7 +365,7 @@ class Agent:
     def status(self) -> dict[str, Any]:
         """Return what ``glance-geo status`` shows."""
         shown = self._credentials
-        return {
+        found = {
             'site': self.site,
             'node': self.node,
             'uptime_seconds': int(time.monotonic() - self._began),
@@ -354,11 +375,14 @@ class Agent:
             **self.exchange.status(),
             **self.transfers.status(),
             **self.storage.status(),
+            **self.monitor.status(),
             'refused_calls': self.peer_server.refusals.state(),
             'chunks_sent': self.peer_server.chunks_sent,
             'serving': {
                 name: serving.state()
-                for name, serving in self._serving.items()
+                for name, serving in list(self._serving.items())
             },
             'workers': [worker.status() for worker in self.workers],
         }
+        state = health.readiness(health.findings(found))
+        return {**found, 'health': state.value}

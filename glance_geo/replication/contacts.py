@@ -112,5 +112,6 @@ class Contacts:
         """Return what ``glance-geo status`` shows of them."""
         return {
             'nodes': status.of_nodes(self._own_nodes()),
+            'release': self.standing.release,
             'let_in': dict(self.admission.sites()),
         }

@@ -181,6 +181,21 @@ class SiteExchange:
             *self._feed.workers,
         ]
 
+    def links(self, asked: dict[str, Any]) -> dict[str, Any]:
+        """Tell of the ``peers`` alone, which costs less than a status; with
+        ``backlog``, also how many writes they lack."""
+        mine = self._log.vector() if asked['backlog'] else None
+        return {
+            'peers': [
+                {
+                    **sync.status(),
+                    **self.reach.status(sync),
+                    **({} if mine is None else sync.backlog(mine)),
+                }
+                for _, sync in sorted(self.syncs.items())
+            ]
+        }
+
     def status(self) -> dict[str, Any]:
         """Return what ``glance-geo status`` shows of it."""
         return {

@@ -19,6 +19,7 @@ from glance_geo.replication.holding.chunks import ChunkHolder, HoldingRules
 from glance_geo.replication.holding.coordinating import Coordinator
 from glance_geo.replication.holding.deciding import Decider
 from glance_geo.replication.holding.departure import Departure
+from glance_geo.replication.holding.events import Events
 from glance_geo.replication.holding.eviction import Evictor
 from glance_geo.replication.holding.follower import ImageFollower
 from glance_geo.replication.holding.gatherer import Gatherer
@@ -115,7 +116,8 @@ class Storage:
         contacts.standing.free = lambda: store.room().copies
         self.chunks.puller.queue.first = self.stager.first
         self.chunks.puller.is_staged = self.stager.is_staged
-        self.follower = ImageFollower(
+        self.events = Events(exchange.syncs, lambda: self.follower.has_begun)
+        self.follower: ImageFollower = ImageFollower(
             log,
             [
                 self.own_stores,
@@ -128,6 +130,7 @@ class Storage:
                 self.stager,
                 self.copies,
                 StrayDecisions(coordinator),
+                self.events,
             ],
             Gatherer(log, node),
         )

@@ -4,7 +4,7 @@
 import dataclasses
 from typing import Any
 
-from glance_geo.core import errors
+from glance_geo.core import errors, headway
 from glance_geo.core.interfaces.records import RecordLog
 from glance_geo.replication.holding.chunks import ChunkHolder
 from glance_geo.replication.holding.departure import Departure
@@ -43,7 +43,9 @@ class Actions:
         self._swarm = swarm
         self._departure = departure
         self._reach = reach
+        self._steps: dict[str, headway.Step] = {}
         self._actions = {
+            '/headway': self._headway,
             '/sync': self._sync,
             '/audit': self._audit,
             '/collect': self._collect,
@@ -64,7 +66,14 @@ class Actions:
         """
         if path not in self._actions:
             raise errors.PeerMisbehaved(f'no call {path}')
-        return self._actions[path]()
+        try:
+            with headway.watched(lambda at: self._steps.update({path: at})):
+                return self._actions[path]()
+        finally:
+            self._steps.pop(path, None)
+
+    def _headway(self) -> dict[str, Any]:
+        return dict(self._steps)
 
     def _sync(self) -> dict[str, Any]:
         self._location_keys.announce()

@@ -52,10 +52,16 @@ def environ(
     return found
 
 
+class Live:
+    """A body that is sent as it happens. It never blocks: it yields an empty
+    piece while there is nothing to send, and is asked again a moment later."""
+
+
 class Answer:
     """What an application answers. Each step is work for a lane.
 
     :ivar first: the first piece of the body
+    :ivar is_live: whether the body is ``Live``
     :ivar is_whole: whether no piece follows those that were taken
     """
 
@@ -65,6 +71,7 @@ class Answer:
         self._said: tuple[str, list[tuple[str, str]]] | None = None
         self.is_whole = False
         self._items = application(called_with, self._start)
+        self.is_live = isinstance(self._items, Live)
         self._pieces: Iterator[bytes] = iter(self._items)
         try:
             self.first = self.more()
@@ -101,7 +108,7 @@ class Answer:
         for part in self._pieces:
             parts.append(part)
             length += len(part)
-            if length >= _PIECE:
+            if length >= _PIECE or self.is_live:
                 break
         else:
             self.is_whole = True

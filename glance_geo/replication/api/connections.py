@@ -35,6 +35,7 @@ _DROPPED_MAXIMUM = 2 * wire.REQUEST_MAXIMUM
 # Steps in which a peer's pace is seen: at the least rate one has to pass
 # within the grace.
 SLICE = 16 * 1024
+_LIVE_SECONDS = 0.25
 _DISCARD = struct.pack('ii', 1, 0)
 
 
@@ -363,6 +364,8 @@ class _Exchange(httputil.HTTPMessageDelegate):
                 break
             # While the next is made, nobody is waited for.
             watch.end()
+            if answer.is_live:
+                await self._pause(_LIVE_SECONDS)
             piece = await self._work(answer.more)
             watch.resume()
         watch.end()
@@ -373,11 +376,14 @@ class _Exchange(httputil.HTTPMessageDelegate):
         while seconds := answer.wait(len(part)):
             # Whoever takes the answer is not to blame for that.
             self._connection.watch.end()
-            await asyncio.wait({self._connection.ended}, timeout=seconds)
-            if self._connection.ended.done():
-                raise iostream.StreamClosedError
+            await self._pause(seconds)
             self._connection.watch.resume()
         await self._taken(self._http.write(part), len(part))
+
+    async def _pause(self, seconds: float) -> None:
+        await asyncio.wait({self._connection.ended}, timeout=seconds)
+        if self._connection.ended.done():
+            raise iostream.StreamClosedError
 
     async def _taken(self, written: asyncio.Future[Any], length: int) -> None:
         """Wait until something was taken.

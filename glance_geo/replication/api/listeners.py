@@ -31,6 +31,7 @@ _BACKLOG = 1024
 _CLAIM_THREADS = 16
 _WORK_THREADS = 4
 _TELL_THREADS = 4
+_PAGE_CONNECTIONS = 128
 
 
 class Serving:
@@ -209,17 +210,45 @@ def serve_metrics(
 
     :raises ConfigurationInvalid: the address can't be bound
     """
-    lane = Lane('metrics', _TELL_THREADS)
+    return _serve_openly(
+        'metrics', application, _listen('metrics_listen', address), limits
+    )
+
+
+def serve_page(
+    application: Any, address: tuple[str, int], limits: Limits = LIMITS
+) -> Serving:
+    """Serve the status page to whoever asks.
+
+    :raises ConfigurationInvalid: the address can't be bound
+    """
+    # Behind a proxy all browsers have one address, so the bound of an address
+    # is that of all.
+    limits = dataclasses.replace(
+        limits,
+        handshakes_per_address=_PAGE_CONNECTIONS,
+        connections=_PAGE_CONNECTIONS,
+    )
+    return _serve_openly(
+        'page', application, _listen('status_listen', address), limits
+    )
+
+
+def _serve_openly(
+    name: str, application: Any, listener: socket.socket, limits: Limits
+) -> Serving:
+    """Serve without TLS. Health checks wait for no other request."""
+    lane, checks = Lane(name, _TELL_THREADS), Lane('healthz', 1)
     return Serving(
         Service(
-            'metrics',
+            name,
             application,
-            lambda path: Route(lane, 0),
+            lambda path: Route(checks if path == '/healthz' else lane, 0),
             limits,
             idle=limits.request_timeout,
         ),
-        _listen('metrics_listen', address),
-        (lane,),
+        listener,
+        (lane, checks),
     )
 
 

@@ -23,4 +23,5 @@
   know; ``gatherer``: many images in one record; ``watching``: how much is
   everywhere at this moment
 - ``holders``, ``sources``, ``places``: where an image is otherwise
+- ``events``: what changed of late
 """

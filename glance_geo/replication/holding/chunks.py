@@ -179,6 +179,13 @@ class ChunkHolder(Holder):
             self.puller.queue.hurry(image)
         return {}
 
+    def evict(self, asked: dict[str, Any]) -> dict[str, Any]:
+        """Give up the copy ``of`` an image, and free its room soon; see
+        ``Evictor.evict_image``."""
+        stored = self._evictor.evict_image(asked['of'])
+        self.upkeep.worker.wake()
+        return {'stored': stored}
+
     # -- following --------------------------------------------------------
     def holding_changed(self, holding: Holding | None) -> None:
         self.puller.holding_changed(holding)

@@ -25,7 +25,7 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.bits import ImageBits, with_manifest
+from glance_geo.core.images.bits import ImageBits, image_bits, with_manifest
 from glance_geo.core.interfaces.chunks import KeptCopy, LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
@@ -207,6 +207,39 @@ class Evictor:
             kept[image] = str(error)
             self.done.blocked = f'image {image}: {error}'
             INCIDENTS.failed(_work(image), error)
+
+    def evict_image(self, image: str) -> int:
+        """Give up the copy of an image, as an operator asks. May be repeated.
+
+        :returns: stored bytes that it took; 0: there was none
+        :raises CopyNeeded: saying why it stays
+        """
+        stays = f'image {image} stays at site {self._site}'
+        # Of two evictions of one copy, the first to end would let this node
+        # promise what the second is giving up.
+        with self._making_room:
+            record = self._log.get('image', image)
+            if record is None:
+                return 0
+            bits = image_bits(record)
+            decision = decisions.decide(self._log, bits, self._site)
+            if bits.home == self._site:
+                raise errors.CopyNeeded(f'{stays}: its home always keeps it')
+            if decision.wanted:
+                raise errors.CopyNeeded(
+                    f'{stays}: it is wanted here ({decision.why}). Change its '
+                    f'placement first, or "glance-geo stage cancel" its pull'
+                )
+            try:
+                return sum(
+                    self.evict(copy)
+                    for copy in self.evictable(bits.names)
+                    if copy.manifest in bits.manifests
+                )
+            except errors.BitsUnavailable as error:
+                raise errors.CopyNeeded(
+                    f'{stays}: {error}. Try again when they have it and answer'
+                ) from error
 
     def evict(self, copy: KeptCopy) -> int:
         """Give a copy up once enough other sites keep theirs.

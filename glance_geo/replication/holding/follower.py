@@ -5,6 +5,7 @@ Everything is derived from the records and from the stores, so a restart
 begins anew.
 """
 
+import functools
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
@@ -57,6 +58,7 @@ class ImageFollower:
 
     :param gatherer: puts what this node holds into pages; None: nobody does
     :ivar worker: does
+    :ivar noted: is shown every record that changed, of whatever kind
     """
 
     def __init__(
@@ -69,6 +71,7 @@ class ImageFollower:
         self._holders = holders
         self._gatherer = gatherer or Gatherer(log, '')
         self._cursor: Context = {}
+        self.noted: Callable[[Record], None] = lambda record: None
         self.worker = Worker('follower', self._work, gather=_GATHER_SECONDS)
 
     @property
@@ -78,6 +81,11 @@ class ImageFollower:
             *(worker for holder in self._holders for worker in holder.workers),
             self.worker,
         ]
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether the records that were there at the start have been shown."""
+        return bool(self._cursor)
 
     def start(self) -> None:
         for holder in self._holders:
@@ -115,6 +123,9 @@ class ImageFollower:
         for record in self._log.newer(self._cursor):
             if not isinstance(record, Record):
                 continue
+            self.worker.attempt(
+                'Noting a record', functools.partial(self.noted, record)
+            )
             if record.kind == 'holding':
                 for holding in self._gatherer.told(record):
                     for holder in self._holders:

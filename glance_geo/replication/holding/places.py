@@ -130,11 +130,7 @@ def _place(
             holding,
             told,
         ),
-        'wanted'
-        if decision.wanted
-        else 'allowed'
-        if decision.allowed
-        else 'refused',
+        decision.verdict,
         policy.why_filled(fill) if fill else decision.why,
         holding=holding,
         told=told,

@@ -8,14 +8,28 @@ it keeps costs an image one copy, for as long as it is waited for.
 
 import threading
 import time
+from typing import NamedTuple
 
 from glance_geo.core.images.holdings import Holding
 from glance_geo.core.images.progress import State
 
-# For so long a site is not chosen again for what did not fit there, and not at
-# all if it brought nothing.
-_UNFIT_SECONDS = 3600.0
+# For so long a site is not chosen again for what did not fit there. A disk may
+# be full for a moment only, so it is short at first, and doubles each time.
+_UNFIT_SECONDS = 30.0
+_UNFIT_MOST_SECONDS = 3600.0
+# For so long a site that brought nothing is not chosen at all.
 _GIVEN_UP_SECONDS = 7 * 86_400.0
+
+
+class _Refusal(NamedTuple):
+    """For how long a site does not get an image.
+
+    :ivar ends: by the monotonic clock
+    :ivar seconds: how long it is in all
+    """
+
+    ends: float = 0.0
+    seconds: float = 0.0
 
 
 class Refusals:
@@ -23,8 +37,8 @@ class Refusals:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        # Image -> site -> until when it does not get that.
-        self._unfit: dict[str, dict[str, float]] = {}
+        # Image -> site -> its last refusal, also if that has ended.
+        self._unfit: dict[str, dict[str, _Refusal]] = {}
         # Site -> until when it gets nothing new.
         self._given_up: dict[str, float] = {}
 
@@ -34,18 +48,26 @@ class Refusals:
         pull = holding.get('pull') or {}
         if pull.get('state') != State.DOES_NOT_FIT or pull.get('fill'):
             return False
-        self._refuse(holding['image'], holding['site'], _UNFIT_SECONDS)
+        with self._lock:
+            sites = self._unfit.setdefault(holding['image'], {})
+            last, now = (
+                sites.get(holding['site'], _Refusal()),
+                time.monotonic(),
+            )
+            if last.ends <= now:
+                seconds = min(
+                    2 * last.seconds or _UNFIT_SECONDS, _UNFIT_MOST_SECONDS
+                )
+                sites[holding['site']] = _Refusal(now + seconds, seconds)
         return True
 
     def give_up(self, image: str, site: str) -> None:
         """A site did not bring an image, and had all the time for it."""
-        self._refuse(image, site, _GIVEN_UP_SECONDS)
-        self._given_up[site] = time.monotonic() + _GIVEN_UP_SECONDS
-
-    def _refuse(self, image: str, site: str, seconds: float) -> None:
+        ends = time.monotonic() + _GIVEN_UP_SECONDS
         with self._lock:
             sites = self._unfit.setdefault(image, {})
-            sites[site] = max(sites.get(site, 0.0), time.monotonic() + seconds)
+            sites[site] = _Refusal(ends, _GIVEN_UP_SECONDS)
+            self._given_up[site] = ends
 
     def forget(self, image: str) -> None:
         """No sites are chosen for an image any more."""
@@ -57,7 +79,7 @@ class Refusals:
         with self._lock:
             sites, now = self._unfit.get(image, {}), time.monotonic()
             return frozenset(
-                site for site, ends in sites.items() if ends > now
+                site for site, its in sites.items() if its.ends > now
             )
 
     def of_all(self, site: str) -> bool:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Whether an image may be read here, and whom its bits are asked of."""
 
-from glance_geo.core import decisions, errors
+from glance_geo.core import decisions, errors, telling
 from glance_geo.core.images.bits import ImageBits, chunk_project, with_manifest
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.interfaces.sources import Candidate
@@ -42,10 +42,7 @@ class Sources:
         bits = self._bits(image, manifest)
         decision = decisions.decide(self._log, bits, self._site, staged=False)
         if not decision.allowed:
-            raise errors.BitsElsewhere.to_all(
-                f'image {image} can not be read at site {self._site}: '
-                f'{decision.why}'
-            )
+            raise telling.not_readable(image, self._site, decision.why)
         return chunk_project(bits, self._site_wide)
 
     def tenant(self, image: str, manifest: bytes) -> str:

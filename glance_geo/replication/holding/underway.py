@@ -2,9 +2,10 @@
 """What is on its way to a node, as its status tells it."""
 
 import collections
+import heapq
 import itertools
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from glance_geo.core import decisions
@@ -24,6 +25,7 @@ from glance_geo.replication.transfer.movements import Movements
 _TOLD = 100
 # What fails for less long may be a link that was cut.
 _LONG_SECONDS = 900
+_STUCK = (State.FAILED, State.DOES_NOT_FIT)
 
 
 class Underway:
@@ -88,6 +90,47 @@ class Underway:
             ),
         }
 
+    def _attempts(self, failed: bool) -> dict[str, Attempt]:
+        found = {
+            **self._chunks.filler.attempts.states(),
+            **self._swarm.attempts(),
+            **self._chunks.puller.attempts.states(),
+        }
+        return {
+            image: its
+            for image, its in found.items()
+            if not failed or its.state in _STUCK
+        }
+
+    def pulls(self, asked: Mapping[str, Any]) -> dict[str, Any]:
+        """Tell of up to ``limit`` images whose ids come ``after`` one: of all
+        that were tried, or of those that ``failed``."""
+        found = self._attempts(asked['failed'])
+        images = heapq.nsmallest(
+            asked['limit'], (each for each in found if each > asked['after'])
+        )
+        told = self._told(images, found)
+        return {
+            'pulls': [
+                {
+                    **told.get(image, {}),
+                    'image': image,
+                    'state': str(found[image].state),
+                    'error': found[image].error,
+                }
+                for image in images
+            ]
+        }
+
+    def retry(self, asked: Mapping[str, Any]) -> dict[str, Any]:
+        """Try again now what failed, ``of`` one image or (None) of all. May be
+        repeated."""
+        image, failed = asked['of'], self._attempts(failed=True)
+        self._chunks.puller.queue.hurry(image, at_once=True)
+        self._chunks.filler.queue.hurry(image, at_once=True)
+        self._swarm.hurry()
+        return {'retried': sum(image in (None, each) for each in failed)}
+
     def _late(self) -> int:
         """Return how many images will not be here when they should be, as far
         as can be told: of the first hundred that are to come."""
@@ -127,8 +170,13 @@ class Underway:
                 image,
             ),
         )
+        return self._told(first[:_TOLD], found)
+
+    def _told(
+        self, images: Iterable[str], found: Mapping[str, Attempt]
+    ) -> dict[str, Any]:
         told = {}
-        for image in first[:_TOLD]:
+        for image in images:
             record = self._log.get('image', image)
             if record is None:
                 continue

@@ -135,6 +135,9 @@ class _Link(httpcore.NetworkStream):
     def _send(self, timeout: float | None) -> None:
         left, self._unsent = memoryview(self._unsent), b''
         while left:
+            # A thread that waits for a processor after sending would take a
+            # far site for a near one.
+            self._turn.sent = time.monotonic()
             sent = self._wait(
                 self._turn.asking,
                 timeout,
@@ -143,7 +146,6 @@ class _Link(httpcore.NetworkStream):
                 (httpcore.WriteTimeout, httpcore.WriteError),
             )
             left = left[sent:]
-        self._turn.sent = time.monotonic()
 
     def close(self) -> None:
         self._socket.close()

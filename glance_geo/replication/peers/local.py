@@ -20,6 +20,7 @@ import webob.dec
 from glance_geo import logs
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import ChunkSource, Reading
+from glance_geo.core.sql_events import SQLEvent
 from glance_geo.core.transfer.purpose import Purpose
 from glance_geo.replication.peers import wire
 from glance_geo.replication.peers.kept_connections import KeptConnections
@@ -61,9 +62,16 @@ class LocalAgent:
 
     :param patience: seconds for which a read that has begun waits for an agent
         that does not run, as while it is started again
+    :param timeout: seconds for which an answer is waited for
     """
 
-    def __init__(self, agent_socket: str, patience: float = 30.0):
+    def __init__(
+        self,
+        agent_socket: str,
+        patience: float = 30.0,
+        timeout: float = _ANSWER_SECONDS,
+    ):
+        self._timeout = timeout
         self._path = agent_socket
         self._patience = patience
         self._pid = 0
@@ -82,9 +90,7 @@ class LocalAgent:
                 base_url='http://agent',
                 trust_env=False,
                 transport=KeptConnections(self._transport),
-                timeout=httpx.Timeout(
-                    _ANSWER_SECONDS, connect=_CONNECT_SECONDS
-                ),
+                timeout=httpx.Timeout(self._timeout, connect=_CONNECT_SECONDS),
             )
             self._hints = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
             self._hints.setblocking(False)
@@ -101,6 +107,11 @@ class LocalAgent:
         """
         # One of the release before takes it for a hint.
         self._send(reads.packed(here, missing))
+
+    def sql_event(self, event: SQLEvent) -> None:
+        """Have a trouble with the database counted; never blocks, never
+        fails."""
+        self._send(event.encode())
 
     def _send(self, datagram: bytes) -> None:
         self._after_fork()
@@ -158,11 +169,13 @@ class LocalAgent:
         self, path: str, document: dict[str, Any], patience: float
     ) -> Any:
         """Call the agent, again for some seconds if none answers."""
-        until = time.monotonic() + patience
+        until = float('inf')
         while True:
             try:
                 return self.call(path, document)
             except errors.AgentAbsent:
+                # The agent may have worked on the call for long when it ended.
+                until = min(until, time.monotonic() + patience)
                 if time.monotonic() >= until:
                     raise
             time.sleep(_AGAIN_SECONDS)

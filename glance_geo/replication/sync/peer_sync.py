@@ -10,7 +10,8 @@ from typing import Any
 from glance_geo import logs
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import RecordLog
-from glance_geo.core.records.record import Context, includes
+from glance_geo.core.records import vectors
+from glance_geo.core.records.record import Context, includes, join
 from glance_geo.core.silence import GRACE_SECONDS, Silence
 from glance_geo.replication.peers.client import PeerClient
 from glance_geo.replication.sync import hints, membership
@@ -302,12 +303,29 @@ class PeerSync:
             return None
         return max(0.0, self._due - time.monotonic())
 
+    def backlog(self, mine: Context) -> dict[str, int]:
+        """Return how many writes either side lacks, by what the peer said
+        last; nothing of one that is not asked regularly.
+
+        :param mine: this site's vector
+        """
+        if self._log.replicates or not (self.is_partner or self.is_silent):
+            return {}
+        if self.peer.vector is None and self.shown is None:
+            return {}
+        theirs = join(self.peer.vector or {}, self.shown or {})
+        return {
+            'writes_to_send': vectors.lead(mine, theirs),
+            'writes_to_receive': vectors.lead(theirs, mine),
+        }
+
     def status(self) -> dict[str, Any]:
         """Return what a status tells of the peer."""
         peer = self.peer
         return {
             'site': peer.site,
             'address': peer.address,
+            'partner': self.is_partner,
             'reachable': self.reachable,
             'error': self.error or peer.last_error,
             'rtt_ms': _ms(peer.rtt),

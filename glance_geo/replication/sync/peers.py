@@ -17,7 +17,7 @@ from collections.abc import (
 )
 from typing import Any
 
-from glance_geo.core import errors, overlay
+from glance_geo.core import errors, headway, overlay
 from glance_geo.core.interfaces.records import RecordLog
 from glance_geo.core.records.record import Context
 from glance_geo.core.silence import GRACE_SECONDS
@@ -317,7 +317,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
         """
         found: dict[str, Any] = {}
         began = time.monotonic()
-        for site, sync in self.items():
+        for site, sync in headway.counted('sites', self.items()):
             try:
                 if sync.upkeep.audit(began):
                     self._news(sync)

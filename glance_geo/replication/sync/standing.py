@@ -39,6 +39,7 @@ class Standing:
     :param nodes: returns the nodes of this site; the record names them if
         there are several, and this one as the releases before knew it
     :ivar peers: the sites that it lets in
+    :ivar release: the one that runs here; None: not known
     :ivar zone: the one that it is in; '': none
     :ivar free: returns how many bytes of copies it takes
     :ivar marker: the file by which glance-api knows; None: not yet
@@ -60,7 +61,7 @@ class Standing:
         self._node = node
         self._log = log
         self._address = address
-        self._release = release()
+        self.release = release()
         self._told: Address | None = None
         self.peers = peers
         self.zone = ''
@@ -90,7 +91,7 @@ class Standing:
             'reads': codec.VERSION,
             'pages': True,
             'peers': sorted({*named, *invited}),
-            **({} if self._release is None else {'release': self._release}),
+            **({} if self.release is None else {'release': self.release}),
             **({} if address is None else {'address': str(address)}),
             **({'zone': self.zone} if self.zone else {}),
             'free': room.told(self.free(), _free(stated)),

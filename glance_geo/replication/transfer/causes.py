@@ -6,12 +6,15 @@ from collections.abc import Iterable
 from glance_geo.core import errors
 
 _FAILURES = {
+    errors.TransferPaused: 'is not asked: the operator paused the transfer',
     errors.Unreachable: 'is unreachable',
     errors.PeerRefused: 'refuses',
     errors.PeerMisbehaved: 'answers wrongly',
 }
 """What a provider's errors come to, in few words."""
 FAILURES = tuple(_FAILURES)
+# Users are told of so many of those who were asked.
+_NAMED = 5
 
 
 def unavailable(
@@ -38,6 +41,8 @@ def unavailable(
             'fails',
         )
         brief.append(f'{label} {said}')
+    if len(brief) > _NAMED:
+        brief[_NAMED:] = [f'and {len(brief) - _NAMED} more']
     nobody = 'no other site is configured'
     return errors.BitsUnavailable(
         f'image {image}: {count} chunks are not at this site and could not be '

@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the HTTP API needs of the site at which it answers."""
+
+import functools
+
+from oslo_config import cfg
+
+from glance_geo.assembly import local, metadata, stores
+from glance_geo.conf import options
+from glance_geo.core import errors
+from glance_geo.replication.peers.local import LocalAgent
+from glance_geo.rest.calls import Site
+
+# An agent that hangs must not keep glance-api's threads from serving images.
+_ANSWER_SECONDS = 10.0
+_EVICTION_SECONDS = 120.0
+
+
+def site(conf: cfg.ConfigOpts) -> Site:
+    """Return this process's site, opened if need be.
+
+    :raises ConfigurationInvalid: this Glance is no site of a cloud
+    """
+    if options.GROUP not in conf.config_source:
+        raise errors.ConfigurationInvalid(
+            '[DEFAULT] config_source does not name glance_geo'
+        )
+    records, group = metadata.records(conf), conf[options.GROUP]
+    is_sql = group.metadata_backend == options.SQL
+    return Site(
+        group.site_name,
+        local.known_sites(conf),
+        records,
+        LocalAgent(group.agent_socket, timeout=_ANSWER_SECONDS),
+        LocalAgent(group.agent_socket, timeout=_EVICTION_SECONDS),
+        None if is_sql else metadata.installed_data_api(conf),
+        group.geo_trash_days,
+        functools.partial(stores.keep_beside, conf),
+    )

@@ -1,0 +1,18 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The paste filter that serves ``/v2/geo``: ``egg:glance_geo#geo``."""
+
+from collections.abc import Callable
+from typing import Any
+
+from oslo_config import cfg
+
+from glance_geo.assembly import rest
+from glance_geo.rest.middleware import GeoMiddleware
+
+
+def filter_factory(
+    global_conf: dict[str, str], **local_conf: str
+) -> Callable[[Any], GeoMiddleware]:
+    """Return the filter. It belongs after ``context`` in the pipeline, has no
+    options, and opens nothing before its first request."""
+    return lambda glance: GeoMiddleware(glance, lambda: rest.site(cfg.CONF))

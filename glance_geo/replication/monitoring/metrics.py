@@ -1,0 +1,57 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The agent's status as Prometheus metrics; ``families`` lists them."""
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from prometheus_client import (
+    CollectorRegistry,
+    ProcessCollector,
+    make_wsgi_app,
+)
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    Metric,
+)
+
+from glance_geo.core import errors
+from glance_geo.core.health import Readiness
+from glance_geo.replication.monitoring import families
+
+
+class StatusCollector:
+    """Turns a status into metrics when somebody asks.
+
+    :param status: raises GeoError if there is none
+    :param site: which is then said to be failing
+    """
+
+    def __init__(self, status: Callable[[], dict[str, Any]], site: str = ''):
+        self._status = status
+        self._site = site
+
+    def collect(self) -> Iterator[Metric]:
+        try:
+            status = self._status()
+        except errors.GeoError:
+            status = {'site': self._site, 'health': Readiness.FAILING}
+        for family in families.ALL:
+            kind = (
+                CounterMetricFamily if family.is_counter else GaugeMetricFamily
+            )
+            metric = kind(
+                family.full_name, family.text, labels=['site', *family.labels]
+            )
+            for labels, value in family.samples(status):
+                metric.add_metric([status['site'], *labels], value)
+            yield metric
+
+
+def application(status: Callable[[], dict[str, Any]], site: str = '') -> Any:
+    """Return the WSGI application that tells a status as metrics; see
+    ``StatusCollector``."""
+    registry = CollectorRegistry(auto_describe=False)
+    registry.register(StatusCollector(status, site))
+    ProcessCollector(namespace='glance_geo', registry=registry)
+    return make_wsgi_app(registry)

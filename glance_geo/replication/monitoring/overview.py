@@ -1,0 +1,67 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the status page shows of an agent's status: pure functions."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from glance_geo.core import health
+
+_ALARMS = 50
+_STORE = ('used_bytes', 'free_bytes')
+_LINK = ('partner', 'rtt_ms', 'estimated_rtt_ms', 'error', 'reached_by')
+_ALL = ''
+
+Status = Mapping[str, Any]
+
+
+def of(status: Status, zones: Mapping[str, str]) -> dict[str, Any]:
+    """Return the overview.
+
+    :param zones: site -> its zone
+    """
+    found, transfers = health.findings(status), status['transfers']
+    paused = {
+        its['name'] for its in transfers['paused'] if its['kind'] == 'site'
+    }
+    return {
+        'site': status['site'],
+        'node': status['node'],
+        'release': status['release'],
+        'uptime_seconds': status['uptime_seconds'],
+        'health': health.readiness(found),
+        'alarm_count': len(found),
+        'alarms': [
+            {'level': its.level.name.lower(), 'text': its.text}
+            for its in found[:_ALARMS]
+        ],
+        'budget': transfers['fetched']['rates'].get(_ALL),
+        'store': {name: status['store'][name] for name in _STORE},
+        'lacking': status['missing_copies']['images'],
+        'conflict_count': status['conflicts'],
+        'workers': status['workers'],
+        'links': [
+            {
+                **_link(status, peer),
+                'zone': zones.get(peer['site'], ''),
+                'paused': not paused.isdisjoint((_ALL, peer['site'])),
+            }
+            for peer in status['peers']
+            if not peer['retired']
+        ],
+    }
+
+
+def _link(status: Status, peer: Status) -> dict[str, Any]:
+    site, transfers = peer['site'], status['transfers']
+    return {
+        'site': site,
+        'state': peer['state'] or 'untried',
+        'leaving': site in status['leaving'],
+        'synced': peer['last_sync_seconds_ago'],
+        'budget': transfers['fetched']['rates'].get(site),
+        **{name: peer[name] for name in _LINK},
+        **{
+            way: sum(transfers[way]['bytes'].get(site, {}).values())
+            for way in ('fetched', 'given')
+        },
+    }

@@ -1,0 +1,182 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What several sites changed at the same time: conflicts, and the trash."""
+
+import itertools
+from collections.abc import Iterable, Iterator
+
+from glance_geo.core import errors, units
+from glance_geo.core.records.resolution import shown
+from glance_geo.db.api import DataAPI
+from glance_geo.operations import conflicts, trash
+from glance_geo.rest import policies
+from glance_geo.rest.calls import Call, Document, Routes
+from glance_geo.rest.refusals import Refused, as_conflict
+from glance_geo.rest.schemas import (
+    IMAGE,
+    all_of,
+    array,
+    flag,
+    integer,
+    name,
+    or_null,
+    page,
+    paged,
+    some_of,
+    text,
+    word,
+)
+
+ROUTES = Routes()
+
+_RECORD = {
+    'kind': word('Kind of the record.', *conflicts.KINDS),
+    'id': name('Id of the image, or name of the namespace.'),
+}
+_FIELD = {**_RECORD, 'field': text('The field or property in conflict.')}
+_VALUE = all_of(
+    site=text('Where it was written.'),
+    value={'description': 'What was written.'},
+    written_at=text('When.'),
+    state=word('What became of it.', 'shown', 'kept', 'moved aside'),
+)
+_CHOICES = {
+    'keep': name('Keep the value that was written at this site.'),
+    'keep_shown': flag('Keep the value that is shown.', const=True),
+    'value': {'description': 'Another value; null removes a property.'},
+}
+_TRASHED = all_of(
+    id=IMAGE,
+    name=or_null(text('Its name.')),
+    owner=or_null(text('Id of its project.')),
+    size=or_null(integer('In bytes.')),
+    expires_at=text('When it goes for good.'),
+)
+
+
+def _data_api(call: Call) -> DataAPI:
+    if call.site.data_api is None:
+        raise Refused(
+            501,
+            'All sites of this cloud share one SQL database, so there are no '
+            'conflicts and no trash.',
+        )
+    return call.site.data_api
+
+
+def _grouped(values: Iterable[conflicts.Value]) -> Iterator[Document]:
+    for key, group in itertools.groupby(
+        values, lambda its: (its.kind, its.id, its.field)
+    ):
+        yield {
+            **dict(zip(_FIELD, key, strict=True)),
+            'values': [
+                {
+                    'site': its.site,
+                    'value': its.value,
+                    'written_at': units.moment(its.written * 1000),
+                    'state': its.state,
+                }
+                for its in group
+            ],
+        }
+
+
+@ROUTES.add(
+    'GET /conflicts',
+    policies.GET_CONFLICTS,
+    page(
+        'conflicts',
+        all_of(**_FIELD, values=array('The shown one first.', _VALUE)),
+    ),
+    paged(**_RECORD),
+)
+def list_conflicts(call: Call) -> Document:
+    """List conflicts.
+
+    Without ``id``, each page reads all images of the site.
+    """
+    records, kind = _data_api(call).records, call.query.get('kind')
+    if 'id' in call.query:
+        try:
+            record = conflicts.find(records, kind or 'image', call.query['id'])
+        except errors.ConfigurationInvalid as error:
+            raise Refused(404, f'There is {error}. Check the id.') from error
+        values = conflicts.values_of(record)
+    else:
+        values = conflicts.open_conflicts(records)
+    found = _grouped(its for its in values if kind in (None, its.kind))
+    return call.page('conflicts', found, *_FIELD)
+
+
+@ROUTES.add(
+    'POST /conflicts/resolve',
+    policies.RESOLVE_CONFLICT,
+    all_of(**_FIELD),
+    request={**some_of(**_FIELD, **_CHOICES), 'required': ['id', 'field']},
+)
+def resolve_conflict(call: Call) -> Document:
+    """Resolve a conflict, for all sites.
+
+    Send one of ``keep``, ``keep_shown`` and ``value``. The kind is ``image``
+    by default. The answer is 409 if there is no such conflict (any more).
+    """
+    body = call.body
+    if len(body.keys() & _CHOICES) != 1:
+        raise Refused(400, f'Send exactly one of {", ".join(_CHOICES)}.')
+    named = body.get('kind', 'image'), body['id'], body['field']
+    with as_conflict(call.sees_details):
+        conflicts.resolve(
+            _data_api(call).records,
+            *named,
+            conflicts.Other(body['value'])
+            if 'value' in body
+            else conflicts.Choice(body.get('keep')),
+        )
+    return dict(zip(_FIELD, named, strict=True))
+
+
+@ROUTES.add('GET /trash', policies.GET_TRASH, page('trash', _TRASHED), paged())
+def list_trash(call: Call) -> Document:
+    """List the trash.
+
+    It has the images that one site deleted while another changed them.
+    """
+    found = (
+        {
+            'id': its.id,
+            'name': its.name,
+            'owner': its.owner,
+            'size': its.size,
+            'expires_at': units.moment(int(its.goes_at * 1_000_000)),
+        }
+        for its in trash.trashed(_data_api(call).records, call.site.trash_days)
+    )
+    return call.page('trash', found, 'id')
+
+
+@ROUTES.add(
+    'POST /trash/{id}/restore',
+    policies.RESTORE_TRASH,
+    all_of(
+        id=text('The new id.'),
+        was=text('The old one.'),
+        name=or_null(text('Its name.')),
+    ),
+    request=some_of(),
+)
+def restore_image(call: Call) -> Document:
+    """Restore an image from the trash.
+
+    It comes back private, under a new id. The answer is 409 if it is not in
+    the trash, or was restored before.
+    """
+    site = call.site
+    with as_conflict(call.sees_details):
+        fresh = trash.restore(
+            _data_api(call), call.named, site.trash_days, site.keep
+        )
+    return {
+        'id': fresh.id,
+        'was': call.named,
+        'name': shown(fresh).get('name'),
+    }
