@@ -1,0 +1,7 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The commands that the plugin adds to ``openstack image``.
+
+- ``sites``, ``replicas``, ``placement``, ``conflicts``, ``trash``,
+  ``transfers``: the commands, by what they are about
+- ``base``: what they have in common
+"""

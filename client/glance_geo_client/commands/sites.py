@@ -1,0 +1,37 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Commands on the sites of the cloud."""
+
+from glance_geo_client import api
+from glance_geo_client.commands import base
+
+_COLUMNS = (
+    base.Column('Name', 'name'),
+    base.Column('Zone', 'zone'),
+    base.Column('State', 'state'),
+    base.Column('Local', 'local'),
+    base.Column('RTT', 'rtt_ms', '{:.1f} ms'.format),
+    base.Column('Measured', 'measured'),
+)
+
+
+class ListSite(base.Lister):
+    """List the sites, and how far they are from the one that answers"""
+
+    examples = ('image site list', 'image site list --sort-column RTT')
+
+    def take_action(self, parsed_args):
+        return self.table(_COLUMNS, self.api.items('/geo/sites', 'sites'))
+
+
+class ShowSite(base.ShowOne):
+    """Show a site's zone, state and round-trip time"""
+
+    examples = ('image site show rennes',)
+
+    def add_arguments(self, parser):
+        parser.add_argument('site', metavar='<site>', help='Name of the site')
+
+    def take_action(self, parsed_args):
+        return self.fields(
+            self.api.get(f'/geo/sites/{api.quoted(parsed_args.site)}')
+        )

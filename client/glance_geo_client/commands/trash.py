@@ -1,0 +1,35 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Commands on images whose deletion met a change that it had not seen."""
+
+from glance_geo_client import api, cells
+from glance_geo_client.commands import base
+
+_COLUMNS = (
+    base.Column('ID', 'id'),
+    base.Column('Name', 'name'),
+    base.Column('Project', 'owner'),
+    base.Column('Size', 'size', cells.size),
+    base.Column('Expires At', 'expires_at'),
+)
+
+
+class ListTrash(base.Lister):
+    """List images that one site deleted while another changed them"""
+
+    examples = ('image trash list',)
+
+    def take_action(self, parsed_args):
+        return self.table(_COLUMNS, self.api.items('/geo/trash', 'trash'))
+
+
+class RestoreTrash(base.ShowOne):
+    """Bring an image back from the trash, once, under a new ID"""
+
+    examples = ('image trash restore 7c1d9a52-3f0e-4b8a-9d41-6e2f5a8c0b17',)
+
+    def add_arguments(self, parser):
+        parser.add_argument('id', metavar='<id>', help="The image's old ID")
+
+    def take_action(self, parsed_args):
+        path = f'/geo/trash/{api.quoted(parsed_args.id)}/restore'
+        return self.fields(self.api.call('POST', path, json={}))
