@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 
+from geolab import accounts, keystone
 from geolab.lab import Lab
 from geolab.layout import Stores
 from geolab.measuring import BUSY, measured
@@ -46,7 +47,15 @@ def _parser():
         'site), cockroachdb (a cluster with a node per '
         "site, for Glance's own SQL), or the URL of one "
         'that all sites share, such as riak://host:8087 or '
-        'sql+cockroachdb://… (default: %(default)s)',
+        'sql+cockroachdb://…. With --wan also one at the last site: '
+        'central-redis, central-postgresql, central-mariadb, or central+URL '
+        '(default: %(default)s)',
+    )
+    up.add_argument(
+        '--stock',
+        action='store_true',
+        help='Glance without glance_geo, to compare with; needs a central '
+        'SQL database',
     )
     up.add_argument(
         '--wan',
@@ -56,6 +65,20 @@ def _parser():
         help='a network namespace per site (needs root), links shaped as in '
         'delay=25ms,jitter=2ms,rate=100mbit,loss=0.1%%,queue=100ms, and '
         "cc=cubic for their TCP (default: the machine's congestion control)",
+    )
+    up.add_argument(
+        '--keystone',
+        nargs='?',
+        const=keystone.CENTRAL,
+        choices=keystone.MODES,
+        help='a real Keystone with a region per site, users and unified '
+        'limits: one at the first site (central, the default), or one per '
+        'site',
+    )
+    up.add_argument(
+        '--status-page',
+        action='store_true',
+        help='agents serve their status page and metrics; prints where',
     )
     up.add_argument(
         '--file-store',
@@ -120,7 +143,8 @@ def _parser():
         made = add(name, text)
         made.add_argument('a', metavar='SITE')
         made.add_argument(
-            'role', choices=('glance-api', 'agent', 'redis', 'ipfs')
+            'role',
+            choices=('glance-api', 'agent', 'redis', 'ipfs', 'keystone'),
         )
     join = add('join', 'start another site, which joins by a token')
     join.add_argument('a', metavar='SITE')
@@ -138,6 +162,12 @@ def _parser():
         ),
     ):
         made = add(name, text)
+        made.add_argument(
+            '--user',
+            choices=accounts.USERS,
+            help='as whom openstack acts (labs with --keystone; '
+            'default: admin)',
+        )
         made.add_argument('a', metavar='SITE')
         made.add_argument('argv', nargs=argparse.REMAINDER, metavar='-- CMD …')
     return parser
@@ -161,7 +191,7 @@ def _command(lab, arguments):
             f'{arguments.command}: no command; '
             f'tools/lab {arguments.command} SITE -- CMD …'
         )
-    return lab.command(arguments.a, argv)
+    return lab.command(arguments.a, argv, arguments.user)
 
 
 def _measure(lab, arguments):
@@ -169,6 +199,21 @@ def _measure(lab, arguments):
     with measured(lab) as run:
         done = subprocess.run(command, env=environment, stdout=sys.stderr)
     _show({'status': done.returncode, **run.document()})
+
+
+def _client(lab, site):
+    """Return what to type to run the client at a site."""
+    its = lab.sites[site]
+    if its['keystone']:
+        options = f'--dir {lab.folder} --user alice'
+        return f'tools/lab exec {options} {site} -- openstack'
+    return f'openstack --os-auth-type none --os-endpoint {its["endpoint"]}'
+
+
+def _print_pages(lab):
+    for site, its in lab.sites.items():
+        if page := its['status_page']:
+            print(f'{site:12} status page {page}  metrics {its["metrics"]}')
 
 
 def _run(arguments):
@@ -182,12 +227,13 @@ def _run(arguments):
             _stores(arguments),
             arguments.convert,
             [o.replace('=', ' = ', 1) for o in arguments.option],
+            keystone=arguments.keystone,
+            status_page=arguments.status_page,
+            stock=arguments.stock,
         )
-        for site, its in lab.sites.items():
-            print(
-                f'{site:12} openstack --os-auth-type none --os-endpoint '
-                f'{its["endpoint"]} image list'
-            )
+        for site in lab.sites:
+            print(f'{site:12} {_client(lab, site)} image list')
+        _print_pages(lab)
     elif name == 'down':
         lab.down()
     elif name in ('status', 'bytes', 'traffic'):

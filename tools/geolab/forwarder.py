@@ -17,11 +17,13 @@ import heapq
 import itertools
 import json
 import os
+import resource
 import select
 import socket
 import struct
 import sys
 import time
+import zlib
 from pathlib import Path
 
 from geolab.shaping import Direction, Shape
@@ -36,6 +38,16 @@ _TURN = 32
 # epoll counts in ms: what is due in half of one is as good as due.
 _EARLY = 0.0005
 LONGEST_ANSWER = 1 << 20
+
+
+def packed(message) -> bytes:
+    """Return a message for the control socket, which takes one about a
+    thousand links only when it is compressed."""
+    return zlib.compress(json.dumps(message).encode(), 1)
+
+
+def unpacked(message: bytes):
+    return json.loads(zlib.decompress(message))
 
 
 def open_device(name: str) -> int:
@@ -133,7 +145,7 @@ class Forwarder:
         text = client.recv(LONGEST_ANSWER)
         if not text:
             return
-        for link, site, change in json.loads(text):
+        for link, site, change in unpacked(text):
             way = self._links[link][site]
             way.cut = change.get('cut', way.cut)
             if 'shape' in change:
@@ -151,7 +163,7 @@ class Forwarder:
             for link, ends in self._links.items()
         }
         try:
-            client.send(json.dumps(answer).encode(), socket.MSG_DONTWAIT)
+            client.send(packed(answer), socket.MSG_DONTWAIT)
         except OSError:
             pass  # who asked is gone
 
@@ -162,6 +174,8 @@ def main(plan: str, control: str) -> None:
         os.setpriority(os.PRIO_PROCESS, 0, -10)
     except PermissionError:
         pass
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # two a link
     described = json.loads(Path(plan).read_text())
     Forwarder(
         described['links'], Shape(**described['shape']), described['seed']

@@ -1,50 +1,36 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the lab does: bring sites up, cut and heal links, take all down."""
 
-import http.client
 import itertools
 import json
 import os
-import shutil
 import signal
-import socket
-import subprocess
 import sys
 from pathlib import Path
-from urllib.parse import urlsplit
 
-from geolab import apart, cockroach, ipfs, layout, planning, processes
+from geolab import (
+    accounts,
+    apart,
+    databases,
+    gateways,
+    ipfs,
+    layout,
+    monitoring,
+    planning,
+    processes,
+    services,
+)
+from geolab import keystone as keystones
+from geolab.links_hosts import HostLinks
 from geolab.links_relay import RelayLinks
 from geolab.links_wan import WanLinks
-from geolab.processes import LabError
+from geolab.processes import LabError, program
 from geolab.shaping import Shape
 from glance_geo.replication.keys import identity
 
-_METADATA = {
-    'sqlite': 'sqlite:///{folder}/metadata.db',
-    'redis': 'redis://127.0.0.1:{port}',
-    'cockroachdb': None,
-}
-
+_LINKS = {'relay': RelayLinks, 'wan': WanLinks, 'hosts': HostLinks}
 _PATIENCE = 300.0
 """Seconds until a process that runs must answer, on the busiest machine."""
-
-
-def program(name, code=None):
-    """Return the path of a command of this Python's environment.
-
-    :param code: a folder in which a release is installed, with its commands
-    """
-    if code and (code / 'bin' / name).exists():
-        return str(code / 'bin' / name)
-    beside = Path(sys.executable).parent / name
-    found = str(beside) if beside.exists() else shutil.which(name)
-    if not found:
-        raise LabError(
-            f'{name} is not installed in this environment; '
-            f'pip install -r tools/requirements.txt'
-        )
-    return found
 
 
 class Lab:
@@ -52,10 +38,12 @@ class Lab:
 
     :ivar code: site -> the folder of another release of glance_geo that it
         runs (``pip install --target``); sites that are not named run this one
+    :ivar workers: processes of each glance-api
     """
 
     def __init__(self, folder):
         self.code = {}
+        self.workers = 2
         self.folder = Path(folder).absolute()
         self._state_file = self.folder / 'lab.json'
         self._started = {}
@@ -74,8 +62,7 @@ class Lab:
     @property
     def links(self):
         state = self.state
-        kind = WanLinks if state['links']['kind'] == 'wan' else RelayLinks
-        return kind(self.folder, state['links'])
+        return _LINKS[state['links']['kind']](self.folder, state['links'])
 
     @property
     def sites(self):
@@ -100,40 +87,35 @@ class Lab:
         convert=False,
         extra=(),
         apis=None,
+        keystone=None,
+        status_page=False,
+        stock=False,
+        hosts=None,
     ):
         """Start a lab.
 
         :param apis: the sites that get a glance-api; None: all
+        :param keystone: ``central`` or ``per-site``; None: made-up tokens
+        :param status_page: agents serve their page, and metrics
+        :param stock: Glance runs without glance_geo, on a file store
+        :param hosts: {site: address} of sites that are machines of their own;
+            ``names`` are those of this machine, and ``ca`` is the same on all
         """
-        if metadata not in _METADATA and '://' not in metadata:
-            raise LabError(
-                f'--metadata {metadata}: use '
-                f'{", ".join(_METADATA)}, or the URL of an engine '
-                f'that all sites share'
-            )
-        if metadata == 'cockroachdb':
-            cockroach.binary()
-        if stores.uses_ipfs:
-            ipfs.needed()
-        if len(set(names)) != len(names):
-            raise LabError('--sites: names must differ')
-        if self._state_file.exists() or processes.running(self.folder):
-            raise LabError(
-                f'a lab is in {self.folder} already; '
-                f'"tools/lab down --dir {self.folder}" first'
-            )
+        self._check(names, metadata, stores, stock, wan is not None or hosts)
         (self.folder / 'run').mkdir(parents=True, exist_ok=True)
-        plan = (
-            planning.relay(names)
-            if wan is None
-            else planning.wan(self.folder, names, wan)
-        )
+        plan = planning.of(self.folder, names, wan, hosts)
+        if keystone:
+            keystones.add_to_plan(plan, keystone)
+            extra = (keystones.LIMITS_ON, *extra)
+        if status_page:
+            monitoring.add_to_plan(plan)
         self._state_file.write_text(
             json.dumps(
                 {
                     'links': plan['links'],
                     'metadata': metadata,
                     'ipfs': stores.uses_ipfs,
+                    'stock': stock,
                 },
                 indent=1,
             )
@@ -148,92 +130,67 @@ class Lab:
                     site['endpoint'],
                     site['listen'],
                     site['peers'],
-                    self._metadata_url(metadata, name, plan['sites']),
+                    databases.url(self, metadata, name, plan['sites']),
                     stores,
                     site['ipfs_api'],
                     convert,
                     extra,
+                    geo_api=name not in self.code,
+                    stock=stock,
                 )
+            if status_page:
+                monitoring.switch_on(self.folder, plan['sites'])
             self.links.start()
+            if keystone:
+                keystones.install(self.folder, plan['sites'])
             if stores.uses_ipfs:
                 self._start_swarm(plan['sites'])
-            self._start_databases(metadata, plan['sites'])
-            apis = names if apis is None else apis
-            for name in names:
-                self.start_agent(name, wait=False)
-            for name in apis:
-                self.start_api(name, wait=False)
-            for name in names:
-                self._wait_agent(name)
-            for name in apis:
-                self._wait_api(name)
+            databases.start(self, metadata, plan['sites'], names)
+            self._start_services(names, names if apis is None else apis)
         except BaseException:
             self.down()
             raise
 
-    def _metadata_url(self, metadata, name, sites):
-        if metadata == 'cockroachdb':
-            return cockroach.url(name, cockroach.nodes(sites))
-        return (_METADATA.get(metadata) or metadata).format(
-            folder=self.folder / name, port=sites[name]['redis_port']
+    def _check(self, names, metadata, stores, stock, has_addresses):
+        databases.check(metadata)
+        if databases.is_central(metadata) and not has_addresses:
+            raise LabError('a central database needs --wan')
+        if stock:
+            if not databases.is_central_sql(metadata):
+                raise LabError('--stock needs a central SQL database')
+            gateways.check()
+        if stores.uses_ipfs:
+            ipfs.needed()
+        if len(set(names)) != len(names):
+            raise LabError('--sites: names must differ')
+        if self._state_file.exists() or processes.running(self.folder):
+            raise LabError(
+                f'a lab is in {self.folder} already; '
+                f'"tools/lab down --dir {self.folder}" first'
+            )
+
+    def _start_services(self, names, apis):
+        if self.state['stock']:
+            for name in names:
+                gateways.start_to_central_api(self, name)
+        roles = {
+            keystones.ROLE: keystones.hosts(self.sites),
+            'agent': () if self.state['stock'] else names,
+            'glance-api': apis,
+        }
+        self._start_all(
+            (name, role)
+            for role, at in roles.items()
+            for name in at
+            if name in names
         )
-
-    def _start_databases(self, metadata, sites):
-        if metadata == 'redis':
-            for name, site in sites.items():
-                self._start_redis(name, site['redis_port'])
-        elif metadata == 'cockroachdb':
-            self._start_cockroach(sites)
-        if metadata == 'cockroachdb' or metadata.startswith(layout.SQL):
-            first = next(iter(sites))
-            prefix = self._inside(first)
-            self._run(
-                [
-                    *prefix,
-                    program('glance-geo'),
-                    '--config-file',
-                    str(self.folder / first / 'etc' / 'glance-api.conf'),
-                    'db',
-                    'sync',
-                ]
-            )
-
-    def _inside(self, name):
-        netns = self.links.netns(name)
-        return ['ip', 'netns', 'exec', netns] if netns else []
-
-    def _start_cockroach(self, sites):
-        nodes = cockroach.nodes(sites)
-        for name in sites:
-            self._started[f'{name}/{cockroach.ROLE}'] = processes.start(
-                self.folder,
-                f'{name}/{cockroach.ROLE}',
-                cockroach.start_command(name, self.folder / name, nodes),
-                self.folder / name / 'log' / 'cockroach.log',
-                netns=self.links.netns(name),
-            )
-        first = next(iter(sites))
-
-        def done(command):
-            return subprocess.run(
-                [*self._inside(first), *command],
-                capture_output=True,
-                text=True,
-            )
-
-        init, create = cockroach.init_commands(nodes)
-
-        def initialised():
-            its = done(init)
-            return not its.returncode or 'already' in its.stderr
-
-        self._wait(first, cockroach.ROLE, initialised)
-        self._wait(first, cockroach.ROLE, lambda: not done(create).returncode)
 
     def join(self, name, by):
         """Bring up another site, which one that runs invites."""
         if self.state['links']['kind'] != 'relay' or self.state['ipfs']:
             raise LabError('sites join labs without --wan and --ipfs only')
+        if keystones.hosts(self.sites):
+            raise LabError('sites join labs without --keystone only')
         if name in self.sites:
             raise LabError(f'there is a site {name}')
         self._site(by)
@@ -244,13 +201,13 @@ class Lab:
             site['endpoint'],
             site['listen'],
             site['peers'],
-            self._metadata_url(self.state['metadata'], name, {name: site}),
+            databases.url(self, self.state['metadata'], name, {name: site}),
             layout.GEO,
             site['ipfs_api'],
             False,
             (),
         )
-        token = self._say(
+        token = self.say(
             by,
             *('site', 'invite', name, '--address', '127.0.0.1'),
             *('--ca-dir', str(self.folder / 'ca'), '-f', 'value'),
@@ -258,12 +215,11 @@ class Lab:
         )
         self._write_sites({name: site}, self.sites)
         if self.state['metadata'] == 'redis':
-            self._start_redis(name, site['redis_port'])
-        self._say(name, 'site', 'join', token)
-        self.start_agent(name)
-        self.start_api(name)
+            databases.start_redis(self, name)
+        self.say(name, 'site', 'join', token)
+        self._start_all([(name, 'agent'), (name, 'glance-api')])
 
-    def _say(self, site, *arguments):
+    def say(self, site, *arguments):
         """Run a command of glance-geo at a site; return what it prints."""
         done = processes.run(*self.command(site, ['glance-geo', *arguments]))
         if done.returncode:
@@ -292,10 +248,12 @@ class Lab:
             'agent': site['listen'],
             'redis_port': site['redis_port'],
             'ipfs_api': site['ipfs_api'],
+            'status_page': site.get('status_page'),
+            'metrics': site.get('metrics'),
             'config_dir': str(etc),
+            'keystone': site.get('keystone'),
             'env': {
-                'OS_AUTH_TYPE': 'none',
-                'OS_ENDPOINT': site['endpoint'],
+                **keystones.client_environment(name, site),
                 'OS_CLIENT_CONFIG_FILE': str(etc / 'clouds.yaml'),
                 'OS_CLIENT_SECURE_FILE': str(etc / 'clouds.yaml'),
                 'OS_GLANCE_CONFIG_DIR': str(etc),
@@ -317,12 +275,6 @@ class Lab:
                 overwrite=True,
             )
 
-    @staticmethod
-    def _run(command):
-        done = processes.run(command)
-        if done.returncode:
-            raise LabError(f'{" ".join(command)}: {done.stderr.strip()}')
-
     # -- processes --------------------------------------------------------
     def environment(self, name):
         """Return the environment of a site's processes."""
@@ -336,50 +288,32 @@ class Lab:
             'PYTHONWARNINGS': 'ignore',
         }
 
-    def _start_redis(self, name, port):
-        """Start a durable Redis of the site's own, and wait for it."""
-        data = self.folder / name / 'redis'
-        data.mkdir(exist_ok=True)
-        self._started[f'{name}/redis'] = processes.start(
+    def inside(self, name):
+        """Return what a command begins with that is to run at a site."""
+        netns = self.links.netns(name)
+        return ['ip', 'netns', 'exec', netns] if netns else []
+
+    def spawn(self, name, role, argv, environment=None):
+        """Start a process of a site, and return at once."""
+        self._started[f'{name}/{role}'] = processes.start(
             self.folder,
-            f'{name}/redis',
-            [
-                program('redis-server'),
-                '--port',
-                str(port),
-                '--bind',
-                '127.0.0.1',
-                '--appendonly',
-                'yes',
-                '--appendfsync',
-                'always',
-                '--save',
-                '',
-                '--dir',
-                str(data),
-                # It would write over the environment that it is known by.
-                '--set-proc-title',
-                'no',
-            ],
-            self.folder / name / 'log' / 'redis.log',
-            netns=self.links.netns(name),
+            f'{name}/{role}',
+            argv,
+            self.folder / name / 'log' / f'{role}.log',
+            environment,
+            self.links.netns(name),
         )
 
-        def ready():
-            done = subprocess.run(
-                [
-                    *self._inside(name),
-                    program('redis-cli'),
-                    '-p',
-                    str(port),
-                    'ping',
-                ],
-                capture_output=True,
-                text=True,
-            )
-            return done.stdout.strip() == 'PONG'
-
-        self._wait(name, 'redis', ready)
+    def _start_all(self, which):
+        """Start (site, role) of services together; wait until all answer."""
+        made = {
+            (name, role): services.BY_ROLE[role](self, name)
+            for name, role in which
+        }
+        for (name, role), service in made.items():
+            self.spawn(name, role, service.argv, service.environment)
+        for (name, role), service in made.items():
+            self.wait(name, role, service.answers)
 
     def _start_swarm(self, sites):
         """Make the sites' nodes of IPFS known to each other; start them."""
@@ -399,85 +333,13 @@ class Lab:
                     for other, address in site['ipfs_peers'].items()
                 ],
             )
-            self.start_ipfs(name, wait=False)
-        for name in sites:
-            self._wait_ipfs(name)
-
-    def start_ipfs(self, name, wait=True):
-        argv, environment = ipfs.daemon(self.folder / name)
-        self._started[f'{name}/{ipfs.ROLE}'] = processes.start(
-            self.folder,
-            f'{name}/{ipfs.ROLE}',
-            argv,
-            self.folder / name / 'log' / 'ipfs.log',
-            {**apart.environment(), **environment},
-            self.links.netns(name),
-        )
-        if wait:
-            self._wait_ipfs(name)
-
-    def _wait_ipfs(self, name):
-        self._wait(
-            name, ipfs.ROLE, lambda: ipfs.answers(self.sites[name]['ipfs_api'])
-        )
-
-    def start_api(self, name, wait=True):
-        bind = urlsplit(self.sites[name]['endpoint']).netloc
-        self._started[f'{name}/glance-api'] = processes.start(
-            self.folder,
-            f'{name}/glance-api',
-            [
-                program('gunicorn'),
-                '-w',
-                '2',
-                '--threads',
-                '8',
-                '-b',
-                bind,
-                '--graceful-timeout',
-                '3',
-                '--log-level',
-                'warning',
-                'glance.wsgi.api:application',
-            ],
-            self.folder / name / 'log' / 'glance-api.log',
-            self.environment(name),
-            self.links.netns(name),
-        )
-        if wait:
-            self._wait_api(name)
-
-    def start_agent(self, name, wait=True):
-        self._started[f'{name}/agent'] = processes.start(
-            self.folder,
-            f'{name}/agent',
-            [
-                program('glance-geo-agent', self.code.get(name)),
-                '--config-file',
-                str(self.folder / name / 'etc' / 'glance-api.conf'),
-            ],
-            self.folder / name / 'log' / 'agent.log',
-            self.environment(name),
-            self.links.netns(name),
-        )
-        if wait:
-            self._wait_agent(name)
-
-    def _answers(self, name):
-        parts = urlsplit(self.sites[name]['endpoint'])
-        try:
-            connection = http.client.HTTPConnection(
-                parts.hostname, parts.port, timeout=2
-            )
-            connection.request('GET', '/healthcheck')
-            return connection.getresponse().status == 200
-        except OSError:
-            return False
+        self._start_all((name, ipfs.ROLE) for name in sites)
 
     def _alive(self, role):
         return role in processes.running(self.folder).values()
 
-    def _wait(self, name, role, ready):
+    def wait(self, name, role, ready):
+        """Wait until a process that was spawned is ready; fail if it ends."""
         log = self.folder / name / 'log' / f'{role}.log'
 
         def condition():
@@ -494,22 +356,6 @@ class Lab:
             condition, f'{role} of {name} does not answer', _PATIENCE, log
         )
 
-    def _wait_api(self, name):
-        self._wait(name, 'glance-api', lambda: self._answers(name))
-
-    def _wait_agent(self, name):
-        path = self.folder / name / 'run' / 'agent.sock'
-
-        def ready():
-            with socket.socket(socket.AF_UNIX) as probe:
-                try:
-                    probe.connect(str(path))
-                    return True
-                except OSError:
-                    return False
-
-        self._wait(name, 'agent', ready)
-
     def kill(self, name, role):
         """Kill a site's process as a power cut would."""
         processes.end(
@@ -521,13 +367,9 @@ class Lab:
         if self._alive(f'{self._site(name)}/{role}'):
             raise LabError(f'{role} of {name} runs already')
         if role == 'redis':
-            self._start_redis(name, self.sites[name]['redis_port'])
+            databases.start_redis(self, name)
         else:
-            {
-                'glance-api': self.start_api,
-                'agent': self.start_agent,
-                ipfs.ROLE: self.start_ipfs,
-            }[role](name)
+            self._start_all([(name, role)])
 
     # -- down -------------------------------------------------------------
     def down(self):
@@ -577,7 +419,9 @@ class Lab:
             'sites': {
                 name: {
                     'endpoint': site['endpoint'],
-                    'glance-api': 'up' if self._answers(name) else 'down',
+                    'glance-api': 'up'
+                    if services.api_answers(site)
+                    else 'down',
                     'agent': 'up' if f'{name}/agent' in running else 'down',
                 }
                 for name, site in self.sites.items()
@@ -585,14 +429,19 @@ class Lab:
             'cut': self.links.cut_links(),
         }
 
-    def command(self, site, arguments):
-        """Return (argv, environment) of a command at a site."""
-        netns = self.links.netns(self._site(site))
+    def command(self, site, arguments, user=None):
+        """Return (argv, environment) of a command at a site.
+
+        :param user: one of ``accounts.USERS``; None: the administrator
+        """
+        prefix = self.inside(self._site(site))
+        if user and not keystones.hosts(self.sites):
+            raise LabError('--user: needs a lab started with --keystone')
         bin_folder = str(Path(sys.executable).parent)
         environment = {
             **apart.environment(self.sites[site]['config_dir']),
             **self.sites[site]['env'],
+            **(accounts.environment(user) if user else {}),
             'PATH': os.pathsep.join((bin_folder, os.environ['PATH'])),
         }
-        prefix = ['ip', 'netns', 'exec', netns] if netns else []
         return [*prefix, *arguments], environment

@@ -10,15 +10,35 @@ from geolab.processes import LabError
 
 _CONF = """\
 [DEFAULT]
-# These two lines, and the section they name, are all that makes a stock
-# Glance a geo-distributed one.
-config_source = glance_geo
-enabled_backends = {backends}
+{source}enabled_backends = {backends}
 enabled_import_methods = [glance-direct,web-download,copy-image]
 worker_self_reference_url = {endpoint}
 use_stderr = true
 {extra}
 
+{geo}[glance_store]
+default_backend = {default}
+
+{stores}
+[os_glance_staging_store]
+filesystem_store_datadir = {folder}/staging
+
+[os_glance_tasks_store]
+filesystem_store_datadir = {folder}/tasks
+
+[oslo_concurrency]
+lock_path = {folder}/run
+
+{database}[paste_deploy]
+flavor = lab
+config_file = {folder}/etc/glance-api-paste.ini
+"""
+_SOURCE = """\
+# These two lines, and the section they name, are all that makes a stock
+# Glance a geo-distributed one.
+config_source = glance_geo
+"""
+_GEO = """\
 [glance_geo]
 driver = glance_geo
 site_name = {site}
@@ -33,22 +53,7 @@ location_keys_file = {folder}/etc/keys/location.keys
 sync_interval = 2
 peer_timeout = 5
 
-[glance_store]
-default_backend = {default}
-
-{stores}
-[os_glance_staging_store]
-filesystem_store_datadir = {folder}/staging
-
-[os_glance_tasks_store]
-filesystem_store_datadir = {folder}/tasks
-
-{database}[paste_deploy]
-flavor = lab
-config_file = {folder}/etc/glance-api-paste.ini
 """
-
-
 _IPFS = """\
 {prefix}ipfs_api = {{ipfs_api}}/http
 {prefix}ipfs_auth_file = {{folder}}/etc/keys/ipfs.auth
@@ -64,29 +69,32 @@ store_description = Chunk store of site {site}
 [file]
 filesystem_store_datadir = {folder}/files
 """,
+    'web': '[web]\n',
     'swarm': """\
 [swarm]
 store_description = IPFS node of site {site}
 """
     + _IPFS.format(prefix=''),
 }
-_KINDS = {'geo': 'geo', 'file': 'file', 'swarm': 'ipfs'}
+_KINDS = {'geo': 'geo', 'file': 'file', 'web': 'http', 'swarm': 'ipfs'}
 
 
 @dataclasses.dataclass(frozen=True)
 class Stores:
-    """Which stores every site has; the first takes uploads.
+    """Which stores every site has.
 
-    :ivar names: of geo, file, swarm (a node of IPFS)
+    :ivar names: of geo, file, web (read-only HTTP), swarm (a node of IPFS)
     :ivar chunks_in_ipfs: the geo store uses the node of IPFS too
     :ivar ipfs_timeout: seconds after which a block counts as missing
     :ivar prefer_ipfs: the geo store asks there before it asks other agents
+    :ivar default: the one that takes uploads; None: the first
     """
 
     names: tuple[str, ...] = ('geo',)
     chunks_in_ipfs: bool = False
     prefer_ipfs: bool = False
     ipfs_timeout: float = 5.0
+    default: str | None = None
 
     @property
     def uses_ipfs(self):
@@ -136,13 +144,14 @@ def shipped_paste():
     raise LabError('glance-api-paste.ini is not where Glance installs it')
 
 
-def _write_paste(path):
+def _write_paste(path, geo_api=False):
     paste = configparser.ConfigParser(interpolation=None)
     paste.optionxform = str  # type: ignore
     paste.read(shipped_paste())
     paste['composite:glance-api-lab'] = dict(paste['composite:glance-api'])
     paste['composite:api']['lab'] = (
-        'cors http_proxy_to_wsgi versionnegotiation labtoken context rootapp'
+        'cors http_proxy_to_wsgi versionnegotiation labtoken context '
+        + ('egg:glance_geo#geo rootapp' if geo_api else 'rootapp')
     )
     paste['filter:labtoken'] = {
         'paste.filter_factory': 'geolab.tokens:filter_factory'
@@ -162,6 +171,8 @@ def write_site(
     ipfs_api,
     convert,
     extra,
+    geo_api=True,
+    stock=False,
 ):
     """Write a site's configuration.
 
@@ -170,12 +181,18 @@ def write_site(
         database
     :param convert: imported images become raw
     :param extra: more lines for ``[DEFAULT]``
+    :param geo_api: it serves /v2/geo, which earlier releases do not have
+    :param stock: it has nothing of glance_geo, and a file store
     """
+    template = _CONF.replace('{source}', '' if stock else _SOURCE)
+    template = template.replace('{geo}', '' if stock else _GEO)
+    if stock:
+        stores, geo_api = Stores(('file',)), False
     for name in ('etc', 'run', 'log', 'staging', 'tasks'):
         (folder / name).mkdir(parents=True, exist_ok=True)
     (folder / 'run').chmod(0o750)
     (folder / 'etc' / 'glance-api.conf').write_text(
-        _CONF.format(
+        template.format(
             site=site,
             folder=folder,
             endpoint=endpoint,
@@ -188,7 +205,7 @@ def write_site(
             ),
             extra='\n'.join(extra),
             backends=stores.backends,
-            default=stores.names[0],
+            default=stores.default or stores.names[0],
             stores=stores.sections(folder=folder, site=site, ipfs_api=ipfs_api)
             + (_CONVERT if convert else ''),
             peers=','.join(
@@ -196,6 +213,6 @@ def write_site(
             ),
         )
     )
-    _write_paste(folder / 'etc' / 'glance-api-paste.ini')
+    _write_paste(folder / 'etc' / 'glance-api-paste.ini', geo_api)
     # The client would read the user's and the machine's.
     (folder / 'etc' / 'clouds.yaml').write_text('clouds: {}\n')

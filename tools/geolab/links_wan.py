@@ -15,6 +15,7 @@ import shutil
 import socket
 import subprocess
 import sys
+import zlib
 from pathlib import Path
 
 from geolab import forwarder, processes
@@ -27,6 +28,7 @@ _ALLOWED = Path('/proc/sys/net/ipv4/tcp_allowed_congestion_control')
 # A device hands over up to this many bytes of a stream at once, and they
 # arrive at once: a tenth of a second at 1 Mbit/s, a ms at 100.
 _BURST = 16384
+MOST_SITES = 64
 
 
 def parse(text):
@@ -53,6 +55,15 @@ def _ip(commands, netns=None):
     )
     if done.returncode:
         raise LabError(f'ip: {done.stderr.strip()}')
+
+
+def _free_network(first):
+    """Return N of a network 10.213.N.0/24 that no other lab has."""
+    taken = processes.check(['ip', '-o', '-4', 'address'])
+    for third in (*range(first, 256), *range(first)):
+        if f' 10.213.{third}.' not in taken:
+            return third
+    raise LabError('--wan: all of 10.213.0.0/16 is in use')
 
 
 def _choose(algorithm, namespaces):
@@ -103,12 +114,14 @@ class WanLinks:
         if not os.path.exists(forwarder.TUN):
             raise LabError(f'--wan needs {forwarder.TUN}: modprobe tun')
         mark = hashlib.sha256(str(folder).encode()).hexdigest()[:5]
-        third = int(mark[:2], 16)
+        if len(names) > MOST_SITES:
+            raise LabError(f'--wan has addresses for {MOST_SITES} sites')
+        third = _free_network(int(mark[:2], 16))
         links = {
             link_name(a, b): {
                 'ends': sorted((a, b)),
                 'number': number,
-                'net': f'10.214.{number}',
+                'net': f'10.{214 + number // 256}.{number % 256}',
             }
             for number, (a, b) in enumerate(
                 itertools.combinations(sorted(names), 2)
@@ -186,6 +199,13 @@ class WanLinks:
         for site, commands in inside.items():
             _ip(commands, self.netns(site))
 
+    def route_to(self, site):
+        """Let the others reach a site's own address, over their links."""
+        address = self._state['sites'][site]['address']
+        for other in self._state['sites'].keys() - {site}:
+            via = self.address(link_name(site, other), site)
+            _ip([f'route replace {address} via {via}'], self.netns(other))
+
     def _start_forwarder(self):
         plan = self._folder / 'run' / 'links.json'
         plan.write_text(
@@ -225,9 +245,11 @@ class WanLinks:
             asking.settimeout(30)
             try:
                 asking.connect(self._control)
-                asking.send(json.dumps(changes).encode())
-                return json.loads(asking.recv(forwarder.LONGEST_ANSWER))
-            except (OSError, ValueError) as error:
+                asking.send(forwarder.packed(changes))
+                return forwarder.unpacked(
+                    asking.recv(forwarder.LONGEST_ANSWER)
+                )
+            except (OSError, zlib.error) as error:
                 raise LabError(
                     f'the links do not answer ({error}); '
                     f'see {self._folder}/run/links.log'
@@ -246,6 +268,10 @@ class WanLinks:
     def shape(self, a, b, shape, one_way=False):
         self._change([(a, b)], {'shape': dataclasses.asdict(shape)}, one_way)
 
+    def shape_all(self, shape):
+        pairs = [link['ends'] for link in self._state['links'].values()]
+        self._change(pairs, {'shape': dataclasses.asdict(shape)}, False)
+
     def cut(self, links, one_way=False):
         self._change(links, {'cut': True}, one_way)
 
@@ -260,6 +286,14 @@ class WanLinks:
         return {
             link: sum(way['bytes'] for way in ends.values())
             for link, ends in self.traffic().items()
+        }
+
+    def sent(self):
+        """Return the bytes of each site that arrived at others."""
+        links = self.traffic().values()
+        return {
+            site: sum(ends[site]['bytes'] for ends in links if site in ends)
+            for site in self._state['sites']
         }
 
     def cut_links(self):

@@ -17,7 +17,11 @@ BUSY = 0.8
 
 def processor_times() -> tuple[float, float]:
     """Return (busy, all) ticks of the machine's processors since it began."""
-    line = Path('/proc/stat').read_text().partition('\n')[0]
+    return ticks(Path('/proc/stat').read_text().partition('\n')[0])
+
+
+def ticks(line: str) -> tuple[float, float]:
+    """Return the same from the first line of some machine's /proc/stat."""
     user, nice, system, idle, waiting, *others = map(int, line.split()[1:9])
     busy = user + nice + system + sum(others)
     return busy, busy + idle + waiting

@@ -126,3 +126,30 @@ def wan(folder, names, shape):
             },
         }
     return {'sites': sites, 'links': plan}
+
+
+def hosts(addresses):
+    """Return a plan of sites on machines of their own: {site: address}."""
+    sites = {
+        name: {
+            'endpoint': f'http://{address}:{_API_PORT}',
+            'listen': f'{address}:{_AGENT_PORT}',
+            'redis_port': _REDIS_PORT,
+            'ipfs_api': None,
+            'addresses': [address],
+            'peers': {
+                other: (its, _AGENT_PORT)
+                for other, its in addresses.items()
+                if other != name
+            },
+        }
+        for name, address in addresses.items()
+    }
+    return {'sites': sites, 'links': {'kind': 'hosts'}}
+
+
+def of(folder, names, shape, addresses):
+    """Return the plan of a lab, of whichever kind is asked for."""
+    if addresses:
+        return hosts(addresses)
+    return relay(names) if shape is None else wan(folder, names, shape)

@@ -8,8 +8,10 @@ starting a process and noting it.
 
 import os
 import select
+import shutil
 import signal
 import subprocess
+import sys
 import tempfile
 import time
 from pathlib import Path
@@ -26,6 +28,23 @@ popen = subprocess.Popen
 
 class LabError(Exception):
     """Shown to the user as one line."""
+
+
+def program(name, code=None):
+    """Return the path of a command of this Python's environment.
+
+    :param code: a folder in which a release is installed, with its commands
+    """
+    if code and (code / 'bin' / name).exists():
+        return str(code / 'bin' / name)
+    beside = Path(sys.executable).parent / name
+    found = str(beside) if beside.exists() else shutil.which(name)
+    if not found:
+        raise LabError(
+            f'{name} is not installed in this environment; '
+            f'pip install -r tools/requirements.txt'
+        )
+    return found
 
 
 def run(command, env=None, stdin=subprocess.DEVNULL):
@@ -46,6 +65,19 @@ def run(command, env=None, stdin=subprocess.DEVNULL):
             file.seek(0)
             texts.append(file.read().decode())
     return subprocess.CompletedProcess(command, code, *texts)
+
+
+def check(command, env=None):
+    """Run a command to its end; return its output.
+
+    :raises LabError: it failed; the text ends with what it said
+    """
+    command = [str(word) for word in command]
+    done = run(command, env)
+    if done.returncode:
+        said = (done.stderr or done.stdout).strip()[-2000:]
+        raise LabError(f'{" ".join(command)}: {said}')
+    return done.stdout
 
 
 def start(folder, role, command, log, env=None, netns=None):

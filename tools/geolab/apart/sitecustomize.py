@@ -3,7 +3,8 @@
 
 import os
 
-from geolab import apart
+from geolab import apart, clocks
 
 if os.environ.get(apart.PLACE):
     apart.keep_apart(os.environ[apart.PLACE])
+    clocks.follow(os.environ[apart.PLACE])

@@ -1,0 +1,230 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Where a lab's sites keep metadata, and the servers that it takes.
+
+A *central* database runs at the last site, and the others reach it over their
+links to that one. ``central+URL`` puts a server that runs elsewhere in that
+place, by a gateway.
+"""
+
+import glob
+import hashlib
+import shutil
+import socket
+from urllib.parse import urlsplit
+
+from geolab import cockroach, gateways, layout, processes
+from geolab.processes import LabError, program
+
+ROLE = 'database'
+BY_ADDRESS = 'central+'
+_PORT = 7000
+_URLS = {
+    'sqlite': 'sqlite:///{folder}/metadata.db',
+    'redis': 'redis://127.0.0.1:{port}',
+    'cockroachdb': '',
+    'central-redis': 'redis://:{password}@{centre}',
+    'central-postgresql': (
+        'sql+postgresql+psycopg2://glance:{password}@{centre}/postgres'
+    ),
+    'central-mariadb': 'sql+mysql+pymysql://glance:{password}@{centre}/glance',
+}
+_PACKAGES = {
+    'redis': ('redis-server', 'redis-server'),
+    'central-redis': ('redis-server', 'redis-server'),
+    'central-postgresql': ('postgres', 'postgresql'),
+    'central-mariadb': ('mariadbd', 'mariadb-server'),
+}
+
+
+def is_central(metadata):
+    return metadata.startswith('central')
+
+
+def is_central_sql(metadata):
+    its = _URLS.get(metadata, metadata.removeprefix(BY_ADDRESS))
+    return is_central(metadata) and its.startswith(layout.SQL)
+
+
+def _server(name):
+    folders = sorted(glob.glob('/usr/lib/postgresql/*/bin'), reverse=True)
+    return shutil.which(name) or shutil.which(
+        name, path=':'.join([*folders, '/usr/sbin'])
+    )
+
+
+def check(metadata):
+    """Check that this machine can run what ``--metadata`` names.
+
+    :raises LabError: it can't; the text says what to install
+    """
+    if metadata not in _URLS and '://' not in metadata:
+        raise LabError(
+            f'--metadata {metadata}: use {", ".join(_URLS)}, or the URL of '
+            f'an engine that all sites share'
+        )
+    if metadata == 'cockroachdb':
+        cockroach.binary()
+    if metadata.startswith(BY_ADDRESS):
+        _elsewhere(metadata)
+        gateways.check()
+    if metadata in _PACKAGES:
+        name, package = _PACKAGES[metadata]
+        if not _server(name):
+            raise LabError(f'{name} is missing: apt-get install {package}')
+
+
+def _elsewhere(metadata):
+    """Return HOST:PORT of a server that is named by its address."""
+    address = urlsplit(metadata).netloc.rpartition('@')[2]
+    if ',' in address or not address.partition(':')[2].isdigit():
+        raise LabError('the URL of a central database needs one HOST:PORT')
+    return address
+
+
+def _password(lab):
+    """Return a secret that all machines of one lab come to."""
+    key = (lab.folder / 'ca' / 'ca.key').read_bytes()
+    return hashlib.sha256(b'database' + key).hexdigest()[:32]
+
+
+def _centre(sites):
+    """Return the name and the address of the site with a central database."""
+    name = list(sites)[-1]
+    return name, urlsplit(sites[name]['endpoint']).hostname
+
+
+def url(lab, metadata, name, sites):
+    """Return a site's ``metadata_backend``, or ``sql+`` and its database."""
+    if metadata == 'cockroachdb':
+        return cockroach.url(name, cockroach.nodes(sites))
+    centre = f'{_centre(sites)[1]}:{_PORT}'
+    if metadata.startswith(BY_ADDRESS):
+        given = metadata.removeprefix(BY_ADDRESS)
+        return given.replace(_elsewhere(metadata), centre)
+    return _URLS.get(metadata, metadata).format(
+        folder=lab.folder / name,
+        port=sites[name]['redis_port'],
+        centre=centre,
+        password=_password(lab),
+    )
+
+
+def start(lab, metadata, sites, here):
+    """Start the servers, and make Glance's tables where it has some.
+
+    :param sites: as in the lab's plan
+    :param here: the names of those that run on this machine
+    """
+    centre, host = _centre(sites)
+    if metadata == 'redis':
+        for name in here:
+            start_redis(lab, name)
+    elif metadata == 'cockroachdb':
+        _start_cockroach(lab, sites)
+    if centre not in here:
+        return
+    if is_central(metadata):
+        lab.links.route_to(centre)
+        _start_central(lab, metadata, centre, host)
+    if url(lab, metadata, centre, sites).startswith(layout.SQL):
+        command = 'glance-manage' if lab.state['stock'] else 'glance-geo'
+        conf = lab.folder / centre / 'etc' / 'glance-api.conf'
+        argv = [program(command), '--config-file', str(conf), 'db', 'sync']
+        processes.check([*lab.inside(centre), *argv])
+
+
+def _redis(data, host, port):
+    data.mkdir(exist_ok=True)
+    return [
+        program('redis-server'),
+        *('--port', str(port), '--bind', host, '--dir', str(data)),
+        *('--appendonly', 'yes', '--appendfsync', 'always', '--save', ''),
+        # It would write over the environment that it is known by.
+        *('--set-proc-title', 'no'),
+    ]
+
+
+def start_redis(lab, name):
+    """Start a durable Redis of a site's own, and wait for it."""
+    port = lab.sites[name]['redis_port']
+    data = lab.folder / name / 'redis'
+    lab.spawn(name, 'redis', _redis(data, '127.0.0.1', port))
+    ping = [*lab.inside(name), program('redis-cli'), '-p', str(port), 'ping']
+    lab.wait(name, 'redis', lambda: 'PONG' in processes.run(ping).stdout)
+
+
+def _as(user, folder):
+    """Give a folder to a user; return what runs a command as that one."""
+    folder.mkdir(exist_ok=True, mode=0o700)
+    shutil.chown(folder, user, user)
+    return ['setpriv', '--reuid', user, '--regid', user, '--clear-groups']
+
+
+def _postgresql(folder, host, password):
+    user, data = _as('postgres', folder), folder / 'data'
+    if not data.exists():
+        (folder / 'password').write_text(password)
+        processes.check(
+            [
+                *(*user, _server('initdb'), '-D', str(data), '-U', 'glance'),
+                *('-A', 'scram-sha-256', f'--pwfile={folder}/password'),
+                *('-E', 'UTF8', '--no-sync'),
+            ]
+        )
+        (data / 'pg_hba.conf').write_text('host all all all scram-sha-256\n')
+    return [
+        *(*user, _server('postgres'), '-D', str(data), '-k', ''),
+        *('-h', host, '-p', str(_PORT), '-N', '500'),
+    ]
+
+
+def _mariadb(folder, host, password):
+    user = _as('mysql', folder)
+    options = ['--no-defaults', f'--datadir={folder}/data']
+    if not (folder / 'data').exists():
+        install = _server('mariadb-install-db')
+        processes.check([*user, install, *options, '--skip-test-db'])
+    (folder / 'first.sql').write_text(
+        'CREATE DATABASE IF NOT EXISTS glance CHARACTER SET utf8mb3;\n'
+        f"GRANT ALL ON glance.* TO glance IDENTIFIED BY '{password}';\n"
+    )
+    return [
+        *(*user, _server('mariadbd'), *options, '--skip-name-resolve'),
+        *(f'--bind-address={host}', f'--port={_PORT}'),
+        *(f'--socket={folder}/sock', f'--init-file={folder}/first.sql'),
+        '--max-connections=500',
+    ]
+
+
+def _start_central(lab, metadata, name, host):
+    folder, password = lab.folder / ROLE, _password(lab)
+    if metadata == 'central-redis':
+        argv = [*_redis(folder, host, _PORT), '--requirepass', password]
+    elif metadata == 'central-postgresql':
+        argv = _postgresql(folder, host, password)
+    elif metadata == 'central-mariadb':
+        argv = _mariadb(folder, host, password)
+    else:
+        argv = gateways.out_of_site(lab, name, _PORT, _elsewhere(metadata))
+    lab.spawn(name, ROLE, argv)
+
+    def listens():
+        with socket.socket() as probe:
+            return not probe.connect_ex((host, _PORT))
+
+    lab.wait(name, ROLE, listens)
+
+
+def _start_cockroach(lab, sites):
+    nodes, first = cockroach.nodes(sites), next(iter(sites))
+    for name in sites:
+        argv = cockroach.start_command(name, lab.folder / name, nodes)
+        lab.spawn(name, cockroach.ROLE, argv)
+
+    def is_done(command):
+        done = processes.run([*lab.inside(first), *command])
+        return not done.returncode or 'already' in done.stderr
+
+    init, create = cockroach.init_commands(nodes)
+    lab.wait(first, cockroach.ROLE, lambda: is_done(init))
+    lab.wait(first, cockroach.ROLE, lambda: is_done(create))

@@ -1,0 +1,26 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The links of a lab whose sites are machines of their own."""
+
+
+class HostLinks:
+    """They are there already; whoever gave the machines shapes them."""
+
+    kind = 'hosts'
+
+    def __init__(self, folder, state):
+        pass
+
+    def netns(self, site):
+        return None
+
+    def start(self):
+        pass
+
+    def route_to(self, site):
+        pass
+
+    def cut_links(self):
+        return []
+
+    def remove(self):
+        pass

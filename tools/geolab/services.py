@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How each service of a site is started, and known to be ready."""
+
+import http.client
+import socket
+import typing
+from collections.abc import Callable
+from urllib.parse import urlsplit
+
+from geolab import apart, ipfs, keystone
+from geolab.processes import program
+
+
+class Service(typing.NamedTuple):
+    argv: list[str]
+    environment: dict[str, str]
+    answers: Callable[[], bool]
+
+
+def api_answers(site):
+    """Return whether the glance-api of a site of ``sites.json`` is up."""
+    address = urlsplit(site['endpoint']).netloc
+    try:
+        connection = http.client.HTTPConnection(address, timeout=2)
+        connection.request('GET', '/healthcheck')
+        return connection.getresponse().status == 200
+    except OSError:
+        return False
+
+
+def _api(lab, name):
+    site = lab.sites[name]
+    argv = [
+        program('gunicorn'),
+        *('-w', str(lab.workers), '--threads', '8'),
+        *('-b', urlsplit(site['endpoint']).netloc),
+        # Among dozens that start at once, a worker takes minutes to.
+        *('--timeout', '600', '--graceful-timeout', '3'),
+        *('--log-level', 'warning', 'glance.wsgi.api:application'),
+    ]
+    return Service(argv, lab.environment(name), lambda: api_answers(site))
+
+
+def _agent(lab, name):
+    folder = lab.folder / name
+
+    def answers():
+        with socket.socket(socket.AF_UNIX) as probe:
+            return not probe.connect_ex(str(folder / 'run' / 'agent.sock'))
+
+    argv = [
+        program('glance-geo-agent', lab.code.get(name)),
+        *('--config-file', str(folder / 'etc' / 'glance-api.conf')),
+    ]
+    return Service(argv, lab.environment(name), answers)
+
+
+def _ipfs(lab, name):
+    argv, environment = ipfs.daemon(lab.folder / name)
+    return Service(
+        argv,
+        {**apart.environment(), **environment},
+        lambda: ipfs.answers(lab.sites[name]['ipfs_api']),
+    )
+
+
+def _keystone(lab, name):
+    argv, environment = keystone.command(lab, name)
+    return Service(
+        argv, environment, lambda: keystone.answers(lab.sites[name])
+    )
+
+
+BY_ROLE = {
+    'glance-api': _api,
+    'agent': _agent,
+    ipfs.ROLE: _ipfs,
+    keystone.ROLE: _keystone,
+}

@@ -1,0 +1,205 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The ``tools/tempest`` command: tempest's image tests at each site."""
+
+import argparse
+import random
+import re
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from geolab import (
+    accounts,
+    apart,
+    environments,
+    keystone,
+    layout,
+    planning,
+    processes,
+)
+from geolab.lab import Lab
+from geolab.processes import LabError
+
+_ROOT = Path(__file__).resolve().parents[2]
+_REQUIREMENTS = _ROOT / 'tools' / 'tempest-requirements.txt'
+_IMAGE_BYTES = 4 << 20
+_CONF = """\
+[DEFAULT]
+log_file = {folder}/tempest.log
+[oslo_concurrency]
+lock_path = {folder}/locks
+[auth]
+admin_username = admin
+admin_password = {password}
+admin_project_name = admin
+admin_domain_name = Default
+create_isolated_networks = false
+[identity]
+uri_v3 = {keystone}
+region = {site}
+[image]
+region = {site}
+http_image = http://127.0.0.1:{web_port}/image.raw
+http_qcow2_image = http://127.0.0.1:{web_port}/image.raw
+build_timeout = 120
+[image-feature-enabled]
+image_format_enforcement = false
+manage_locations = true
+http_store_enabled = true
+[enforce_scope]
+glance = true
+[service_available]
+glance = true
+cinder = false
+neutron = false
+nova = false
+swift = false
+"""
+
+
+def _parser():
+    parser = argparse.ArgumentParser(
+        prog='tools/tempest',
+        description="Start a lab with a Keystone per site, run tempest's "
+        'image tests at one site after the other, and take the lab down. '
+        'Exits with 1 unless they pass at every site.',
+    )
+    parser.add_argument(
+        '--sites',
+        default='paris,rennes,nantes',
+        help='names, separated by commas (default: %(default)s)',
+    )
+    parser.add_argument(
+        '--regex',
+        default=r'^tempest\.api\.image',
+        help='which tests (default: %(default)s); ^glance_tempest_plugin '
+        "chooses Glance's tests of its policies",
+    )
+    parser.add_argument(
+        '--env',
+        type=Path,
+        default=_ROOT / '.venv-tempest',
+        metavar='DIR',
+        help="tempest's virtual environment, created if it is missing "
+        '(default: %(default)s)',
+    )
+    parser.add_argument(
+        '--dir',
+        help='folder for the lab and the logs (default: a new temporary one)',
+    )
+    return parser
+
+
+def _start(lab, sites):
+    lab.up(
+        sites,
+        # Tempest waits for an image's stores to be in alphabetical order, and
+        # Glance fills them in the order of enabled_backends.
+        stores=layout.Stores(('file', 'geo', 'web'), default='geo'),
+        keystone=keystone.PER_SITE,
+        extra=[
+            # No test is about limits, and asking for them takes most time.
+            'use_keystone_limits = false',
+            'show_multiple_locations = true',
+            'enabled_import_methods = '
+            '[glance-direct,web-download,copy-image,glance-download]',
+            '[import_filtering_opts]',
+            'allowed_hosts = [127.0.0.1]',
+            'allowed_ports = []',
+            # The tests of lists upload random bytes as every format.
+            '[image_format]',
+            'require_image_format_match = false',
+        ],
+    )
+
+
+def _serve_an_image(lab, port):
+    """Serve what the tests of web-download and of locations fetch."""
+    folder = lab.folder / 'web'
+    folder.mkdir(exist_ok=True)
+    data = random.Random(0).randbytes(_IMAGE_BYTES)
+    (folder / 'image.raw').write_bytes(data)
+    server = [sys.executable, '-m', 'http.server', '-b', '127.0.0.1']
+    processes.start(
+        lab.folder,
+        'web',
+        [*server, '-d', str(folder), str(port)],
+        lab.folder / 'run' / 'web.log',
+    )
+
+
+def _load_definitions(lab, site):
+    """Load Glance's metadata definitions, which two tests expect.
+
+    The other sites get them by replication.
+    """
+    path = layout.shipped_paste().with_name('metadefs')
+    load = ['glance-geo', 'metadefs', 'load', '--path', str(path)]
+    done = processes.run(*lab.command(site, load))
+    if done.returncode:
+        raise LabError(f'metadefs load: {done.stderr.strip()}')
+
+
+def _passes(lab, site, program, regex, web_port):
+    """Run the tests at a site, print the totals, and say if all is well."""
+    folder = lab.folder / site / 'tempest'
+    folder.mkdir(exist_ok=True)
+    config, results = folder / 'tempest.conf', folder / 'results.txt'
+    config.write_text(
+        _CONF.format(
+            folder=folder,
+            site=site,
+            password=accounts.PASSWORD,
+            keystone=lab.sites[site][keystone.ROLE]['public'],
+            web_port=web_port,
+        )
+    )
+    print(f'{site}: running; results go to {results}', flush=True)
+    with open(results, 'w') as output:
+        done = subprocess.run(
+            [program, 'run', '--serial', '--config-file', config, '-r', regex],
+            cwd=folder,
+            env={
+                **apart.environment(),
+                'PYTHON': str(program.with_name('python')),
+                'PYTHONUNBUFFERED': '1',
+            },
+            stdout=output,
+            stderr=output,
+        )
+    totals = dict(
+        re.findall(r' - (Passed|Skipped|Failed): (\d+)', results.read_text())
+    )
+    said = ', '.join(f'{n} {what.lower()}' for what, n in totals.items())
+    print(f'{site}: {said or "no test ran"}', flush=True)
+    return not done.returncode and int(totals.get('Passed', 0)) > 0
+
+
+def _run(arguments):
+    program = (
+        environments.installed(arguments.env.absolute(), _REQUIREMENTS)
+        / 'tempest'
+    )
+    lab = Lab(arguments.dir or tempfile.mkdtemp(prefix='geo-tempest-'))
+    sites, web_port = arguments.sites.split(','), next(planning.free_ports())
+    _start(lab, sites)
+    try:
+        _serve_an_image(lab, web_port)
+        _load_definitions(lab, sites[0])
+        failed = [
+            site
+            for site in sites
+            if not _passes(lab, site, program, arguments.regex, web_port)
+        ]
+    finally:
+        lab.down()
+    return 1 if failed else 0
+
+
+def main():
+    try:
+        return _run(_parser().parse_args())
+    except (LabError, subprocess.CalledProcessError) as error:
+        print(f'tempest: {error}', file=sys.stderr)
+        return 1
