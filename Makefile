@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 # make demo [IMAGE=path]   three sites on this machine, the main job
-# make test                every test; under half an hour on two cores
+# make test                every test; about forty minutes on two cores
 # make long                what takes longer, and generated tests with new seeds;
 #                          hours
 # make bench [QUICK=1]     metadata against Glance's SQL, the geo store against
 #                          its file store; results in .cache/bench
+# make evaluation          engines beside stock Glance over a WAN, as root; twenty
+#                          minutes; a report in .cache/evaluation
 # make kubo                an IPFS node for the tests and the lab, in
 #                          .cache/kubo; needs Go
 # make venv                the environment that the demo uses, in .venv-lab
@@ -14,14 +16,14 @@ PYTHON ?= python3
 VENV := .venv-lab
 STAMP := $(VENV)/.installed
 
-.PHONY: demo test long bench venv images config kubo clean
+.PHONY: demo test long bench evaluation venv images config kubo clean
 
-$(STAMP): setup.cfg requirements.txt tools/requirements.txt
+$(STAMP): setup.cfg requirements.txt tools/requirements.txt client/pyproject.toml
 	@$(PYTHON) -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' || \
 	  { echo "make: Python 3.11 or later with venv is needed: apt-get install python3 python3-venv"; exit 1; }
 	$(PYTHON) -m venv $(VENV)
 	$(VENV)/bin/pip install -q --upgrade pip
-	$(VENV)/bin/pip install -q -r tools/requirements.txt -e .
+	$(VENV)/bin/pip install -q -r tools/requirements.txt -e . -e ./client
 	@touch $@
 
 venv: $(STAMP)
@@ -49,11 +51,19 @@ bench: $(STAMP)
 	$(VENV)/bin/python -W ignore tools/bench metadata --out .cache/bench $(if $(QUICK),--quick)
 	$(VENV)/bin/python -W ignore tools/bench store --out .cache/bench $(if $(QUICK),--quick)
 
+evaluation: $(STAMP)
+	$(VENV)/bin/pip install -q -r tools/bench-requirements.txt keystone
+	$(VENV)/bin/python -W ignore tools/study wan --sites 3 --budget 20m
+
 images: $(STAMP)
 	$(VENV)/bin/python tools/make-images --dir .cache/images
 
 config: $(STAMP)
 	$(VENV)/bin/oslo-config-generator --config-file etc/config-generator.conf
 
+.PHONY: api-ref
+api-ref:
+	GLANCE_GEO_TEST_WRITE_API_REF=1 $(PYTHON) -m pytest tests/functional/test_geo_api_reference.py
+
 clean:
-	rm -rf $(VENV) .venv-tox .tox .cache
+	rm -rf $(VENV) .venv-tox .venv-evaluation .tox .cache

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from geolab import apart, planning, processes
-from geolab.lab import program
+from geolab.processes import program
 
 from glance_geo.core.topology import node_name
 from glance_geo.db.site_records import open_records

@@ -13,6 +13,8 @@ from geolab.processes import LabError
 
 from glance_geo.core import errors
 from glance_geo.replication.sync import membership
+from studylib.evaluation import cli as evaluation
+from studylib.history import cli as history
 
 _FAILURES = (errors.GeoError, LabError, RuntimeError, TimeoutError, ValueError)
 _SCALE = """\
@@ -45,7 +47,7 @@ Ends with 1 if they are, or a change gets lost.
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog='tools/study', description='Studies of large clouds.'
+        prog='tools/study', description='Studies of whole clouds.'
     )
     which = parser.add_subparsers(dest='which', required=True)
     scale = which.add_parser(
@@ -133,7 +135,16 @@ def _parser() -> argparse.ArgumentParser:
     )
     for each in (scale, trouble, real):
         each.add_argument('--seed', type=int, default=1)
-    for each in (scale, memory, trouble, real, link):
+    own = {
+        scale: _scale,
+        memory: _memory,
+        trouble: _trouble,
+        real: _real,
+        link: _link,
+    }
+    for each, run in own.items():
+        each.set_defaults(run=run)
+    for each in (*own, *evaluation.add(which), *history.add(which)):
         each.add_argument(
             '-f', '--format', choices=('table', 'json'), default='table'
         )
@@ -145,15 +156,11 @@ def main(argv: Sequence[str] | None = None) -> int:
     options = _parser().parse_args(argv)
     # What agents say of cut links is no news here.
     logging.getLogger('glance_geo').setLevel(logging.CRITICAL)
-    study = {
-        'scale': _scale,
-        'memory': _memory,
-        'trouble': _trouble,
-        'real': _real,
-        'link': _link,
-    }
     try:
-        return study[options.which](options)
+        return options.run(options)
+    except KeyboardInterrupt:
+        print('study: interrupted', file=sys.stderr)
+        return 130
     except _FAILURES as error:
         print(f'study: {error}', file=sys.stderr)
         return 1

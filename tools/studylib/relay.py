@@ -48,11 +48,13 @@ class _End(asyncio.Protocol):
 
     :param begun: called once it is there
     :param ended: called while the kernel still knows what it carried
-    :ivar other: set before anything is read
+    :ivar early: what came before there was an ``other``. Before 3.11.4,
+        Python can't keep a new connection from being read.
     :ivar one_way: seconds that it takes to there
     """
 
     other: '_End'
+    early = b''
     one_way = 0.0
     transport: Any
 
@@ -68,7 +70,10 @@ class _End(asyncio.Protocol):
         self._begun(self)
 
     def data_received(self, data: bytes) -> None:
-        self._then(self.other.transport.write, data)
+        if hasattr(self, 'other'):
+            self._then(self.other.transport.write, data)
+        else:
+            self.early += data
 
     def connection_lost(self, error: Exception | None) -> None:
         self._ended(self)
@@ -134,7 +139,6 @@ class Relay:
 
     async def _serve(self, site: str, server: Address) -> Address:
         def begun(end: _End) -> None:
-            end.transport.pause_reading()
             task = self._loop.create_task(self._connect(end, site, server))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -180,8 +184,8 @@ class Relay:
         far.one_way = near.one_way = one_way
         if near.transport.is_closing():
             far.transport.close()  # its caller did not wait for it
-        else:
-            near.transport.resume_reading()
+        elif near.early:
+            near.data_received(near.early)
 
     def _count(self, end: _End) -> None:
         pair = self._open.pop(end)

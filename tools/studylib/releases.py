@@ -45,7 +45,7 @@ def _package(commit: str) -> str:
     folder = Path(tempfile.mkdtemp(prefix='geo-release-'))
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
     with tarfile.open(fileobj=io.BytesIO(archived.stdout)) as archive:
-        archive.extractall(folder, filter='data')
+        archive.extractall(folder)
     name = f'glance_geo_{commit[:7]}'
     (folder / 'glance_geo').rename(folder / name)
     for file in (folder / name).rglob('*.py'):

@@ -1,0 +1,64 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A provider for EnOSlib whose machines are network namespaces of this one,
+with the lab's links between them: to try an experiment without a testbed."""
+
+import sys
+
+import enoslib as en
+from geolab import planning, processes
+from geolab.links_wan import WanLinks
+from geolab.shaping import Shape
+
+
+class Namespaces(en.Static):
+    """EnOSlib's static provider, which first makes what it provides. It is
+    its own links too, with the calls of ``netem.Links``. Needs root."""
+
+    def __init__(self, folder, names, cc):
+        self._folder, self._names = folder, names
+        plan = planning.wan(folder, names, f'cc={cc}')['links']
+        self._links = WanLinks(folder, plan)
+        configuration = en.StaticConf()
+        for name in names:
+            configuration.add_machine(
+                roles=['sites'],
+                alias=name,
+                address=plan['sites'][name]['address'],
+                extra={
+                    'ansible_connection': 'local',
+                    'geo_interpreter': str(folder / 'run' / name),
+                    'geo_prefix': str(folder / 'opt'),
+                    'geo_shares_files': name != names[0],
+                },
+            )
+        super().__init__(configuration)
+
+    def init(self, *arguments, **options):
+        (self._folder / 'run').mkdir()
+        self._links.start()
+        for name in self._names:
+            self._links.route_to(name)
+            python = self._folder / 'run' / name
+            inside = f'ip netns exec {self._links.netns(name)}'
+            python.write_text(
+                f'#!/bin/sh\nexec {inside} {sys.executable} "$@"\n'
+            )
+            python.chmod(0o755)
+        return super().init(*arguments, **options)
+
+    def destroy(self, wait=False, **options):
+        processes.end(self._folder)
+        self._links.remove()
+
+    def shape(self, delay, loss, rate):
+        self._links.shape_all(Shape(delay=delay, loss=loss, rate=rate * 125e3))
+
+    def isolate(self, site):
+        self._cut = [(site, other) for other in self._names if other != site]
+        self._links.cut(self._cut)
+
+    def heal(self):
+        self._links.heal(self._cut)
+
+    def sent(self):
+        return self._links.sent()

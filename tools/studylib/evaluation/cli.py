@@ -1,0 +1,273 @@
+# SPDX-License-Identifier: Apache-2.0
+"""``tools/study wan``, ``report`` and ``compare``."""
+
+import argparse
+import datetime
+import json
+import math
+import os
+import platform
+import re
+import shlex
+import sys
+from importlib import metadata
+from pathlib import Path
+
+from geolab import databases, environments, gateways, links_wan
+from geolab.processes import LabError
+
+from studylib import scratch
+from studylib.evaluation import matrix
+from studylib.evaluation.results import Results
+
+_WAN = """\
+Scenarios x round-trip times x losses x engines x sites, on real sites behind
+shaped links (needs root), and one report. Each cell is a file: the same
+command goes on where it was stopped, and another one adds to the report.
+
+examples:
+  tools/study wan --sites 3 --budget 20m
+  tools/study wan --engines sqlite,mariadb,riak=riak://10.0.0.5:8087 --dry-run
+
+Ends with 1 if a cell failed.
+"""
+_COMPARE = """\
+Two commits answer the same requests in turns; says which kinds changed beyond
+noise. Ends with 1 if one became slower.
+
+example:
+  tools/study compare HEAD~1 HEAD
+"""
+
+
+def _listed(each):
+    def list_of_values(text):
+        return [each(part) for part in text.split(',')]
+
+    return list_of_values
+
+
+def _one_of(known):
+    def check(text):
+        if text not in known:
+            raise argparse.ArgumentTypeError(f'{text}: use {", ".join(known)}')
+        return text
+
+    return check
+
+
+def _between(kind, least, most):
+    def number(text):
+        if not least <= kind(text) <= most:
+            raise argparse.ArgumentTypeError(f'{text}: use {least} to {most}')
+        return kind(text)
+
+    return number
+
+
+def _engine(text):
+    name, _, address = text.partition('=')
+    needs = '{}' in matrix.ENGINES[_one_of(matrix.ENGINES)(name)].metadata
+    if needs != bool(address):
+        raise argparse.ArgumentTypeError(f'write {name}{"=URL" * needs}')
+    return name, address
+
+
+def _duration(text):
+    if not (found := re.fullmatch(r'(\d+)([smh])', text)):
+        raise argparse.ArgumentTypeError(f'{text}: write it as 90s, 20m or 3h')
+    return int(found[1]) * 60 ** 'smh'.index(found[2])
+
+
+def _add_factors(wan):
+    sites = _between(int, 2, links_wan.MOST_SITES)
+    for name, each, default, text in (
+        ('scenarios', _one_of(matrix.SCENARIOS), matrix.SCENARIOS, ''),
+        (
+            'engines',
+            _engine,
+            ('sqlite', 'redis', 'postgresql'),
+            'also shared-redis, mariadb, riak=URL, cockroachdb=URL, '
+            'galera=URL; on postgresql, mariadb and galera Glance is stock',
+        ),
+        ('sites', sites, matrix.SITES, ''),
+        ('rtts', _between(float, 0, 2000), sorted(matrix.RTTS), 'ms; 0: LAN'),
+        ('losses', _between(float, 0, 50), sorted(matrix.LOSSES), 'per cent'),
+    ):
+        wan.add_argument(
+            f'--{name}',
+            type=_listed(each),
+            default=','.join(map(str, default)),
+            metavar='A,B',
+            help=f'{text} (default: %(default)s)',
+        )
+
+
+def add(which):
+    """Add the commands; return their parsers."""
+    raw = argparse.RawDescriptionHelpFormatter
+    wan = which.add_parser(
+        'wan',
+        help='engines beside stock Glance, under delay and loss: a report',
+        description=_WAN,
+        formatter_class=raw,
+    )
+    _add_factors(wan)
+    wan.add_argument(
+        '--budget',
+        type=_duration,
+        default=math.inf,
+        metavar='TIME',
+        help='such as 20m: run the cells that tell most (default: all)',
+    )
+    wan.add_argument(
+        '--rate',
+        type=_between(float, 0.1, 10_000),
+        default=100.0,
+        help='Mbit/s of each link but a LAN (default: %(default)s)',
+    )
+    wan.add_argument(
+        '--cc',
+        default='cubic',
+        help="the sites' congestion control (default: %(default)s)",
+    )
+    wan.add_argument(
+        '--testbed',
+        type=Path,
+        metavar='FILE',
+        help='run on machines that EnOSlib provides; see tools/enos/testbeds',
+    )
+    wan.add_argument(
+        '--dry-run', action='store_true', help='list the cells, and run none'
+    )
+    wan.set_defaults(run=_wan)
+    report = which.add_parser(
+        'report', help='write the report of "wan" from the cells that it has'
+    )
+    report.set_defaults(run=_report)
+    for each in (wan, report):
+        each.add_argument(
+            '--out',
+            type=Path,
+            default='.cache/evaluation',
+            metavar='DIR',
+            help='of the cells and the report (default: %(default)s)',
+        )
+    compare = which.add_parser(
+        'compare',
+        help='what became slower or faster between two commits',
+        description=_COMPARE,
+        formatter_class=raw,
+    )
+    compare.add_argument('old', metavar='OLD')
+    compare.add_argument('new', metavar='NEW')
+    compare.add_argument(
+        '--engine', choices=('sqlite', 'redis'), default='sqlite'
+    )
+    compare.add_argument(
+        '--rounds',
+        type=_between(int, 5, 300),
+        default=15,
+        help='after each of three starts (default: %(default)s)',
+    )
+    compare.set_defaults(run=_compare)
+    for each in (wan, compare):
+        each.add_argument('--seed', type=int, default=1, help='of the order')
+    return wan, report, compare
+
+
+def _this_run():
+    processor = re.search(
+        r'model name\s*: (.*)', Path('/proc/cpuinfo').read_text()
+    )
+    memory = os.sysconf('SC_PHYS_PAGES') * os.sysconf('SC_PAGE_SIZE')
+    # Reports are passed on, and URLs have passwords.
+    words = (re.sub(r'://[^,]*', '://ADDRESS', its) for its in sys.argv[1:])
+    return {
+        'command': shlex.join(['tools/study', *words]),
+        'date': datetime.date.today().isoformat(),
+        'commit': environments.commit(),
+        'machine': f'{os.cpu_count()} cores of '
+        f'{processor[1] if processor else platform.machine()}, '
+        f'{memory / 2**30:.0f} GiB, Linux {platform.release().split("-")[0]}',
+        'software': f'Glance {metadata.version("glance")}, '
+        f'Python {platform.python_version()}',
+    }
+
+
+def _check_machine(settings, engines):
+    """Say now what would fail each cell later."""
+    if os.geteuid():
+        raise LabError('shaped links need root: run it with sudo')
+    for name in engines:
+        databases.check(settings.metadata(name))
+        if matrix.ENGINES[name].is_stock:
+            gateways.check()
+
+
+def _wan(options):
+    engines, results = dict(options.engines), Results(options.out)
+    wanted = matrix.cells(
+        options.scenarios, engines, options.sites, options.rtts, options.losses
+    )
+    lacking = results.lacking(wanted)
+    chosen = matrix.within(options.budget, lacking)
+    if lacking and not chosen:
+        raise LabError('no comparison fits into this --budget: give more')
+    print(
+        f'{len(wanted)} cells, {len(wanted) - len(lacking)} done; '
+        f'{len(chosen)} take about {matrix.seconds(chosen) / 60:.0f} minutes',
+        file=sys.stderr,
+    )
+    if options.dry_run:
+        names = [str(cell) for cell in chosen]
+        print(
+            json.dumps(names) if options.format == 'json' else '\n'.join(names)
+        )
+        return 0
+    failed = _run(options, results, chosen) if chosen else 0
+    _report(options)
+    return 1 if failed else 0
+
+
+def _run(options, results, chosen):
+    from studylib.evaluation import clouds, rally, running
+
+    engines, testbed = dict(options.engines), options.testbed
+    settings = clouds.Settings(options.rate, options.cc, engines, testbed)
+    if not testbed:
+        _check_machine(settings, engines)
+    if testbed or any(cell.scenario == 'rally' for cell in chosen):
+        rally.programs()
+    conditions = {
+        'rate': options.rate,
+        'cc': options.cc,
+        'testbed': testbed and testbed.name,
+    }
+    with scratch.of(options.out) as folder:
+        results.begin(conditions, _this_run())
+        runner = running.Runner(results, settings, folder)
+        return runner.run(chosen, options.seed, options.budget)
+
+
+def _report(options):
+    from studylib.evaluation import report
+
+    document = report.write(Results(options.out))
+    if options.format == 'json':
+        print(json.dumps(document))
+    else:
+        print(f'{report.verdicts(document)}\n{options.out}/report.html')
+    return 0
+
+
+def _compare(options):
+    from studylib.evaluation import compare
+
+    found = compare.run(
+        options.old, options.new, options.engine, options.rounds, options.seed
+    )
+    print(
+        json.dumps(found) if options.format == 'json' else compare.table(found)
+    )
+    return 1 if found['summary']['slower'] else 0

@@ -1,0 +1,168 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What changed between two commits, beyond noise.
+
+Both run at once, as two sites each, and answer the same round of requests one
+after the other, in a random order. Pairs of rounds are judged by the exact
+sign test, which asks nothing of how times are distributed, with the
+correction of Holm (1979) for looking at many kinds. Two processes of the same
+code differ by some per cent for as long as they live, which no number of
+rounds averages out: so both are started several times, and a change has to
+show after each start.
+"""
+
+import collections
+import math
+import random
+import statistics
+import time
+from pathlib import Path
+
+from geolab import environments
+from tqdm import tqdm
+
+from studylib import scratch
+from studylib.evaluation import scenarios
+from studylib.evaluation.clouds import CORE, EDGE, LabCloud, Settings
+from studylib.evaluation.matrix import Deployment
+
+STARTS = 3
+LEVEL = 0.01
+LEAST = 1.05
+TEST = (
+    f'two-sided sign test on pairs of rounds, Holm-corrected, p < {LEVEL}; '
+    f'and {LEAST - 1:.0%} or more after each of {STARTS} starts'
+)
+_IMAGE_BYTES = 4 << 20
+
+Starts = list[list[tuple[float, float]]]
+"""For each start, (old, new) ms of each round."""
+
+
+def sign_test(pairs: list[tuple[float, float]]) -> float:
+    """Return how likely chance alone makes one side win so often."""
+    up = sum(new > old for old, new in pairs)
+    down = sum(new < old for old, new in pairs)
+    tail = sum(math.comb(up + down, n) for n in range(min(up, down) + 1))
+    return min(1.0, 2 * tail / 2 ** (up + down))
+
+
+def _ratio(pairs):
+    return statistics.median(new / old for old, new in pairs)
+
+
+def judge(times: dict[str, Starts]) -> dict[str, dict]:
+    """Return for each kind medians, ratio, corrected ``p`` and ``change``."""
+    pairs = {kind: sum(starts, []) for kind, starts in times.items()}
+    found, corrected = {}, 0.0
+    ranked = sorted((sign_test(its), kind) for kind, its in pairs.items())
+    for rank, (chance, kind) in enumerate(ranked):
+        corrected = min(1.0, max(corrected, chance * (len(ranked) - rank)))
+        ratios, change = [_ratio(start) for start in times[kind]], None
+        if corrected < LEVEL and min(ratios) >= LEAST:
+            change = 'slower'
+        elif corrected < LEVEL and max(ratios) <= 1 / LEAST:
+            change = 'faster'
+        found[kind] = {
+            'old_ms': statistics.median(old for old, _ in pairs[kind]),
+            'new_ms': statistics.median(new for _, new in pairs[kind]),
+            'ratio': _ratio(pairs[kind]),
+            'p': corrected,
+            'change': change,
+        }
+    return {kind: found[kind] for kind in times}
+
+
+class _OnLoopback(LabCloud):
+    """Needs no root, and has no links to shape."""
+
+    def up(self):
+        self.lab.up(self.names, **self._options)
+        self.sites = self.lab.sites
+
+
+def _round(cloud, number):
+    times = dict(scenarios.one_round(cloud, number))
+
+    def timed(kind, ask, argument):
+        began = time.perf_counter()
+        answer = ask(argument)
+        times[kind] = 1000 * (time.perf_counter() - began)
+        return answer
+
+    data, user = (
+        random.Random(number).randbytes(_IMAGE_BYTES),
+        cloud.user(EDGE),
+    )
+    image = timed('upload', user.create, data)
+    cloud.wait_until_shown(image, 'active')
+    timed('download', user.download, image)
+    timed('download at another site', cloud.user(CORE).download, image)
+    user.delete(image)
+    cloud.wait_until_shown(image, None)
+    return times
+
+
+def _one_start(clouds, numbers, rng):
+    """Return (old, new) ms of each round, by kind."""
+    for cloud in rng.sample(clouds, 2):
+        cloud.up()
+        cloud.populate()
+        _round(cloud, -1)  # The first one loads modules.
+    pairs = collections.defaultdict(list)
+    for number in numbers:
+        took = {its: _round(its, number) for its in rng.sample(clouds, 2)}
+        old, new = (took[cloud] for cloud in clouds)
+        for kind in old:
+            pairs[kind].append((old[kind], new[kind]))
+    for cloud in clouds:
+        cloud.down()
+    return pairs
+
+
+def run(old: str, new: str, engine: str, rounds: int, seed: int) -> dict:
+    """Measure two commits; return the results as JSON has them."""
+    rng, times = random.Random(seed), collections.defaultdict(list)
+    with scratch.of(Path('compare')) as folder:
+        codes = {
+            side: environments.of_commit(commit, folder / side)
+            for side, commit in (('old', old), ('new', new))
+        }
+        for start in range(1, STARTS + 1):
+            clouds = []
+            for side, code in codes.items():
+                cloud = _OnLoopback(
+                    folder / f'{side}{start}',
+                    Deployment(engine, 2),
+                    Settings(),
+                )
+                cloud.lab.code = dict.fromkeys(cloud.names, code)
+                clouds.append(cloud)
+            numbers = tqdm(
+                range(rounds),
+                f'start {start} of {STARTS}',
+                disable=None,
+                leave=False,
+            )
+            for kind, pairs in _one_start(clouds, numbers, rng).items():
+                times[kind].append(pairs)
+    kinds = judge(times)
+    summary = {
+        change: [kind for kind in kinds if kinds[kind]['change'] == change]
+        for change in ('slower', 'faster')
+    }
+    return {'summary': summary, 'test': TEST, 'kinds': kinds}
+
+
+def table(found: dict) -> str:
+    """Return the results as text."""
+    lines = [f'{"median ms":30}{"old":>8}{"new":>8}{"ratio":>7}{"p":>9}']
+    lines += [
+        f'{kind:30}{its["old_ms"]:8.1f}{its["new_ms"]:8.1f}'
+        f'{its["ratio"]:7.2f}{its["p"]:9.1g}  {its["change"] or ""}'.rstrip()
+        for kind, its in found['kinds'].items()
+    ]
+    lines += [
+        f'{change.capitalize()}: {"; ".join(kinds) or "nothing"}'
+        for change, kinds in found['summary'].items()
+    ]
+    return '\n'.join([*lines, f'Test: {found["test"]}.'])

@@ -1,0 +1,188 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which cells a study has, which of them tell most, and their order. Pure."""
+
+import dataclasses
+import itertools
+import math
+import random
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+
+class Engine(NamedTuple):
+    """Where metadata is kept, and by which Glance.
+
+    :ivar metadata: as for ``tools/lab up``; ``{}`` is an address
+    :ivar round_trips: over the WAN, of a mean request; for estimates only
+    :ivar is_stock: Glance runs without glance_geo: a baseline
+    """
+
+    title: str
+    metadata: str
+    round_trips: int = 0
+    is_stock: bool = False
+
+    @property
+    def is_local(self) -> bool:
+        return not self.round_trips
+
+
+ENGINES = {
+    'sqlite': Engine('SQLite per site', 'sqlite'),
+    'redis': Engine('Redis per site', 'redis'),
+    'shared-redis': Engine('One shared Redis', 'central-redis', 5),
+    'riak': Engine('Central Riak', 'central+{}', 10),
+    'cockroachdb': Engine('Central CockroachDB', 'central+sql+{}', 20),
+    'postgresql': Engine(
+        'Stock on PostgreSQL', 'central-postgresql', 20, True
+    ),
+    'mariadb': Engine('Stock on MariaDB', 'central-mariadb', 16, True),
+    'galera': Engine('Stock on Galera', 'central+sql+{}', 16, True),
+}
+
+# The values of each factor, and how much less than the first each tells.
+SCENARIOS = {
+    'requests': 0,
+    'partition': 1,
+    'distribution': 1,
+    'burst': 2,
+    'rally': 3,
+}
+RTTS: dict[float, int] = {100: 0, 0: 0, 20: 3, 50: 4, 300: 5, 200: 7}
+LOSSES: dict[float, int] = {0: 0, 1: 3, 10: 7, 0.1: 8}
+SITES: dict[float, int] = {3: 0, 9: 6, 45: 12}
+_UNLISTED, _INTERACTION = 6, 6
+# On a LAN engines differ by little more than one minute from the next does.
+_LAN_REPEATS = 3
+# Of a scenario: seconds on a LAN, and requests that it makes one by one.
+_COSTS = {
+    'requests': (6, 31),
+    'partition': (8, 2),
+    'distribution': (8, 0),
+    'burst': (10, 6),
+    'rally': (20, 50),
+}
+SITES_AT_ONCE = 15
+"""Clouds stand side by side as long as they have no more sites together."""
+
+
+class Deployment(NamedTuple):
+    """What a cloud is set up as; cells with the same one share it."""
+
+    engine: str
+    sites: int
+    has_keystone: bool = False
+
+    @property
+    def seconds(self) -> float:
+        """An estimate of bringing it up, on two cores."""
+        return 10 + 3 * self.sites
+
+
+@dataclasses.dataclass(frozen=True, order=True)
+class Cell:
+    """One measurement.
+
+    :ivar rtt: ms there and back between any two sites; 0: a LAN
+    :ivar loss: per cent of the packets, in each direction
+    """
+
+    scenario: str
+    engine: str
+    sites: int
+    rtt: float
+    loss: float
+    repeat: int = 0
+
+    def __str__(self) -> str:
+        return (
+            f'{self.scenario}_{self.engine}_{self.sites}sites_'
+            f'{self.rtt:g}ms_{self.loss:g}loss_{self.repeat}'
+        )
+
+    @property
+    def point(self) -> 'Cell':
+        """What it has in common with the cells that it is compared to."""
+        return dataclasses.replace(self, engine='')
+
+    @property
+    def deployment(self) -> Deployment:
+        return Deployment(self.engine, self.sites, self.scenario == 'rally')
+
+    @property
+    def waiting(self) -> float:
+        """An estimate of the seconds that one request waits for links."""
+        retransmission = 2 * self.loss / 100 * (self.rtt + 200)
+        trips = ENGINES[self.engine].round_trips
+        return trips * (self.rtt + retransmission) / 1000
+
+    @property
+    def seconds(self) -> float:
+        """An estimate of how long it takes, on two cores."""
+        least, requests = _COSTS[self.scenario]
+        if self.scenario == 'distribution' and self.loss:
+            least *= 3
+        return least * (1 + self.sites / 20) + requests * self.waiting
+
+
+def cells(scenarios, engines, sites, rtts, losses) -> list[Cell]:
+    """Return every combination of the factors."""
+    made = []
+    for factors in itertools.product(scenarios, engines, sites, rtts, losses):
+        cell = Cell(*factors)
+        is_close = cell.scenario == 'requests' and not cell.rtt + cell.loss
+        for repeat in range(_LAN_REPEATS if is_close else 1):
+            made.append(dataclasses.replace(cell, repeat=repeat))
+    return list(dict.fromkeys(made))
+
+
+def _rank(cell: Cell) -> tuple[int, Cell]:
+    """One factor at a time is varied first, from 3 sites at 100 ms."""
+    factors = (RTTS, cell.rtt), (LOSSES, cell.loss), (SITES, cell.sites)
+    varied = sum(value != next(iter(ranks)) for ranks, value in factors)
+    return (
+        SCENARIOS[cell.scenario]
+        + sum(ranks.get(value, _UNLISTED) for ranks, value in factors)
+        + _INTERACTION * max(0, varied - 1)
+    ), cell.point
+
+
+def seconds(some: Sequence[Cell]) -> float:
+    """Return an estimate of running some cells, with their clouds."""
+    deployments = {cell.deployment for cell in some}
+    return sum(cell.seconds for cell in some) + sum(
+        each.seconds for each in deployments
+    )
+
+
+def within(budget: float, wanted: Iterable[Cell]) -> list[Cell]:
+    """Return the cells that tell most in some seconds. A point is taken with
+    all of its engines or not at all: one alone compares with nothing."""
+    if budget == math.inf:
+        return list(wanted)
+    chosen: list[Cell] = []
+    for _, point in itertools.groupby(sorted(wanted, key=_rank), _rank):
+        more = [*chosen, *point]
+        if seconds(more) <= budget:
+            chosen = more
+    return chosen
+
+
+def ordered(chosen: Sequence[Cell], seed: int, at_once: int) -> list[Cell]:
+    """Return cells in a random order, so that the machine's drift doesn't
+    look like an effect: in blocks, whose clouds stand side by side.
+
+    :param at_once: the most sites of a block, unless it is one cloud
+    """
+    rng, made = random.Random(seed), []
+    deployments = sorted({cell.deployment for cell in chosen})
+    rng.shuffle(deployments)
+    for kind in sorted({each[1:] for each in deployments}):
+        alike = [each for each in deployments if each[1:] == kind]
+        size = max(1, at_once // alike[0].sites)
+        for first in range(0, len(alike), size):
+            together = alike[first : first + size]
+            block = [cell for cell in chosen if cell.deployment in together]
+            made.append(rng.sample(block, len(block)))
+    rng.shuffle(made)
+    return [cell for block in made for cell in block]

@@ -1,0 +1,81 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A table of a report as a picture. What is void is drawn hollow."""
+
+import io
+
+import matplotlib
+from matplotlib.figure import Figure
+from matplotlib.patches import Patch
+
+from studylib.evaluation.findings import Table
+from studylib.evaluation.matrix import ENGINES
+
+# Of Okabe and Ito, which the colour-blind tell apart; stock ones are warm.
+_PALETTE = '#0072b2 #009e73 #56b4e9 #777777 #000000 #d55e00 #e69f00 #cc79a7'
+_COLOURS = dict(zip(ENGINES, _PALETTE.split(), strict=True))
+_STYLE = {
+    'svg.fonttype': 'none',
+    'svg.hashsalt': 'the same cells give the same file',
+    'font.sans-serif': ['DejaVu Sans', 'Arial'],
+    'axes.spines.top': False,
+    'axes.spines.right': False,
+}
+
+
+def _lines(axes, table):
+    for engine in table.engines:
+        colour = _COLOURS[engine]
+        points = [
+            (x, *table.rows[label][engine])
+            for label, x in table.x.items()
+            if table.rows[label].get(engine, (None,))[0]
+        ]
+        axes.plot(
+            [its[0] for its in points], [its[1] for its in points], colour
+        )
+        for x, y, is_void in points:
+            axes.plot(x, y, 'o', mec=colour, mfc='w' if is_void else colour)
+    ticks = list(table.x.values())
+    axes.set_xticks(ticks, [f'{x:g}' for x in ticks])
+    axes.set(xlabel='round-trip time, ms', ylabel=table.unit, yscale='log')
+    axes.yaxis.set_major_formatter('{x:g}')
+    axes.grid(axis='y', alpha=0.3)
+
+
+def _bars(axes, table):
+    place, ticks = 0, []
+    for label, row in table.rows.items():
+        ticks.append(place + (len(row) - 1) / 2)
+        for engine, (value, is_void) in row.items():
+            colour = _COLOURS[engine]
+            bar = axes.barh(
+                place, value or 0, ec=colour, fc='w' if is_void else colour
+            )
+            axes.bar_label(bar, [table.text(label, engine)], padding=3, size=8)
+            place += 1
+        place += 1
+    axes.set_yticks(
+        ticks, [its.replace('ms, ', 'ms,\n') for its in table.rows]
+    )
+    axes.invert_yaxis()
+    axes.margins(x=0.2, y=0.01)
+    axes.xaxis.set_visible(False)
+    axes.spines['bottom'].set_visible(False)
+    axes.figure.set_figheight(0.8 + 0.17 * place)
+
+
+def svg(table: Table) -> str:
+    """Return the plot of a table that has one."""
+    text = io.StringIO()
+    with matplotlib.rc_context(_STYLE):  # type: ignore[arg-type]
+        figure = Figure((4.8, 3.6), layout='constrained')
+        (_lines if table.plot == 'lines' else _bars)(figure.subplots(), table)
+        keys = [
+            Patch(color=_COLOURS[name], label=ENGINES[name].title)
+            for name in table.engines
+        ]
+        figure.legend(
+            handles=keys, loc='outside upper center', ncols=2, frameon=False
+        )
+        figure.savefig(text, format='svg', metadata={'Date': None})
+    return text.getvalue()

@@ -1,0 +1,97 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Writes a study's report: HTML in one file, Markdown, and JSON."""
+
+import base64
+import dataclasses
+import json
+import textwrap
+from pathlib import Path
+
+import jinja2
+from geolab.measuring import BUSY
+
+from studylib.evaluation import findings, plots
+from studylib.evaluation.matrix import ENGINES
+from studylib.evaluation.results import Results
+
+_TEMPLATES = jinja2.Environment(
+    loader=jinja2.FileSystemLoader(Path(__file__).parent / 'templates'),
+    autoescape=jinja2.select_autoescape(),
+    undefined=jinja2.StrictUndefined,
+    trim_blocks=True,
+    lstrip_blocks=True,
+    keep_trailing_newline=True,
+)
+
+
+def _setting(conditions: dict) -> str:
+    where = (
+        f'Sites are machines of the testbed {conditions["testbed"]}.'
+        if conditions['testbed']
+        else 'Sites are network namespaces of one machine, each with a real '
+        'glance-api of one worker; a process between them delays and drops '
+        'packets, also on the LAN.'
+    )
+    return (
+        f'{where} Each two have a link of {conditions["rate"]:g} Mbit/s (a '
+        f'LAN has no limit); the congestion control is {conditions["cc"]}. '
+        'Every engine syncs each write to its disk. Agents run with '
+        'sync_interval = 2 and peer_timeout = 5. Cells ran in a random order.'
+    )
+
+
+def _trouble(found: dict) -> str | None:
+    if 'error' in found:
+        return found['error']
+    failures = found['figures'].get('failures')
+    return (
+        f'{len(failures)} failed, first: {failures[0]}' if failures else None
+    )
+
+
+def write(results: Results) -> dict:
+    """Write the three files and the plots; return what the JSON has."""
+    about, cells, folder = results.about(), results.cells(), results.folder
+    found = findings.of(cells)
+    document = {
+        **about,
+        'setting': _setting(about['conditions']),
+        'cells': len(cells),
+        'void': {
+            str(cell): its['cpu']
+            for cell, its in cells.items()
+            if its.get('cpu', 0) > BUSY
+        },
+        'failed': {
+            str(cell): text
+            for cell, its in cells.items()
+            if (text := _trouble(its))
+        },
+    }
+    drawn = {}
+    for number, finding in enumerate(found, 1):
+        for table in filter(lambda its: its.plot, finding.tables):
+            picture = plots.svg(table).encode()
+            (folder / f'plot{number}.svg').write_bytes(picture)
+            drawn[number] = base64.b64encode(picture).decode()
+    for name in ('report.html', 'report.md'):
+        text = _TEMPLATES.get_template(name).render(
+            document, findings=found, plots=drawn, engines=ENGINES
+        )
+        (folder / name).write_text(text, encoding='utf-8')
+    document['findings'] = [dataclasses.asdict(each) for each in found]
+    (folder / 'report.json').write_text(json.dumps(document) + '\n')
+    return document
+
+
+def verdicts(document: dict) -> str:
+    """Return the top of a report, for a terminal."""
+    lines = []
+    for each in document['findings']:
+        verdict = textwrap.fill(each['verdict'], 76)
+        lines += [each['question'], textwrap.indent(verdict, '  '), '']
+    void, failed = len(document['void']), len(document['failed'])
+    lines.append(
+        f'{document["cells"]} cells: {void} void, {failed} with failures'
+    )
+    return '\n'.join(lines)

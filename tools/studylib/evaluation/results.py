@@ -1,0 +1,76 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A study's folder: ``study.json`` says what was run, on what, and each cell
+is a file in ``cells``, whole or not there."""
+
+import dataclasses
+import json
+import os
+from pathlib import Path
+
+from geolab.processes import LabError
+
+from studylib.evaluation.matrix import Cell
+
+
+def _write(path: Path, document: dict) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    new = path.with_suffix('.new')
+    with open(new, 'w') as file:
+        print(json.dumps(document), file=file, flush=True)
+        os.fsync(file)
+    new.replace(path)
+
+
+def _read(path: Path) -> dict:
+    try:
+        return json.loads(path.read_text())
+    except ValueError:
+        raise LabError(
+            f'{path} is damaged: remove it, and run again'
+        ) from None
+
+
+class Results:
+    """The folder."""
+
+    def __init__(self, folder: Path):
+        self.folder = folder
+        self._about = folder / 'study.json'
+
+    def about(self) -> dict:
+        """Return ``conditions``, which all cells share, and ``runs``."""
+        if not self._about.exists():
+            raise LabError(
+                f'{self.folder} has no study: run "tools/study wan"'
+            )
+        return _read(self._about)
+
+    def begin(self, conditions: dict, run: dict) -> None:
+        """Note one more run.
+
+        :raises LabError: the cells that are there are of other conditions
+        """
+        about: dict = {'conditions': conditions, 'runs': []}
+        if self._about.exists():
+            about = self.about()
+        for name, value in about['conditions'].items():
+            if conditions.get(name) != value:
+                raise LabError(
+                    f'the study in {self.folder} has {name} {value}, not '
+                    f'{conditions.get(name)}: name another folder with --out'
+                )
+        _write(self._about, {**about, 'runs': [*about['runs'], run]})
+
+    def keep(self, cell: Cell, found: dict) -> None:
+        """Keep ``figures`` and ``cpu`` of a cell, or its ``error``."""
+        path = self.folder / 'cells' / f'{cell}.json'
+        _write(path, {'cell': dataclasses.asdict(cell), **found})
+
+    def cells(self) -> dict[Cell, dict]:
+        found = map(_read, sorted(self.folder.glob('cells/*.json')))
+        return {Cell(**each['cell']): each for each in found}
+
+    def lacking(self, wanted: list[Cell]) -> list[Cell]:
+        """Return those that have no figures yet, failed ones too."""
+        kept = self.cells()
+        return [cell for cell in wanted if 'figures' not in kept.get(cell, {})]

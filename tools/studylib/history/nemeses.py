@@ -1,0 +1,129 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What strikes while clients work. Each nemesis begins its fault, yields
+while that lasts, and ends it; some do so several times."""
+
+import contextlib
+import itertools
+import shutil
+
+from geolab import clocks
+
+from studylib.history.events import Event
+
+SITES = ('paris', 'rennes', 'nantes')
+SMALL_DISK = 'nantes'
+"""The site whose disk can be filled."""
+_DAY = 86_400
+
+
+def partition(lab, rng, recorder):
+    """One site loses all links."""
+    site = rng.choice(SITES)
+    lab.isolate(site)
+    began = recorder.now()
+    yield
+    recorder.history.append(Event('cut', site, '', began, recorder.now()))
+    lab.heal()
+
+
+def independent(lab, rng, recorder):
+    """Each link is cut or healed by itself, again and again."""
+    for _ in range(2):
+        for pair in itertools.combinations(SITES, 2):
+            rng.choice((lab.cut, lab.cut, lab.heal))(*pair)
+        yield
+    lab.heal()
+
+
+def one_way(lab, rng, recorder):
+    """Some links lose what goes in one direction."""
+    for pair in rng.sample(list(itertools.permutations(SITES, 2)), 2):
+        lab.cut(*pair, one_way=True)
+    yield
+    lab.heal()
+
+
+def clock(lab, rng, recorder):
+    """All clocks jump by up to a day, and one site is cut off, so that there
+    are conflicts for them to decide."""
+    for site in SITES:
+        clocks.set_ahead(lab.folder / site / 'etc', rng.randint(-_DAY, _DAY))
+    yield from partition(lab, rng, recorder)
+    for site in SITES:
+        clocks.set_ahead(lab.folder / site / 'etc', 0)
+
+
+def kill(lab, rng, recorder):
+    """Some or all processes of a site get SIGKILL."""
+    site = rng.choice(SITES)
+    roles = ['redis'] * (lab.state['metadata'] == 'redis')
+    roles += ['agent', 'glance-api']
+    killed = rng.sample(roles, rng.randint(1, len(roles)))
+    for role in killed:
+        lab.kill(site, role)
+    yield
+    for role in sorted(killed, key=roles.index):
+        lab.start(site, role)
+
+
+def disk_full(lab, rng, recorder):
+    """Something takes the last byte of a site's disk."""
+    taken = lab.folder / SMALL_DISK / 'ballast'
+    with (
+        contextlib.suppress(OSError),
+        open('/dev/zero', 'rb') as zeros,
+        open(taken, 'wb') as file,
+    ):
+        shutil.copyfileobj(zeros, file)
+    yield
+    taken.unlink()
+    # Redis ends when it can't write what it was to sync; systemd starts it.
+    if lab.state['metadata'] == 'redis':
+        lab.kill(SMALL_DISK, 'redis')
+        lab.start(SMALL_DISK, 'redis')
+
+
+def bit_flip(lab, rng, recorder):
+    """A bit changes near the end of each of a site's packs, where the images
+    are that clients work on."""
+    for site in rng.sample(SITES, 2):
+        for pack in sorted((lab.folder / site).glob('chunks/packs/*.pack')):
+            with (
+                contextlib.suppress(FileNotFoundError),
+                open(pack, 'r+b') as file,
+            ):
+                size = file.seek(0, 2)
+                place = file.seek(max(0, size - rng.randint(1, 20_000)))
+                for byte in file.read(1):
+                    file.seek(place)
+                    file.write(bytes([byte ^ 1 << rng.randrange(8)]))
+        yield
+
+
+def membership(lab, rng, recorder):
+    """A site joins, and the one that joined before is lost and retired, while
+    a link between two others is cut."""
+    by, other = rng.sample(SITES, 2)
+    lab.cut(by, other)
+    if (last := list(lab.sites)[-1]) not in SITES:
+        lab.kill(last, 'agent')
+        lab.kill(last, 'glance-api')
+        lab.say(other, 'site', 'retire', last, '--force')
+    lab.join(f'new{len(lab.sites)}', by)
+    yield
+    lab.heal()
+
+
+ALL = {
+    each.__name__.replace('_', '-'): each
+    for each in (
+        partition,
+        independent,
+        one_way,
+        clock,
+        kill,
+        disk_full,
+        bit_flip,
+        membership,
+    )
+}
