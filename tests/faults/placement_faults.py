@@ -12,6 +12,7 @@ from tests.faults.placement_rounds import ZONES
 from tests.faults.transfer_faults import flapping, killed, one_way
 from tests.support import preloaded
 from tests.support.disks import MB, fill
+from tests.support.servers import until
 
 _LONGEST = 3.0
 _HOUR = 3600
@@ -121,6 +122,7 @@ def restored(stage):
         node.start()
         node.wait()
     yield stage.some_seconds(_LONGEST)
+    until(lambda: not node.records.behind, 120, f'{node.site} synced in')
 
 
 def never_returns(stage):

@@ -49,6 +49,13 @@ class Sites(Cloud):
         for name, node in self.nodes.items():
             node.values['more'] += f'zone = {ZONES[name]}\n'
         self.start()
+        # A site that nobody has heard of can't be named, nor retired.
+        until(self._know_each_other, _DEADLINE, 'sites that know each other')
+
+    def _know_each_other(self):
+        return all(
+            node.records.get('site', name) for node in self for name in ZONES
+        )
 
 
 class Image:
@@ -245,6 +252,10 @@ class Round:
     # -- for faults -------------------------------------------------------
     def some_seconds(self, most):
         return self.rng.uniform(0.05, most)
+
+    def kill(self, node):
+        self.killed.add(node.name)
+        node.kill()
 
     @property
     def is_moving(self):

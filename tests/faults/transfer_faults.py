@@ -256,8 +256,7 @@ def killed(stage):
     for _ in range(stage.rng.randrange(1, 3)):
         node = stage.sites[stage.rng.choice((ORIGIN, *READERS))]
         stage.cuts_links = True
-        stage.killed.add(node.name)
-        node.kill()
+        stage.kill(node)
         yield stage.some_seconds(0.5)
         node.start()
         node.wait()

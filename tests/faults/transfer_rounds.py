@@ -144,10 +144,23 @@ class Round:
         self.cuts_links = self.fills_disks = False
         self.comes_again = _COMES_AGAIN
         self._reads, self._failed = [], []
+        self._lost = dict.fromkeys(READERS, 0)
 
     # -- for faults -------------------------------------------------------
     def some_seconds(self, most):
         return self.rng.uniform(0.05, most)
+
+    def kill(self, node):
+        """Kill an agent. What had crossed its links and was not durable yet
+        comes again; how much that is depends on the machine's load."""
+        self.killed.add(node.name)
+        node.kill()
+        if node.site in READERS:
+            durable = sum(
+                node.store.view([image.id], image.manifest).held()[2]
+                for image in (self.image, self.kept)
+            )
+            self._lost[node.site] = max(0, self._came(node.site) - durable)
 
     @property
     def is_moving(self):
@@ -288,9 +301,9 @@ class Round:
             if name == READERS[0]:
                 missing += self.kept.stored
             print(f'  {name}: {came / missing:.3f} of what it lacked')
-            assert came <= (1 + self.comes_again) * missing, (
-                f'P5: {name}: {came} bytes for {missing}'
-            )
+            assert (
+                came <= (1 + self.comes_again) * missing + self._lost[name]
+            ), f'P5: {name}: {came} bytes for {missing}'
             most = 1.05 * RATE * (self._took + BURST_SECONDS)
             assert came <= most, f'P6: {name}: {came} bytes, not {most}'
 

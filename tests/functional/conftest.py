@@ -22,6 +22,29 @@ def lab(tmp_path_factory):
     made.down()
 
 
+@pytest.fixture(scope='session')
+def shared_keystone_lab(tmp_path_factory):
+    made = Lab(tmp_path_factory.mktemp('keystone-lab') / 'lab')
+    made.up(SITES, keystone='per-site')
+    yield made
+    made.down()
+
+
+@pytest.fixture
+def keystone_lab(shared_keystone_lab):
+    """Three sites, each a region with a Keystone; healed after the test."""
+    yield shared_keystone_lab
+    _heal(shared_keystone_lab, ('keystone', 'agent', 'glance-api'))
+
+
+def _heal(lab, roles):
+    lab.heal()
+    for site in SITES:
+        for role in roles:
+            if not lab._alive(f'{site}/{role}'):
+                lab.start(site, role)
+
+
 @pytest.fixture
 def paris(lab):
     return Client(lab, 'paris')
@@ -36,13 +59,7 @@ def rennes(lab):
 def healed(lab):
     """All links and processes are up again after the test."""
     yield
-    lab.heal()
-    for site in SITES:
-        for role in ('ipfs', 'agent', 'glance-api')[
-            not lab.state.get('ipfs') :
-        ]:
-            if not lab._alive(f'{site}/{role}'):
-                lab.start(site, role)
+    _heal(lab, ('ipfs', 'agent', 'glance-api')[not lab.state.get('ipfs') :])
 
 
 @pytest.fixture

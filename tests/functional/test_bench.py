@@ -250,3 +250,10 @@ def test_bench_placement_quick(tmp_path):
     assert summary['worst_vs_optimum'] < 1.15
     assert summary['moved_vs_needed'] < 1.2
     assert 'optimum' in (tmp_path / 'placement.txt').read_text()
+
+
+@pytest.mark.long
+def test_p3_a_site_without_links_is_timed_beside_itself_with_them():
+    summary = bench('cutoff', '--rounds', '1')['summary']
+    assert summary.keys() == {'show', 'list', 'create', 'delete'}
+    assert all(ratio > 0 for ratio in summary.values())

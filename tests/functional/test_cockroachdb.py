@@ -67,6 +67,14 @@ def conditional_updates(api, writers, turns):
     return len(left), api.image_get(ADMIN, image)
 
 
+@pytest.fixture
+def told(monkeypatch):
+    """What is counted for the metrics."""
+    found = []
+    monkeypatch.setattr('glance_geo.db.cockroachdb.events.tell', found.append)
+    return found
+
+
 def test_p1_conditional_updates_of_one_image_are_not_lost(api):
     told, stored = conditional_updates(api, 6, 20)
     assert told == 120
@@ -101,7 +109,7 @@ def test_p1_one_of_many_takes_the_import_lock(api):
     'name', ['image_create', 'image_tag_create', 'task_create', 'image_update']
 )
 def test_p1_a_commit_without_an_answer_is_neither_lost_nor_repeated(
-    connect, database, proxy, name, where
+    connect, database, proxy, name, where, told
 ):
     api = connect(through(database, proxy))
     image = new_image(api)
@@ -124,6 +132,11 @@ def test_p1_a_commit_without_an_answer_is_neither_lost_nor_repeated(
         for text in proxy.asked[before:]
     )
     assert commits == (2 if where == 'before' else 1)
+    assert told == (
+        ['sql:aborted', 'sql:retry']
+        if where == 'before'
+        else ['sql:committed']
+    )
 
 
 def test_p1_a_late_commit_is_refused_once_it_was_said_not_to_be(database):
@@ -186,7 +199,7 @@ def test_without_markers_a_lost_answer_is_503_and_never_repeated(
 
 
 def test_an_answer_nobody_can_give_is_503_and_never_repeated(
-    connect, database, proxy, monkeypatch
+    connect, database, proxy, monkeypatch, told
 ):
     api = connect(through(database, proxy))
     image = new_image(api)
@@ -199,6 +212,7 @@ def test_an_answer_nobody_can_give_is_503_and_never_repeated(
         webob.exc.HTTPServiceUnavailable, match='unknown whether'
     ):
         api.image_tag_create(ADMIN, image, 'maybe')
+    assert told == ['sql:unknown', 'sql:failure']
     assert api.image_tag_get_all(ADMIN, image) == []
 
 

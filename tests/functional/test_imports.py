@@ -26,8 +26,7 @@ def _cache_images(lab):
         paste = etc / 'glance-api-paste.ini'
         paste.write_text(
             paste.read_text().replace(
-                'labtoken context rootapp',
-                'labtoken context cache cachemanage rootapp',
+                'labtoken context', 'labtoken context cache cachemanage'
             )
         )
         conf = etc / 'glance-api.conf'

@@ -40,7 +40,7 @@ def test_a_site_with_only_an_ipfs_store(tmp_path):
 
 
 def test_init_says_what_is_wrong(tmp_path):
-    from geolab.lab import program
+    from geolab.processes import program
 
     kubo.needed()
     repo = tmp_path / 'repo'

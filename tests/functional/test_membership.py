@@ -22,8 +22,8 @@ class Agents(Lab):
 
     said = {}
 
-    def _say(self, site, *arguments):
-        self.said[arguments[1]] = super()._say(site, *arguments)
+    def say(self, site, *arguments):
+        self.said[arguments[1]] = super().say(site, *arguments)
         return self.said[arguments[1]]
 
     def start_api(self, name, wait=True):

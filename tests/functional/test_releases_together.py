@@ -5,12 +5,12 @@ The earlier release is installed from this repository's history, so that its
 own processes run: its agent, and a glance-api with its plugin.
 """
 
-import os
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from geolab import environments
 from studylib.releases import BEFORE
 
 from tests.support.labs import Client, Lab, command, wait
@@ -21,25 +21,9 @@ TOP = Path(__file__).parents[2]
 @pytest.fixture(scope='module')
 def earlier(tmp_path_factory):
     """Install the earlier release in a folder of its own."""
-    folder = tmp_path_factory.mktemp('earlier')
-    (folder / 'source').mkdir()
-    kept = subprocess.run(
-        ['git', 'archive', BEFORE], cwd=TOP, capture_output=True
-    )
-    if kept.returncode:
+    if subprocess.call(['git', 'cat-file', '-e', BEFORE], cwd=TOP):
         pytest.skip(f'commit {BEFORE} is not in this copy of the history')
-    subprocess.run(
-        ['tar', 'x', '-C', folder / 'source'], input=kept.stdout, check=True
-    )
-    subprocess.run(
-        [
-            *(sys.executable, '-m', 'pip', 'install', '-q', '--no-deps'),
-            *('--target', folder / 'code', folder / 'source'),
-        ],
-        env={**os.environ, 'PBR_VERSION': '0.0.1'},
-        check=True,
-    )
-    return folder / 'code'
+    return environments.of_commit(BEFORE, tmp_path_factory.mktemp('earlier'))
 
 
 @pytest.fixture

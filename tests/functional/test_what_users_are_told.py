@@ -9,12 +9,14 @@ in process.
 import contextlib
 import inspect
 import json
+import re
+import sqlite3
 from unittest import mock
 
 import pytest
 from glance.tests import functional
 
-from glance_geo.core import errors
+from glance_geo.core import errors, telling
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.plugins import geo_store
 from glance_geo.store.chunks.references import References
@@ -32,6 +34,7 @@ TEXT = (
     'SSLError: [SSL: CERTIFICATE_VERIFY_FAILED] (_ssl.c:1007) at '
     'https://root:s3cr3t@10.9.8.7:9494, by /run/secret/agent.sock'
 )
+ADVICE = re.compile(r'\. (Try|Use|Tell|Read|Delete|Upload) ')
 OCTETS = {'Content-Type': 'application/octet-stream'}
 PATCH = {'Content-Type': 'application/openstack-images-v2.1-json-patch'}
 SPACE = '/v2/metadefs/namespaces'
@@ -51,6 +54,9 @@ def poisoned():
         *(kind(TEXT) for kind in dict.fromkeys(kinds())),
         OSError(13, TEXT, '/run/secret/agent.sock'),
         ConnectionRefusedError(111, TEXT),
+        sqlite3.OperationalError(TEXT),
+        RuntimeError(TEXT),
+        ValueError(TEXT),
     ]
 
 
@@ -67,7 +73,7 @@ def failing(error, targets):
 
 METADATA = [
     (RecordStore, name)
-    for name, its in vars(RecordStore).items()
+    for name, its in inspect.getmembers(RecordStore)
     if inspect.isfunction(its) and name[0] != '_'
 ]
 BITS = [
@@ -159,10 +165,7 @@ class Poisoned(OnGeo, functional.SynchronousAPIBase):
         method, path, headers, body = request
         if not headers and body:
             headers = {'Content-Type': 'application/json'}
-        try:
-            answer = self.api_request(method, path, headers, body)
-        except Exception:
-            return  # where a server would answer with 500 and no text
+        answer = self.api_request(method, path, headers, body)
         if path.endswith('/import'):
             wait(
                 lambda: (
@@ -214,3 +217,8 @@ def test_p7_users_are_told_nothing_of_an_errors_own_text(
             if its[:3] == (errors.BitsUnavailable, 'GET', 'file')
         }
         assert 'are not at site test' in text and 'Try again later' in text
+
+
+def test_each_error_is_told_with_what_to_do():
+    for error in (*poisoned(), errors.ProjectFull.to_all('too much')):
+        assert ADVICE.search(telling.told(error)), type(error)

@@ -90,7 +90,14 @@ def begin_anew(world: World, step: Step, source: str) -> None:
         or (world.sites[source].records.behind)
     ):
         return
-    alone = world.model.alone_at(step.at)
+    model, recorded = world.model, world.recorded(step.at)
+    # No record is left to put aside of what was deleted, and then forgotten or
+    # replaced by another thing of its name.
+    alone = {
+        number
+        for number in model.alone_at(step.at)
+        if number in recorded or not model.gone(number, model.known[step.at])
+    }
     put_aside = world.begin_anew(step.at, source)
     expect(
         Problem('not exported', f'{step}: {world.model.things[number]}')

@@ -4,7 +4,7 @@ found by ``test_histories`` or by thinking of a fault's next of kin."""
 
 import pytest
 
-from tests.histories.history import replay
+from tests.histories.history import replay, run
 from tests.histories.steps import step
 
 TWO = ('paris', 'rennes')
@@ -364,3 +364,12 @@ def test_p4_what_was_found_holds(name):
     family, sites, steps = FOUND[name]
     problem = replay(family, 0, sites, steps)
     assert problem is None, problem
+
+
+@pytest.mark.parametrize(
+    ('family', 'seed'),
+    [('everything', 4021930836), ('everything on files', 657010851)],
+    ids=['replaced', 'forgotten'],
+)
+def test_p4_a_site_begins_anew_that_alone_knew_of_a_deletion(family, seed):
+    assert run(family, seed) is None

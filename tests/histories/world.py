@@ -329,6 +329,13 @@ class World:
         except errors.PeerRefused:
             return False
 
+    def recorded(self, name: str) -> set[int | None]:
+        """Return the things of which a site has a record or a tombstone."""
+        return {
+            peers.born(_encoded(record))
+            for record in self.sites[name].records.newer({})
+        }
+
     def begin_anew(self, name: str, source: str) -> set[int]:
         """Admit a site with new keys, and bootstrap it, as operators do.
 

@@ -144,8 +144,7 @@ def test_the_rule_is_there_for_the_generators_of_samples():
         for entry in stevedore.ExtensionManager('oslo.policy.policies')
         if entry.name == 'glance_geo'
     ]
-    assert found.plugin() is policies.list_rules()
-    (rule,) = found.plugin()
+    rule = {its.name: its for its in found.plugin()}[policies.SET_PLACEMENT]
     assert isinstance(rule, oslo_policy.DocumentedRuleDefault)
     assert rule.name == SET
 

@@ -11,7 +11,7 @@ from glance_geo.cmd import images
 from glance_geo.core import health
 from glance_geo.operations import images as operations
 from glance_geo.replication.holding import keeping
-from glance_geo.replication.metrics import StatusCollector
+from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.replication.sync import membership
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, wait, whole

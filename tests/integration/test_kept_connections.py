@@ -120,6 +120,20 @@ def test_p9_a_site_is_not_far_that_took_long_once(
     assert client.rtt < 0.4
 
 
+def test_p9_a_site_is_not_near_because_this_one_is_busy(proxied, monkeypatch):
+    client, _ = proxied
+    send = ssl.SSLSocket.send
+
+    def and_wait_for_a_processor(*what):
+        sent = send(*what)
+        time.sleep(0.2)  # The answer comes at some time in these.
+        return sent
+
+    monkeypatch.setattr(ssl.SSLSocket, 'send', and_wait_for_a_processor)
+    client.digest({})
+    assert client.rtt >= 0.2
+
+
 @pytest.fixture
 def local(tmp_path, application):
     """An agent, as glance-api sees it, behind the same."""

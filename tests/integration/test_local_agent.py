@@ -3,6 +3,7 @@
 
 import socket
 import threading
+from types import SimpleNamespace
 
 import pytest
 
@@ -84,6 +85,8 @@ def test_p2_only_a_read_that_has_begun_waits_for_an_agent_to_start(
     path = str(tmp_path / 'agent.sock')
     local = LocalServer(Source(), *[lambda *_: None] * 4)
     agent, serving = LocalAgent(path), []
+    # The first call makes the client, which takes long on a busy machine.
+    agent.changed()
     starts = threading.Timer(
         0.5, lambda: serving.append(serve_local(local, path))
     )
@@ -103,3 +106,20 @@ def test_p2_only_a_read_that_has_begun_waits_for_an_agent_to_start(
     finally:
         starts.join()
         serving[0].stop()
+
+
+def test_p2_patience_begins_when_the_agent_ends(tmp_path, monkeypatch):
+    """It may have been fetching for minutes by then, over a slow link."""
+    clock = SimpleNamespace(now=0, monotonic=lambda: clock.now, sleep=float)
+    monkeypatch.setattr('glance_geo.replication.peers.local.time', clock)
+
+    def call(path, document):
+        if not clock.now:
+            clock.now = 600
+            raise errors.AgentAbsent('it was killed')
+        return {'chunks': {b'c': b'bytes'}}
+
+    agent = LocalAgent(str(tmp_path / 'agent.sock'))
+    monkeypatch.setattr(agent, 'call', call)
+    reading = Reading('reader', 5, 9, 1, True)
+    assert agent.ensure('i', b'm', [b'c'], reading=reading)

@@ -11,7 +11,7 @@ from glance_geo.core.records.resolution import shown
 from glance_geo.db.engines.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import review
-from glance_geo.replication.metrics import StatusCollector
+from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.replication.sync import (
     audit,
     bootstrap,

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from geolab import apart, processes
-from geolab.lab import program
+from geolab.processes import program
 
 from tests.support import preloaded
 from tests.support.labs import wait

@@ -26,7 +26,7 @@ from glance_geo.db.engines.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.holding import follower, places, pulling, telling
 from glance_geo.replication.holding.counts import Budget, HeldCounts
-from glance_geo.replication.metrics import StatusCollector
+from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.replication.sync import retirement
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait

@@ -10,11 +10,11 @@ import httpx
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.replication import metrics
 from glance_geo.replication.api import door
 from glance_geo.replication.api.listeners import serve_local, serve_metrics
 from glance_geo.replication.api.refusals import Refusals
 from glance_geo.replication.keys import identity
+from glance_geo.replication.monitoring import metrics
 from glance_geo.replication.peers import addresses, links, wire
 from glance_geo.replication.peers.limits import Limits
 from glance_geo.replication.peers.local import LocalAgent

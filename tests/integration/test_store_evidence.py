@@ -448,7 +448,7 @@ def test_p3_a_corrupt_chunk_that_can_not_be_set_aside_is_no_other_error(
 def test_a_store_of_version_2_is_upgraded_in_place(tmp_path):
     """With what a killed writer left, and a chunk that was set aside."""
     with tarfile.open(DATA / 'chunkstore-2.tar.gz') as archive:
-        archive.extractall(tmp_path, filter='data')
+        archive.extractall(tmp_path)
     store = ChunkStore(tmp_path / 'chunks')
     assert store.index.upgraded and len(store.pack_files()) == 3
     (ref,) = store.refs.all()

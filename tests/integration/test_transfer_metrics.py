@@ -5,7 +5,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.replication.api.listeners import HintListener
-from glance_geo.replication.metrics import StatusCollector
+from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.replication.peers.local import LocalAgent, hint_path
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait

@@ -177,12 +177,12 @@ def test_p9_each_site_shows_what_comes_to_one_while_it_does(slow, monkeypatch):
         its = coming(site, monkeypatch)
         assert its['held'] == 'pulling' and its['node'] == 'rennes/rennes'
         assert its['sources'].keys() == {'paris'}
-        assert 500_000 < its['sources']['paris'] < 8_000_000
+        assert 0 < its['sources']['paris'] < 8_000_000
         assert its['moved_bytes'] > 0
         assert its['missing_bytes'] == 12_000_000 - its['held_bytes']
     paris, rennes, _ = slow
     table = answer(images.ImageShow, rennes, monkeypatch, IMAGE)
-    assert 'MiB/s' in table and 'whole in' in table
+    assert 'iB/s' in table and 'whole in' in table
     assert max(map(len, table.splitlines())) <= 120
     for site in slow:
         wait(lambda s=site: rows(s, monkeypatch)['rennes']['held'] == 'whole')

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What two sites can tell from the sums of their records' digests."""
 
+import hashlib
 import random
 
 import msgpack
@@ -20,7 +21,19 @@ some_digests = st.one_of(
     st.just(digests.UNREADABLE),
     st.integers(1, 9).map(lambda number: bytes([number]) * digests.BYTES),
 )
-records = st.dictionaries(keys, some_digests, max_size=300)
+
+
+def hashed(found):
+    """Return digests as records have them: each depends on its key, and sums
+    of different ones are equal by chance only (1 + 3 is 2 + 2)."""
+    return {
+        key: digest
+        and hashlib.sha256(digest + key.encode()).digest()[: digests.BYTES]
+        for key, digest in found.items()
+    }
+
+
+records = st.dictionaries(keys, some_digests, max_size=300).map(hashed)
 
 
 def tree_of(found, order=None):

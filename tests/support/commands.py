@@ -44,7 +44,7 @@ def at_site(kind, site, monkeypatch):
     monkeypatch.setattr(
         app,
         'configuration',
-        lambda: {
+        lambda with_glance=True: {
             options.GROUP: SimpleNamespace(site_name=site.name, peers=[])
         },
     )

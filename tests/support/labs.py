@@ -12,7 +12,7 @@ import httpx
 TOOLS = Path(__file__).resolve().parents[2] / 'tools'
 sys.path.insert(0, str(TOOLS))
 
-from geolab import processes  # noqa: E402
+from geolab import keystone, processes  # noqa: E402
 from geolab.lab import Lab  # noqa: E402, F401
 from geolab.layout import Stores  # noqa: E402, F401
 from geolab.processes import LabError  # noqa: E402, F401
@@ -122,15 +122,23 @@ class Client:
         return wait(lambda: (self.show(image) or {}).get('status') == 'active')
 
 
-def openstack(lab, site, *arguments, stdin=None, check=True):
+def signed_in(lab, site, user):
+    """Return a client with a new token from the site's Keystone.
+
+    :param user: one of ``geolab.accounts.USERS``
+    """
+    return Client(lab, site, keystone.token(lab.sites[site], user))
+
+
+def openstack(lab, site, *arguments, stdin=None, check=True, user=None):
     """Run the real openstack client at a site; return its output."""
     return command(
-        lab, site, 'openstack', *arguments, stdin=stdin, check=check
+        lab, site, 'openstack', *arguments, stdin=stdin, check=check, user=user
     )
 
 
-def command(lab, site, *arguments, stdin=None, check=True):
-    argv, environment = lab.command(site, arguments)
+def command(lab, site, *arguments, stdin=None, check=True, user=None):
+    argv, environment = lab.command(site, arguments, user)
     done = processes.run(argv, environment, stdin=stdin or subprocess.DEVNULL)
     if check:
         assert done.returncode == 0, done.stdout + done.stderr

@@ -10,7 +10,7 @@ import sys
 import pytest
 import sqlalchemy as sa
 from geolab import processes
-from geolab.lab import program
+from geolab.processes import program
 from glance.db.sqlalchemy import models, models_metadef
 from sqlalchemy.orm import Session
 

@@ -24,6 +24,7 @@ import logging
 import os
 import runpy
 import select
+import signal
 import socket
 import subprocess
 import sys
@@ -232,6 +233,8 @@ def _take_over(request, files):
     for number, file in enumerate(files):
         os.dup2(file, number)
     os.closerange(3, os.sysconf('SC_OPEN_MAX'))
+    # Tests that a shell runs in the background inherit that Ctrl-C is ignored.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     if request['session']:
         os.setsid()
     os.chdir(request['cwd'])

@@ -8,12 +8,13 @@ from geolab import uploads
 
 from glance_geo.core import decisions
 from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.progress import State
 from glance_geo.core.placement import chosen
 from glance_geo.core.placement.chosen import Chosen
 from glance_geo.core.records import validation
 from glance_geo.db.engines.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.holding import deciding
+from glance_geo.replication.holding import deciding, refusals
 from glance_geo.replication.holding.deciding import Decider
 from tests.support.coordination import coordinator
 
@@ -191,3 +192,25 @@ def test_p9_every_site_takes_the_reason_of_a_decision(copies):
     world.follow(world.decider('paris'))
     assert world.chosen(image)
     validation.record(world.log.get('placement', image))
+
+
+def test_p8_a_site_that_had_no_room_for_a_moment_is_soon_chosen_again(
+    monkeypatch,
+):
+    clock = SimpleNamespace(now=1.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(refusals, 'time', clock)
+    world = World(paris=100 * GIB, rennes=100 * GIB)
+    decider, image = world.decider('paris'), world.create(1, GIB)
+    world.follow(decider)
+    pull = {'state': State.DOES_NOT_FIT}
+    for seconds in (30, 60, 120, 240, 480, 960, 1920, 3600, 3600):
+        for _ in range(2):  # To hear it twice makes it no longer.
+            decider.holding_changed(
+                {'image': image, 'site': 'rennes', 'pull': pull}
+            )
+        clock.now += seconds - 1
+        world.follow(decider)
+        assert world.chosen(image).sites == ('paris',)
+        clock.now += 1
+        world.follow(decider)
+        assert world.chosen(image).sites == ('paris', 'rennes')

@@ -9,7 +9,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def test_every_line_of_what_breaks_names_a_test_that_is_there():
-    guide = (ROOT / 'doc' / 'source' / 'operator.rst').read_text()
+    guide = (ROOT / 'doc/source/operator/failures.rst').read_text()
     table = guide.partition('When something breaks\n')[2].partition(
         'The tests are in'
     )[0]

@@ -63,6 +63,6 @@ def test_they_load_and_are_those_of_images(document):
     'option', ['non_inheritable_image_properties', 'glance_core_properties']
 )
 def test_the_guide_lets_no_snapshot_inherit_placement(option):
-    guide = (ROOT / 'doc' / 'source' / 'operator.rst').read_text()
+    guide = (ROOT / 'doc/source/operator/placement.rst').read_text()
     (listed,) = re.findall(rf'{option} = (\S+)', guide)
     assert {*policy.PROPERTIES} <= {*listed.split(',')}

@@ -41,7 +41,7 @@ def put_apart(store, data, *arguments):
 # -- upgrade -----------------------------------------------------------------
 def test_a_store_of_version_1_is_upgraded_in_place(tmp_path, rng):
     with tarfile.open(DATA / 'chunkstore-1.tar.gz') as archive:
-        archive.extractall(tmp_path, filter='data')
+        archive.extractall(tmp_path)
     store = ChunkStore(tmp_path / 'chunks')
     assert store.index.upgraded
     refs = {(r.image, r.nonce): r for r in store.refs.all()}

@@ -8,7 +8,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.replication.holding.swarm import Swarm
-from glance_geo.replication.metrics import StatusCollector
+from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.store.chunks.absent import AbsentChunks
 from glance_geo.store.ipfs import kubo_config
 

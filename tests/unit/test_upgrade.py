@@ -35,7 +35,7 @@ def plain(found):
 @pytest.fixture
 def site(tmp_path):
     with tarfile.open(DATA / 'site-1.tar.gz') as archive:
-        archive.extractall(tmp_path, filter='data')
+        archive.extractall(tmp_path)
     made = api.load(
         f'sqlite:///{tmp_path}/site/paris.db',
         site='paris',

@@ -1,0 +1,114 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The container file and the compose file, carried out without an engine."""
+
+import shlex
+import subprocess
+import time
+
+import pytest
+import yaml
+
+from tests.support import documents, machines
+
+DEPLOY = documents.ROOT / 'deploy'
+EXEC = 'docker compose exec '
+
+
+def instructions():
+    text = (DEPLOY / 'container' / 'Containerfile').read_text()
+    return [
+        line.split(maxsplit=1)
+        for line in text.replace('\\\n', '').splitlines()
+        if not line.startswith('#')
+    ]
+
+
+def carry_out(some, machine):
+    try:
+        for kind, rest in some:
+            if kind == 'COPY':
+                machines.copy_source(machine.path(rest.removeprefix('. ')))
+            elif kind == 'RUN':
+                machine.must(rest, online=True)
+            elif kind == 'ARG':
+                machine.must(f'export {rest}')
+            else:
+                assert kind in ('FROM', 'USER', 'EXPOSE', 'CMD')
+    finally:
+        machine.stop()
+
+
+def build(network, folder):
+    """Return the image's layers; what comes before COPY is made once."""
+    every, layers = instructions(), [machines.debian()]
+    copy = [kind for kind, _ in every].index('COPY')
+
+    def add(some, number, to):
+        idle = ['--as-pid2', 'sleep', 'infinity']
+        carry_out(
+            some, machines.Machine(network, number, 'build', layers, to, idle)
+        )
+
+    early = every[:copy]
+    recipe = f'{layers[0].name} {early}'
+    layers.insert(0, machines.cached(recipe, lambda to: add(early, 100, to)))
+    add([e for e in early if e[0] == 'ARG'] + every[copy:], 101, folder)
+    return [folder / 'disk', *layers]
+
+
+def arguments(service, image, folder):
+    """Yield what makes systemd-nspawn run a service as an engine would."""
+    for volume in service['volumes']:
+        name, inside, *read_only = volume.split(':')
+        outside = folder / f'volume-{name}'
+        if not outside.exists():
+            subprocess.check_call(['cp', '-a', f'{image[0]}{inside}', outside])
+        yield f'--bind{"-ro" * len(read_only)}={outside}:{inside}'
+    yield f'--tmpfs={service["tmpfs"]}'
+    yield f'--bind-ro={folder}/hosts:/etc/hosts'
+    yield f'--user={dict(instructions())["USER"]}'
+    yield from ('--as-pid2', *service['command'])
+
+
+def soon(container, command):
+    user, deadline = dict(instructions())['USER'], time.monotonic() + 900
+    script = f'cd /; runuser -u {user} -- sh -c {shlex.quote(command)}'
+    while (done := container.run(script)).returncode:
+        told = done.stderr + container.log.read_text()[-4000:]
+        assert container.process.poll() is None, told
+        assert time.monotonic() < deadline, told
+        time.sleep(3)
+
+
+@pytest.mark.long
+@pytest.mark.root
+def test_the_compose_files_sites_share_an_image(tmp_path):
+    machines.needed()
+    compose = yaml.safe_load((DEPLOY / 'compose.yaml').read_text())
+    numbers = {name: n for n, name in enumerate(compose['services'], 1)}
+    (tmp_path / 'hosts').write_text(
+        ''.join(f'192.0.2.{n} {name}\n' for name, n in numbers.items())
+    )
+    typed = [
+        line.removeprefix(EXEC).split(maxsplit=1)
+        for block in documents.blocks(documents.CHAPTERS / 'containers.rst')
+        for line in block.text.splitlines()
+        if line.startswith(EXEC)
+    ]
+    assert typed
+    with machines.Network() as network:
+        image, running = build(network, tmp_path / 'image'), {}
+        for name, service in compose['services'].items():
+            running[name] = machines.Machine(
+                network,
+                numbers[name],
+                service['hostname'],
+                image,
+                tmp_path / name,
+                [*arguments(service, image, tmp_path)],
+            )
+            soon(running[name], service['healthcheck']['test'])
+        for name, command in typed:
+            soon(running[name], command)
+        running['nantes'].run('kill -9 $(pgrep -f "bin/glance-geo-agen[t]")')
+        assert running['nantes'].process.wait(300) == 1

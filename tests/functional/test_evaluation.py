@@ -1,0 +1,180 @@
+# SPDX-License-Identifier: Apache-2.0
+"""``tools/study wan`` and ``compare``, on real sites."""
+
+import contextlib
+import json
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+from benchlib.backends import GeoRiak
+from geolab import processes
+from studylib import scratch
+from studylib.evaluation import rally, report
+from studylib.evaluation.results import Results
+
+from tests.support import browsers
+from tests.support.labs import TOOLS, wait
+from tests.support.studies import command, needs_root, study
+
+FEW = '--sites=2', '--rtts=10', '--losses=0'
+KEPT = sorted((TOOLS.parent / 'doc' / 'evaluation').glob('*/study.json'))
+
+
+def figures(folder):
+    cells = Results(folder).cells().items()
+    return {
+        (cell.scenario, cell.engine): its['figures'] for cell, its in cells
+    }
+
+
+@pytest.mark.parametrize('kept', KEPT, ids=lambda path: path.parent.name)
+def test_a_kept_report_is_of_its_cells_and_fits_every_screen(kept, tmp_path):
+    folder = shutil.copytree(kept.parent, tmp_path / 'copy')
+    report.write(Results(folder))
+    assert (folder / 'report.md').read_bytes() == kept.with_name(
+        'report.md'
+    ).read_bytes()
+    url = (folder / 'report.html').as_uri()
+    with browsers.chromium() as browser:
+        for width in (390, 1920):
+            with browsers.opened(browser, url, width) as page:
+                assert page.locator('.verdicts p').count() == 6
+                assert page.evaluate('document.body.scrollWidth') <= width
+                assert page.evaluate(
+                    '[...document.images].every(its => its.naturalWidth)'
+                )
+
+
+@pytest.mark.long
+@needs_root
+def test_a_study_that_was_killed_goes_on_and_leaves_nothing(tmp_path):
+    arguments = (
+        *('wan', *FEW, '--out', tmp_path, '--engines=sqlite,postgresql'),
+        '--scenarios=requests,burst,partition,distribution',
+    )
+    with subprocess.Popen(command(*arguments)) as killed:
+        before = wait(Results(tmp_path).cells, 600)
+        killed.kill()
+    labs = scratch.folder_of(tmp_path)
+    assert processes.running(labs / '0')
+    assert not study(*arguments)['failed']
+    assert not labs.exists() and not processes.running(labs / '0')
+    assert before.items() <= Results(tmp_path).cells().items()
+    found = figures(tmp_path)
+    assert len(found) == 8
+    assert all(found['partition', 'sqlite']['works'].values())
+    # The baseline's database and bits are behind the link indeed.
+    assert not any(found['partition', 'postgresql']['works'].values())
+    ours, stock = (
+        found['distribution', name]['first']
+        for name in ('sqlite', 'postgresql')
+    )
+    assert 0 < ours['origin_bytes'] < stock['size'] < stock['origin_bytes']
+
+
+@pytest.mark.long
+@needs_root
+def test_rally_runs_all_of_its_scenarios(tmp_path):
+    study(
+        'wan', *FEW, '--out', tmp_path, '--engines=sqlite', '--scenarios=rally'
+    )
+    found = figures(tmp_path)['rally', 'sqlite']
+    assert set(found['ms']) == set(rally.SCENARIOS) and not found['failures']
+
+
+@pytest.mark.long
+@needs_root
+def test_a_server_is_reached_by_its_address_which_is_not_told(tmp_path):
+    with contextlib.ExitStack() as stack:
+        riak = GeoRiak('riak', tmp_path)
+        stack.callback(riak.stop)
+        node = riak.url.split('/')[2].split(',')[0]
+        found = study(
+            'wan',
+            *FEW,
+            '--out',
+            tmp_path,
+            f'--engines=riak=riak://{node}',
+            '--scenarios=burst',
+        )
+    assert not found['failed'] and node not in json.dumps(found)
+
+
+@pytest.mark.long
+@needs_root
+def test_enoslib_deploys_sites_on_namespaces(tmp_path):
+    variables = {'geo_install': False, 'geo_python': sys.executable}
+    testbed = tmp_path / 'testbed.yaml'
+    testbed.write_text(
+        json.dumps({'provider': 'Namespaces', 'variables': variables})
+    )
+    study(
+        'wan',
+        *FEW,
+        '--out',
+        tmp_path,
+        '--testbed',
+        testbed,
+        '--engines=sqlite',
+        '--scenarios=partition,distribution',
+    )
+    found = figures(tmp_path)
+    assert all(found['partition', 'sqlite']['works'].values())
+    assert found['distribution', 'sqlite']['first']['origin_bytes']
+
+
+# Grid'5000 is asked where a cluster is as soon as a provider is made.
+_OTHER_TESTBEDS = """
+import enoslib as en, experiment, netem, yaml
+for name in ('static', 'vagrant'):
+    experiment.provider(yaml.safe_load(open(f'testbeds/{name}.yaml')))
+g5k = yaml.safe_load(open('testbeds/grid5000.yaml'))
+getattr(en, g5k['provider'] + 'Conf').validate(g5k['configuration'])
+addresses = {'a': '192.0.2.1', 'b': '192.0.2.2', 'c': '192.0.2.3'}
+hosts = {site: en.Host(its) for site, its in addresses.items()}
+devices = dict.fromkeys(hosts, 'eth0')
+for source in netem.sources(hosts, addresses, devices, (12.5, 0.1, 100), 'a'):
+    print(*source.commands(), sep='\\n')
+"""
+
+
+@pytest.mark.long
+def test_enoslib_accepts_the_other_testbeds_and_their_links():
+    said = subprocess.check_output(
+        [rally.programs() / 'python', '-c', _OTHER_TESTBEDS],
+        cwd=TOOLS / 'enos',
+        text=True,
+    )
+    assert said.count('netem delay 12500us loss 100%') == 4
+    assert said.count('netem delay 12500us loss 0.1%') == 2
+
+
+@pytest.mark.long
+def test_compare_finds_a_commit_that_is_slower(tmp_path):
+    clone = tmp_path / 'clone'
+    subprocess.run(['git', 'clone', '-q', TOOLS.parent, clone], check=True)
+    source = clone / 'glance_geo' / 'db' / 'calls' / 'images.py'
+    call = 'def image_destroy(self, context, image_id):\n'
+    pause = f"{call}        __import__('time').sleep(0.5)\n"
+    source.write_text(source.read_text().replace(call, pause))
+    git = ['git', '-c', 'user.name=x', '-c', 'user.email=x@example.org']
+    subprocess.run([*git, 'commit', '-qam', 'Slow'], cwd=clone, check=True)
+    done = subprocess.run(
+        [
+            sys.executable,
+            'tools/study',
+            'compare',
+            'HEAD~1',
+            'HEAD',
+            '--rounds=6',
+            '-fjson',
+        ],
+        cwd=clone,
+        env={**os.environ, 'PYTHONPATH': ''},  # It has this checkout's tools.
+        stdout=subprocess.PIPE,
+    )
+    assert 'image delete' in json.loads(done.stdout)['summary']['slower']
+    assert done.returncode == 1

@@ -1,0 +1,155 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Each operation of /v2/geo at two real sites: it does what it says, and
+answers as the API reference shows."""
+
+import pytest
+
+from tests.support import api_reference
+from tests.support.disk_images import text_of
+from tests.support.geo_api import arrived, ask, listed, states
+from tests.support.labs import Client, Lab, wait
+
+ADMIN = 'admin:ops:admin'
+DATA = text_of(1_500_000, 1)
+
+
+@pytest.fixture
+def lab(tmp_path):
+    made = Lab(tmp_path / 'lab')
+    made.up(['paris', 'rennes'])
+    yield made
+    made.down()
+
+
+class Tour:
+    """A user at paris, and an administrator at rennes."""
+
+    def __init__(self, lab):
+        self.lab, self.sample = lab, api_reference.Samples()
+        self.user = Client(lab, 'paris')
+        self.admin = Client(lab, 'rennes', ADMIN)
+        self.image = self.user.create('debian-13', DATA)
+        self.path = f'/images/{self.image}'
+        self.admin.wait_active(self.image)
+
+    def until(self, state):
+        """Wait until the image is so at rennes."""
+        wait(lambda: states(self.admin, self.image) == ['whole', state], 90)
+
+    def link(self):
+        return listed(self.admin, '/links', 'links')[0]
+
+    def sites(self):
+        sample, admin = self.sample, self.admin
+        wait(lambda: self.link()['state'] == 'alive' and self.link()['rtt_ms'])
+        sample(admin, 'GET /')
+        sample(admin, 'GET /schemas/retry_pulls')
+        assert sample(admin, 'GET /sites')['sites'][0]['rtt_ms'] > 0
+        sample(admin, 'GET /sites/paris')
+        sample(admin, 'GET /links')
+        sample(admin, 'GET /nodes')
+
+    def transfers(self):
+        sample, admin, path = self.sample, self.admin, self.path
+        sample(admin, 'POST /transfers/pause', {'site': 'paris'})
+        sample(admin, 'GET /transfers')
+        sample(admin, f'POST {path}/pull', {'keep_days': 3})
+        self.until('failed')
+        sample(admin, 'GET /images?missing=true&site=rennes&at_risk=true')
+        (failed,) = sample(admin, 'GET /pulls?failed=true')['pulls']
+        assert 'paused' in failed['error']
+        sample(admin, 'POST /pulls/retry', {'image': self.image})
+        sample(admin, 'POST /transfers/resume', {'site': 'paris'})
+        self.until('whole')
+        wait(lambda: not listed(admin, '/images?at_risk=true', 'images'))
+        sample(admin, f'GET {path}/replicas')
+        assert 'wanted here' in ask(admin, f'POST {path}/evict', status=409)
+        sample(admin, f'DELETE {path}/pull')
+        assert sample(admin, f'POST {path}/evict')['stored_bytes'] > 0
+        self.until('none')
+
+    def placement(self):
+        sample, user, path = self.sample, self.user, f'{self.path}/placement'
+        sample(user, f'PATCH {path}', {'policy': 'sites', 'sites': ['rennes']})
+        self.until('whole')
+        sample(user, f'GET {path}')
+        sample(user, f'GET {path}/explanation')
+        sample(self.admin, f'DELETE {path}')
+        wait(lambda: 'geo_sites' not in user.show(self.image))
+
+    def partition(self):
+        user, admin = self.user, self.admin
+        self.gone = user.create('alpine', b'alpine')
+        admin.wait_active(self.gone)
+        assert admin.read(self.gone).content == b'alpine'
+        self.lab.isolate('rennes')
+        user.set(self.image, os_distro='debian')
+        admin.set(self.image, os_distro='linux')
+        user.set(self.gone, os_distro='alpine')
+        assert admin.delete(self.gone).status_code == 204
+        version = self.sample(user, f'GET {self.path}/version')['version']
+        assert not arrived(admin, self.image, version=version)
+        assert not arrived(user, self.gone, deleted=True)
+        assert self.link()['writes_to_send'] >= 2
+        assert 'promises' in ask(admin, f'POST {self.path}/evict', status=409)
+        assert admin.read(self.image).content == DATA
+        self.lab.heal()
+        wait(lambda: arrived(admin, self.image, version=version), 90)
+        wait(lambda: arrived(user, self.gone, deleted=True), 90)
+        wait(lambda: self.link()['writes_to_send'] == 0, 90)
+        self.sample(admin, f'POST {self.path}/arrival', {'version': version})
+
+    def conflicts(self):
+        sample, admin, line = (
+            self.sample,
+            self.admin,
+            'POST /conflicts/resolve',
+        )
+        sample(admin, 'GET /conflicts')
+        choice = {'id': self.image, 'field': 'os_distro', 'keep': 'paris'}
+        sample(admin, line, choice)
+        assert 'no conflict' in ask(admin, line, choice, 409)
+        assert admin.show(self.image)['os_distro'] == 'debian'
+        wait(lambda: listed(admin, '/trash', 'trash'))
+        sample(admin, 'GET /trash')
+        home = Client(self.lab, 'paris', ADMIN)
+        line = f'POST /trash/{self.gone}/restore'
+        assert self.user.read(sample(home, line)['id']).content == b'alpine'
+        assert 'already' in ask(home, line, status=409)
+
+    def events(self):
+        admin, image = self.admin, self.user.create('queued')
+        path = f'/images/{image}/events'
+        wait(lambda: admin.show(image) and listed(admin, path, 'events'))
+        (event,) = self.sample(admin, f'GET {path}')['events']
+        assert not listed(admin, f'{path}?marker={event["id"]}', 'events')
+        assert admin.delete(image).status_code == 204
+        later = f'/events?marker={event["id"]}'
+        wait(lambda: listed(admin, later, 'events'))
+        self.sample(
+            admin, f'GET /events?limit=1&marker={int(event["id"]) - 1}'
+        )
+        found = {
+            its['type'] for its in listed(admin, '/events?limit=3', 'events')
+        }
+        assert found >= {'image.deleted', 'replica.whole'}
+
+
+def test_p9_each_operation_works_and_answers_like_its_sample(lab):
+    tour = Tour(lab)
+    tour.sites()
+    tour.transfers()
+    tour.placement()
+    tour.partition()
+    tour.conflicts()
+    tour.events()
+    assert not tour.sample.missing
+
+
+def test_the_reference_is_as_the_routes_have_it():
+    pages = api_reference.pages()
+    for path, text in pages.items():
+        if api_reference.REWRITES:
+            path.write_text(text)
+        assert path.read_text() == text, 'run "make api-ref"'
+    assert {*api_reference.FOLDER.glob('*.rst')} == {*pages}

@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""/v2/geo follows the operator's policy file and property protections, and
+says what it can without an agent."""
+
+import pytest
+
+from tests.support.geo_api import ask, listed, replicas
+from tests.support.labs import Client, Lab
+
+_PROTECTIONS = """\
+[^geo_(sites|policy)$]
+create = admin
+read = admin
+update = admin
+delete = admin
+[.*]
+create = @
+read = @
+update = @
+delete = @
+"""
+_POLICY = """\
+"geo:get_links": "role:manager"
+"geo:manage_replicas": "role:manager"
+"geo:set_placement": "role:manager"
+"""
+
+
+@pytest.fixture(scope='module')
+def lab(tmp_path_factory):
+    folder = tmp_path_factory.mktemp('geo-api')
+    (folder / 'protections.conf').write_text(_PROTECTIONS)
+    (folder / 'policy.yaml').write_text(_POLICY)
+    made = Lab(folder / 'lab')
+    made.up(
+        ['paris'],
+        extra=[
+            f'property_protection_file = {folder}/protections.conf',
+            '[oslo_policy]',
+            f'policy_file = {folder}/policy.yaml',
+        ],
+    )
+    yield made
+    made.down()
+
+
+@pytest.fixture
+def admin(lab):
+    return Client(lab, 'paris', 'admin:demo:admin')
+
+
+def test_the_policy_file_counts(lab, paris):
+    manager = Client(lab, 'paris', 'mia:demo:manager')
+    path = f'/images/{paris.create("a", b"bits")}'
+    assert 'geo:get_links' in ask(paris, 'GET /nodes', status=403)
+    ask(manager, 'GET /nodes')
+    change = f'PATCH {path}/placement', {'fill': 'read'}
+    assert 'geo:set_placement' in ask(paris, *change, 403)
+    assert ask(manager, *change)['placement']['fill'] == 'read'
+    assert 'is told why' in ask(manager, f'POST {path}/evict', status=409)
+
+
+def test_p7_protected_properties_are_not_shown_or_changed(paris, admin):
+    image = admin.create('b', b'bits', geo_policy='sites', geo_sites='secret')
+    path = f'/images/{image}/placement'
+    assert 'secret' in str(ask(admin, f'GET {path}'))
+    assert 'secret' not in str(ask(paris, f'GET {path}'))
+    assert replicas(paris, image)['paris']['why'] is None
+    assert not listed(paris, '/images?policy=sites', 'images')
+    ask(paris, f'GET {path}/explanation', status=403)
+    ask(paris, f'PATCH {path}', {'sites': ['paris']}, 403)
+    ask(paris, f'DELETE {path}')
+    assert admin.show(image)['geo_sites'] == 'secret'
+
+
+def test_p9_without_an_agent_users_still_see_where_images_are(
+    lab, paris, admin
+):
+    image = paris.create('c', b'bits')
+    lab.kill('paris', 'agent')
+    try:
+        assert not ask(paris, f'GET /images/{image}/replicas')['live']
+        assert ask(paris, 'GET /sites/paris')['local']
+        said = ask(admin, 'GET /transfers', status=503)
+        assert 'start glance-geo-agent' in said and '/' not in said
+    finally:
+        lab.start('paris', 'agent')

@@ -1,0 +1,164 @@
+# SPDX-License-Identifier: Apache-2.0
+"""/v2/geo for the users of a real Keystone: who may what, what nobody learns
+of others (P7), and what they are told of a bad request."""
+
+import json
+import re
+
+import pytest
+from geolab.tokens import project_id
+
+from glance_geo.rest import routes
+from tests.support.geo_api import arrived, ask, listed, replicas
+from tests.support.labs import Client, signed_in, wait
+
+ABSENT = '00000000-1111-2222-3333-444444444444'
+FOR_ALL = {
+    *('show_api', 'show_schemas', 'list_sites', 'show_site', 'list_images'),
+    *('list_replicas', 'show_placement', 'show_version', 'check_arrival'),
+    'list_image_events',
+}
+BODIES = {
+    'check_arrival': {'deleted': True},
+    'resolve_conflict': {'id': ABSENT, 'field': 'name', 'keep_shown': True},
+    'set_placement': {'policy': 'local'},
+}
+
+
+@pytest.fixture
+def alice(keystone_lab):
+    return signed_in(keystone_lab, 'paris', 'alice')
+
+
+@pytest.fixture
+def bob(keystone_lab):
+    return signed_in(keystone_lab, 'paris', 'bob')
+
+
+@pytest.fixture
+def image(alice):
+    made = alice.create('of alice', b'bits', geo_fill='read')
+    yield made
+    alice.delete(made)
+
+
+def send(client, route, image):
+    """Return status and text of a route's answer, less what names the image
+    or the request."""
+    path = route.path.format(
+        image_id=image, id=image, name='paris', operation='show_api'
+    )
+    answer = client.http.request(
+        route.method, path, json=BODIES.get(route.name)
+    )
+    return answer.status_code, re.sub(f'{image}|req-[\\w-]+', '', answer.text)
+
+
+def allowed(client, image):
+    found = {its.name: send(client, its, image)[0] for its in routes.ALL}
+    assert {*found.values()} == {200, 403}, found
+    return {name for name, status in found.items() if status == 200}
+
+
+def test_p7_each_user_may_what_the_defaults_say(
+    keystone_lab, alice, bob, image
+):
+    alice.set(image, visibility='community')
+    assert allowed(bob, image) == FOR_ALL
+    reads = FOR_ALL | {'explain_placement'}
+    assert allowed(signed_in(keystone_lab, 'paris', 'rita'), image) == reads
+    assert allowed(alice, image) == reads | {
+        'set_placement',
+        'unset_placement',
+    }
+    nobody = Client(keystone_lab, 'paris', 'forged')
+    assert {send(nobody, its, image)[0] for its in routes.ALL} == {401}
+
+
+def test_p7_a_hidden_image_is_like_none(alice, bob, image):
+    def is_like_none():
+        for route in routes.ALL:
+            if 'id}' in route.path:
+                assert send(bob, route, image) == send(bob, route, ABSENT)
+        assert image not in str(listed(bob, '/images', 'images'))
+        assert not arrived(bob, image, version=version)
+        assert ask(bob, f'GET /images?marker={image}', status=400) == ask(
+            bob, f'GET /images?marker={ABSENT}', status=400
+        )
+
+    version = ask(alice, f'GET /images/{image}/version')['version']
+    assert image in str(listed(alice, '/images?limit=1', 'images'))
+    is_like_none()
+    members, other = f'/v2/images/{image}/members', project_id('other')
+    assert alice.http.post(members, json={'member': other}).status_code == 200
+    assert ask(alice, f'GET /images/{image}/version')['version'] != version
+    assert arrived(bob, image, version=version)
+    assert len(replicas(bob, image)) == 3
+    assert alice.http.delete(f'{members}/{other}').status_code == 204
+    assert alice.delete(image).status_code == 204
+    assert arrived(alice, image, deleted=True)
+    assert not arrived(alice, ABSENT, deleted=True)
+    is_like_none()
+
+
+def test_p7_users_see_a_failure_without_its_details(
+    keystone_lab, alice, image
+):
+    admin, owner, other = (
+        signed_in(keystone_lab, 'rennes', user)
+        for user in ('admin', 'alice', 'bob')
+    )
+    admin.wait_active(image)
+    keystone_lab.isolate('rennes')
+    owner.set(image, visibility='community', geo_policy='everywhere')
+    wait(lambda: replicas(admin, image)['rennes']['state'] == 'failed', 90)
+    full, own, seen = (
+        replicas(its, image)['rennes'] for its in (admin, owner, other)
+    )
+    assert full['node'] and 'paris' in full['error']
+    assert 'tries again' in own['error'] and 'everywhere' in own['why']
+    assert not any(seen[key] for key in ('why', 'node', 'sources'))
+    assert seen['moved_bytes'] is None
+    said = json.dumps([send(owner, route, image) for route in routes.ALL])
+    for secret in ('127.0.0.1', str(keystone_lab.folder), full['node']):
+        assert secret not in said
+    assert owner.delete(image).status_code == 204
+
+
+def test_lists_come_in_pages(alice):
+    first = ask(alice, 'GET /sites?limit=2&from=rennes')
+    assert len(first['sites']) == 2 and 'from=rennes' in first['next']
+    found = listed(alice, '/sites?limit=1', 'sites')
+    assert [its['name'] for its in found] == ['nantes', 'paris', 'rennes']
+
+
+def test_a_bad_request_is_told_what_is_wrong(alice, image):
+    place, arrive = (
+        f'PATCH /images/{image}/placement',
+        f'POST /images/{image}/arrival',
+    )
+    for line, body, status, said in [
+        ('GET /nothing', None, 404, 'API reference'),
+        ('GET /images/a%2Ffile/replicas', None, 404, 'API reference'),
+        ('GET /sites/lyon', None, 404, 'no site lyon'),
+        ('PUT /sites', None, 405, 'only GET'),
+        ('GET /sites?limit=0', None, 400, 'minimum of 1'),
+        ('GET /sites?limit=%C2%B2', None, 400, 'integer'),
+        ('GET /sites?limt=1', None, 400, 'may have: limit'),
+        ('GET /sites?marker=%ff', None, 400, 'UTF-8'),
+        ('GET /images?site=lyon', None, 400, 'no site lyon'),
+        (place, [], 400, 'object'),
+        (place, {'copies': 'two'}, 400, 'copies'),
+        (place, {'policy': 'all'}, 400, 'use one of on-demand'),
+        (place, {'sites': ['lyon']}, 400, 'there are nantes'),
+        (place, {'fill': 'x' * 262_144}, 413, 'at most'),
+        (arrive, {}, 400, 'version, deleted'),
+        (arrive, {'version': 'MQ=='}, 400, 'no version'),
+    ]:
+        assert said in ask(alice, line, body, status), line
+    as_json = {'Content-Type': 'application/json'}
+    for content in ('{', '[' * 100_000, '{"fill": "\\ud800"}'):
+        ask(alice, place, status=400, content=content, headers=as_json)
+    ask(alice, place, status=415, content='{}')
+    version = {'OpenStack-API-Version': 'compute 2.1, image-geo 1.1'}
+    assert '1.0' in ask(alice, 'GET /', status=406, headers=version)

@@ -1,0 +1,132 @@
+# SPDX-License-Identifier: Apache-2.0
+"""P9: the status page in a real browser."""
+
+import shlex
+
+import pytest
+from geolab import uploads
+
+from glance_geo.core import errors
+from tests.support import agents, browsers, watched
+
+expect = pytest.importorskip('playwright.sync_api').expect
+authority = agents.authority  # a fixture
+site = watched.site  # a fixture
+
+MARKUP = '"><img src=x onerror=alert(1)><script>alert(1)</script>'
+
+
+@pytest.fixture(scope='module')
+def browser():
+    with browsers.chromium() as made:
+        yield made
+
+
+def fits(page):
+    return page.evaluate('document.documentElement.scrollWidth <= innerWidth')
+
+
+def test_p9_a_transfer_is_followed_to_its_end(browser, site):
+    image = site.image('debian', geo_policy='everywhere')
+    site.holds(image, 'rennes', 20, state='pulling')
+    site.follow()
+    with browsers.opened(browser, site.url) as page:
+        expect(page.locator('#health')).to_have_text('ready')
+        cell = page.locator('.cell[title^=rennes]')
+        transfer = page.locator('#transfers li', has_text='rennes')
+        expect(cell).to_have_text('pulling 20%')
+        page.locator('summary').press('Enter')
+        site.holds(image, 'rennes', 60, state='pulling')
+        expect(transfer).to_contain_text(' left')
+        expect(page.locator('.more')).to_contain_text('pulling 60%')
+        site.holds(image, 'rennes')
+        expect(cell).to_have_text('whole')
+        expect(transfer).to_have_count(0)
+        expect(page.locator('summary')).to_be_focused()
+        uploads.delete(site.records, image)
+        site.follow()
+        expect(page.locator('summary')).to_have_count(0)
+
+
+def test_hostile_words_stay_words_on_a_phone(browser, site):
+    image = site.image(MARKUP + 'W' * 190, geo_policy='everywhere')
+    site.holds(image, 'rennes', 5, state='failed', error=MARKUP)
+    site.conflict(image, f'prop:{MARKUP}')
+    sync = site.agent.syncs['rennes']
+    sync.reachable, sync.error = False, MARKUP + 'W' * 9999
+    site.follow()
+    with browsers.opened(browser, site.url, 390) as page:
+        page.click('summary')
+        for part in ('#sites', '#transfers', 'summary', '.more', '#conflicts'):
+            expect(page.locator(part)).to_contain_text(MARKUP)
+        expect(page.locator('#alarms')).to_contain_text('site rennes is')
+        assert not page.locator('main img, main script').count()
+        assert fits(page)
+        with pytest.raises(Exception, match='TrustedHTML'):
+            page.evaluate('document.body.innerHTML = "<b>"')
+        name = "a'; rm $(b) '"
+        quoted = page.evaluate(
+            'async name => (await import("./words.js")).quoted(name)', name
+        )
+        assert shlex.split(quoted) == [name]
+
+
+def test_the_keyboard_searches_pages_sorts_and_darkens(browser, site):
+    for number in range(22):
+        site.image(f'Image-{number:02}')
+    site.follow()
+    with browsers.opened(browser, site.url) as page:
+        names, body = page.locator('summary b'), page.locator('body')
+        expect(names).to_have_count(20)
+        page.locator('#next').press('Enter')
+        expect(names).to_have_text(['Image-01', 'Image-00'])
+        page.keyboard.type('/image-17')
+        expect(names).to_have_text(['Image-17'])
+        page.keyboard.press('Tab')
+        expect(page.locator('summary')).to_be_focused()
+        for first in ('nantes', 'rennes'):
+            page.get_by_role('button', name='Site').press('Enter')
+            expect(page.locator('#sites td').first).to_have_text(first)
+        expect(body).to_have_css('background-color', 'rgb(243, 245, 248)')
+        page.locator('#theme').press('Enter')
+        page.reload()
+        expect(body).to_have_css('background-color', 'rgb(13, 17, 23)')
+        expect(names).to_have_text(['Image-17'])
+
+
+def test_old_news_does_not_pass_for_the_present(browser, site, monkeypatch):
+    def away(kind):
+        raise errors.EngineUnavailable('away')
+
+    with browsers.opened(browser, site.url) as page:
+        health, trouble = page.locator('#health'), page.locator('#trouble')
+        expect(health).to_have_text('ready')
+        site.serving.stop()
+        expect(health).to_have_text('unknown')
+        expect(trouble).to_contain_text('This is the state of')
+        with monkeypatch.context() as patched:
+            patched.setattr(site.records, 'list', away)
+            site.listen()
+            expect(trouble).to_contain_text('engine does not answer')
+            expect(health).to_have_text('failing')
+        expect(health).to_have_text('ready')
+        expect(trouble).to_be_hidden()
+
+
+def test_one_site_in_trouble_is_found_among_500(
+    browser, tmp_path, authority, rng, request
+):
+    site = watched.among_500(tmp_path, authority, rng)
+    request.addfinalizer(site.stop)
+    image = site.image('debian', geo_policy='everywhere')
+    site.holds(image, 'edge-007', 5, state='failed', error='no route')
+    site.follow()
+    with browsers.opened(browser, site.url, scheme='dark') as page:
+        expect(page.locator('.dots circle')).to_have_count(499)
+        expect(page.locator('#sites td').first).to_contain_text('edge-007')
+        expect(page.locator('.strip [data-tone=bad]')).to_have_count(1)
+        assert fits(page)
+        page.set_viewport_size({'width': 390, 'height': 800})
+        assert fits(page)
+        page.click('.dots [data-tone=warn]')
+        expect(page.locator('.cell')).to_have_text(['failed 5%'])

@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Those who watch the status page can neither hold up the agent, nor get more
+than the page."""
+
+import contextlib
+import http.client
+import threading
+import time
+
+import httpx
+import pytest
+
+from glance_geo.replication.monitoring.board import WATCHERS_MAXIMUM, Board
+from glance_geo.replication.monitoring.catalogue import View
+from tests.support import agents, watched
+from tests.support.labs import wait
+
+authority = agents.authority  # a fixture
+site = watched.site  # a fixture
+
+
+def watch(site, stack):
+    """Ask for events, read none, and return the answer's status."""
+    connection = http.client.HTTPConnection('127.0.0.1', site.port, timeout=60)
+    stack.callback(connection.close)
+    connection.request('GET', '/events')
+    return stack.enter_context(connection.getresponse()).status
+
+
+def test_watchers_who_read_nothing_are_bounded_and_hold_up_nobody(site):
+    with contextlib.ExitStack() as stack:
+        for _ in range(WATCHERS_MAXIMUM):
+            assert watch(site, stack) == 200
+        assert watch(site, stack) == 503
+        assert site.get('').status_code == 200
+        assert site.get('healthz').json()['status'] == 'ready'
+    with contextlib.ExitStack() as stack:
+        for _ in range(WATCHERS_MAXIMUM):
+            wait(lambda: watch(site, stack) == 200, 60)
+
+
+def test_requests_for_headers_alone_keep_no_place(site):
+    with httpx.Client(trust_env=False, timeout=60) as client:
+        for _ in range(2 * WATCHERS_MAXIMUM):
+            assert client.head(f'{site.url}events').status_code == 200
+
+
+def test_ever_new_searches_get_a_quarter_of_one_thread():
+    spans, threads = [], set()
+
+    def slowly(view):
+        began = time.monotonic()
+        time.sleep(0.25)
+        threads.add(threading.current_thread())
+        spans.append((began, time.monotonic()))
+        return {}
+
+    board = Board({'overview': lambda _: {}, 'list': slowly})
+    board.worker.start()
+    searches = map(str, range(10_000))
+    wait(lambda: (board.watch(View(next(searches))), spans[1:])[1], 60)
+    board.worker.stop()
+    (began, ended), (again, _) = spans[:2]
+    assert again - ended > 2.9 * (ended - began)
+    assert len(threads) == 1
+
+
+@pytest.mark.parametrize(
+    'path, host, status',
+    [
+        ('', 'localhost:1', 200),
+        ('', '[::1]:1', 200),
+        ('events', 'rebound.example', 403),
+        ('healthz', 'balancer.example', 200),
+        ('%2e%2e/page.py', 'localhost', 404),
+        ('%ff', 'localhost', 404),
+        ('events?page=x', 'localhost', 400),
+        ('events?search=%ff', 'localhost', 400),
+    ],
+)
+def test_only_the_page_is_served(site, path, host, status):
+    assert site.get(path, host=host).status_code == status
+
+
+def test_what_others_say_is_cut_and_forges_no_event(site):
+    site.conflict(site.image('a\n\nevent: list\ndata: {}\n\n\u202egnp'))
+    sync = site.agent.syncs['rennes']
+    sync.error, sync.estimate = '\x1b' + 'x' * 1_000_000, float('inf')
+    site.follow()
+    overview = site.event('overview')
+    _, link = overview['links']
+    assert link['error'] == f'?{"x" * 298}…'
+    assert link['estimated_rtt_ms'] is None
+    assert overview['conflicts'] and 'secret' not in str(overview)
+    assert site.event('row')['name'] == 'a event: list data: {} ?gnp'

@@ -1,0 +1,259 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Whatever happens during ``store adopt``, an image keeps a good copy."""
+
+import contextlib
+import dataclasses
+import hashlib
+from pathlib import Path
+
+import pytest
+import webob.exc
+from geolab.uploads import KEY
+
+from glance_geo.core import errors
+from glance_geo.core.images.bits import image_bits
+from glance_geo.core.placement import defaults
+from glance_geo.db import api
+from glance_geo.db.calls.placing import ANYWHERE, ImagePlacement, Placing
+from glance_geo.db.moving.opening import open_source
+from glance_geo.operations.adoption.copying import Copier, migrate
+from glance_geo.operations.adoption.deleting import Deleter
+from glance_geo.operations.adoption.verified import GeoStore
+from glance_geo.store.chunks.chunkstore import ChunkStore
+from glance_geo.store.download import ImageReader, NoSource
+from tests.support import moving
+from tests.support.callers import ADMIN
+
+sql = moving.sql  # a fixture
+
+
+class Files:
+    """An old store; the functional test has Glance's own driver."""
+
+    name = 'file'
+
+    def may_have(self, url, store):
+        return True
+
+    def read(self, url):
+        yield Path(url.removeprefix('file://')).read_bytes()
+
+    def delete(self, url):
+        Path(url.removeprefix('file://')).unlink(missing_ok=True)
+
+
+class Site:
+    """Metadata, a geo store, and one file in the old store."""
+
+    def __init__(self, folder, data):
+        self.api = api.load(f'sqlite:///{folder}/m.db', site='paris')
+        self.records = self.api.records
+        self.chunks = ChunkStore(folder / 'chunks')
+        self.data, self.file = data, folder / 'old'
+        self.file.write_bytes(data)
+        parts = self.records, Files(), GeoStore('geo', self.chunks, False)
+        placement = ImagePlacement(self.records, ANYWHERE)
+        self.copier = Copier(*parts, lambda: ('k1', KEY), placement)
+        self.deleter = Deleter(*parts)
+
+    def image(self, file=None, **values):
+        url = f'file://{file or self.file}'
+        usual = {
+            'status': 'active',
+            'owner': 'demo',
+            'size': len(self.data),
+            'os_hash_algo': 'sha256',
+            'os_hash_value': hashlib.sha256(self.data).hexdigest(),
+            'locations': [{'url': url, 'metadata': {}, 'status': 'active'}],
+        }
+        return self.api.image_create(ADMIN, usual | values)['id']
+
+    def copy(self, *images, **options):
+        return [each.state for each in self.copier.run(images, **options)]
+
+    def delete(self, *images, **options):
+        return [each.state for each in self.deleter.run(images, **options)]
+
+    def locations(self, image):
+        return self.api.image_get(ADMIN, image)['locations']
+
+    def bits(self, image):
+        return image_bits(self.records.get('image', image))
+
+    def serves(self, image):
+        (manifest,) = self.bits(image).manifests
+        reader = ImageReader(self.chunks, image, manifest, NoSource())
+        return b''.join(reader.read()[0]) == self.data
+
+    def damage_a_chunk(self):
+        part = self.data[:64]
+        for path in self.file.with_name('chunks').rglob('*.pack'):
+            if (at := path.read_bytes().find(part)) >= 0:
+                with open(path, 'r+b') as file:
+                    file.seek(at)
+                    file.write(bytes(len(part)))
+                return
+        pytest.fail('no pack has the chunk')
+
+
+@pytest.fixture
+def site(tmp_path, rng):
+    made = Site(tmp_path, rng.randbytes(300_000))
+    yield made
+    made.chunks.close()
+    made.api.close()
+
+
+def meanwhile(action):
+    """Return a progress function that acts once, in the middle of the work."""
+    left = [action]
+    return lambda *_: left and left.pop()()
+
+
+def failing(error):
+    def fail(*_):
+        raise error
+
+    return fail
+
+
+def test_a_dry_run_changes_nothing(site):
+    image = site.image()
+    assert site.copy(dry_run=True) == ['planned']
+    assert not site.chunks.refs.all()
+    site.copy()
+    assert site.delete(dry_run=True) == ['planned']
+    assert site.file.exists() and len(site.locations(image)) == 2
+
+
+@pytest.mark.parametrize(
+    'values',
+    [
+        {'size': 299_999},
+        {'size': 300_001, 'os_hash_value': None},
+        {'os_hash_value': '0' * 64},
+        {'os_hash_value': None, 'checksum': '0' * 32},
+    ],
+)
+def test_p2_other_bytes_are_neither_copied_nor_deleted(site, values):
+    image = site.image(**values)
+    assert site.copy() + site.delete() == ['damaged', 'kept']
+    assert site.file.exists() and len(site.locations(image)) == 1
+    assert not site.chunks.refs.all()
+
+
+def test_copies_of_an_image_without_a_hash_are_compared(site):
+    image = site.image(os_hash_value=None)
+    assert site.copy() == ['copied']
+    site.file.write_bytes(site.data[::-1])
+    assert site.delete() == ['kept']
+    site.file.write_bytes(site.data)
+    assert site.delete() == ['deleted'] and site.serves(image)
+
+
+def test_p8_a_damaged_new_copy_is_repaired_before_the_old_one_goes(site):
+    image = site.image()
+    site.copy()
+    site.damage_a_chunk()
+    site.file.write_bytes(site.data[::-1])
+    assert site.delete() == ['damaged'] and site.file.exists()
+    site.file.write_bytes(site.data)
+    assert site.delete() == ['deleted'] and site.serves(image)
+
+
+def test_p2_a_copy_that_shares_a_damaged_chunk_is_not_listed(site):
+    site.copy(site.image())
+    site.damage_a_chunk()
+    image = site.image()
+    assert site.copy(image) == ['failed'] and not site.bits(image).locations
+    assert site.copy(image) == ['copied'] and site.serves(image)
+    assert len(site.chunks.refs.all(image)) == 1
+
+
+@pytest.mark.parametrize('linked', [False, True])
+def test_p8_a_file_stays_while_another_image_needs_it(site, linked):
+    link = site.file.with_name('link')
+    link.symlink_to(site.file)
+    path = link if linked else site.file
+    first, _ = site.image(), site.image(path)
+    assert site.copy(first) + site.delete(first) == ['copied', 'deleted']
+    assert path.read_bytes() == site.data
+    assert site.copy() + site.delete() == ['copied', 'deleted']
+    assert not path.exists()
+
+
+@pytest.mark.parametrize('status', ['deleted', 'pending_delete'])
+def test_p8_the_old_copy_stays_if_the_new_one_goes_meanwhile(site, status):
+    image = site.image(properties={'geo_policy': 'local'})
+    site.copy()
+    old, new = site.locations(image)
+    remove = meanwhile(
+        lambda: site.api.image_location_delete(ADMIN, image, new['id'], status)
+    )
+    assert site.delete(progress=remove) == ['kept']
+    assert site.file.exists() and site.locations(image) == [old]
+    assert site.copy() + site.delete() == ['copied', 'deleted']
+
+
+def test_p1_a_slow_request_does_not_bring_the_old_location_back(site):
+    image = site.image(properties={'geo_policy': 'local'})
+    read_before = site.locations(image)
+    assert site.copy() + site.delete() == ['copied', 'deleted']
+    with pytest.raises(webob.exc.HTTPConflict):
+        site.api.image_update(ADMIN, image, {'locations': read_before})
+    assert site.serves(image)
+
+
+def test_an_image_that_is_deleted_meanwhile_gets_no_location(site):
+    image = site.image()
+    destroy = meanwhile(lambda: site.api.image_destroy(ADMIN, image))
+    assert site.copy(progress=destroy) == ['deleted']
+    deleted = site.api.image_get(ADMIN, image, force_show_deleted=True)
+    assert len(deleted['locations']) == 1
+
+
+def test_two_runs_at_once_make_one_copy(site):
+    image = site.image()
+    site.copy(progress=meanwhile(site.copy))
+    assert len(site.locations(image)) == 2
+    assert len(site.chunks.refs.all()) == 1 and site.serves(image)
+
+
+def test_a_deletion_that_fails_is_finished_by_the_next_run(site, monkeypatch):
+    site.copy(site.image())
+    with monkeypatch.context() as patch:
+        patch.setattr(Files, 'delete', failing(errors.StoreUnusable('in use')))
+        assert site.delete() == ['failed']
+    assert site.delete() == ['deleted'] and not site.file.exists()
+    assert site.delete() == []
+
+
+def test_a_full_store_ends_the_run_and_the_report_is_whole(site, monkeypatch):
+    site.image()
+    site.image()
+    monkeypatch.setattr(GeoStore, 'write', failing(errors.StoreFull('full')))
+    assert site.copy() + site.delete() == ['failed'] * 2 + ['kept'] * 2
+
+
+def test_copies_that_guests_are_cloned_from_stay(site):
+    site.copy(site.image(properties={'geo_materialize': 'file'}))
+    assert site.delete() == ['kept'] and site.file.exists()
+
+
+def test_an_adopted_image_gets_the_default_placement(site):
+    image = site.image()
+    placing = Placing([defaults.parse('owner=demo geo_policy=everywhere')])
+    site.copier = dataclasses.replace(
+        site.copier, placement=ImagePlacement(site.records, placing)
+    )
+    site.copy()
+    assert site.bits(image).properties['geo_policy'] == 'everywhere'
+
+
+def test_an_id_that_another_site_uses_is_reported(site, sql):
+    with contextlib.closing(open_source(sql, 'paris')) as source:
+        assert not migrate(source, site.records).problems
+        image = next(site.records.list('image')).id
+        site.records.update('image', image, lambda _: {'home': 'rennes'})
+        (problem,) = migrate(source, site.records).problems
+    assert problem.image == image and 'site rennes' in problem.detail

@@ -1,0 +1,128 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What an operator asks of a node's copies: listing, pulling, retrying, and
+evicting, which never takes a copy that is needed (P8)."""
+
+import json
+import time
+from concurrent import futures
+from types import SimpleNamespace
+
+import pytest
+
+from glance_geo.cmd.images import ImageList
+from glance_geo.cmd.links import LinkList
+from glance_geo.cmd.pulls import ImageEvict, PullList, PullRetry
+from glance_geo.cmd.staging import ImagePull, StageCancel
+from glance_geo.core import errors
+from glance_geo.operations import pulls, transfers
+from tests.support import agents, commands
+from tests.support.agents import IMAGE, data_of, read, whole
+
+authority = agents.authority  # a fixture
+sites = agents.sites  # a fixture
+DATA = data_of(600_000)
+
+
+@pytest.fixture
+def run(monkeypatch):
+    return lambda kind, site, *arguments: json.loads(
+        commands.answer(kind, site, monkeypatch, *arguments, '-f', 'json')
+    )
+
+
+def wait(condition):
+    """Ask seldom: commands take their time from the agents' threads."""
+    agents.wait(lambda: condition() or time.sleep(0.2), 120)
+
+
+def agent_of(site):
+    return SimpleNamespace(call=site.agent.local_server._answer)
+
+
+def created(sites, **properties):
+    manifest = sites[0].create(DATA, **properties)
+    wait(lambda: all(site.records.get('image', IMAGE) for site in sites))
+    return manifest
+
+
+def test_p8_a_pulled_copy_goes_only_when_nobody_wants_it(sites, run):
+    paris, rennes, _ = sites
+    manifest = created(sites)
+    run(ImagePull, rennes, IMAGE)
+    rennes.agent.exchange.written()
+    wait(lambda: whole(rennes, manifest) and not run(PullList, rennes))
+    for site, why in ((paris, 'its home'), (rennes, 'stage cancel')):
+        with pytest.raises(errors.CopyNeeded, match=why):
+            run(ImageEvict, site, IMAGE)
+    run(StageCancel, rennes, '--image', IMAGE)
+    assert run(ImageEvict, rennes, IMAGE)['stored_bytes'] >= len(DATA)
+    assert paris.store.refs.leases() and not rennes.store.kept_copies()
+    assert run(ImageEvict, rennes, IMAGE)['stored_bytes'] == 0
+    assert read(rennes, manifest) == DATA
+
+
+def test_p8_of_the_last_two_copies_one_stays_whoever_asks_at_once(sites):
+    paris, *others = sites
+    manifest = created(sites)
+    for site in others:
+        read(site, manifest)
+        site.agent.transfers.fetcher.close_idle_sessions(force=True)
+    paris.serving.stop()
+    paris.serving = None
+    with futures.ThreadPoolExecutor(6) as pool:
+        asked = [
+            pool.submit(pulls.evict, agent_of(site), IMAGE)
+            for site in others * 3
+        ]
+    assert {type(its.exception()) for its in asked if its.exception()} == {
+        errors.CopyNeeded
+    }
+    assert any(
+        site.store.kept_copies() and whole(site, manifest) for site in others
+    )
+
+
+def test_p9_what_fails_is_listed_and_retried_on_demand(sites, run):
+    rennes = sites[1]
+    # Nothing but the command has it tried again.
+    rennes.agent.chunks.puller.queue._retry = 1e6
+    rennes.agent.transfers.traffic.resumed = lambda: None
+    transfers.pause(agent_of(rennes))
+    manifest = created(sites, geo_policy='sites', geo_sites='rennes')
+    wait(lambda: run(PullList, rennes, '--failed'))
+    wait(lambda: run(ImageList, rennes, '--site', 'paris'))
+    for arguments, count in {
+        '--missing': 1,
+        '--missing --site rennes': 1,
+        '--missing --site paris': 0,
+        '--site rennes': 0,
+        '--policy sites --at-risk': 1,
+        '--policy local': 0,
+    }.items():
+        assert len(run(ImageList, rennes, *arguments.split())) == count
+    with pytest.raises(errors.ConfigurationInvalid, match='no site lyon'):
+        run(ImageList, rennes, '--site', 'lyon')
+    assert {
+        its['site']: its['pending_bytes'] for its in run(LinkList, sites[0])
+    } == {'rennes': len(DATA), 'nantes': 0}
+    assert run(PullRetry, rennes, IMAGE) == {'retried': 1}
+    wait(lambda: run(PullList, rennes)[0]['next_attempt'])
+    transfers.resume(agent_of(rennes))
+    wait(lambda: run(PullRetry, rennes) == {'retried': 0})
+    wait(lambda: whole(rennes, manifest) and not run(PullList, rennes))
+    wait(lambda: not run(ImageList, rennes, '--at-risk'))
+    assert not run(ImageList, rennes, '--missing')
+
+
+def test_p9_links_that_fail_and_return_are_events(sites):
+    paris, rennes, _ = sites
+
+    def last():
+        asked = {'after': 0, 'of': None, 'limit': 100}
+        found = agent_of(paris).call('/events', asked)['events']
+        return [its['type'] for its in found if its['site'] == 'rennes'][-1:]
+
+    rennes.serving.stop()
+    wait(lambda: last() == ['site.unreachable'])
+    rennes.serve(rennes.port)
+    wait(lambda: last() == ['site.reachable'])

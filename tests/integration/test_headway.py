@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Commands show how far the agent is with long work."""
+
+import os
+import threading
+
+import pytest
+
+from glance_geo.core import headway
+from glance_geo.replication.api.listeners import serve_local
+from tests.support import agents
+from tests.support.terminals import Terminal
+
+authority = agents.authority  # a fixture
+sites = agents.sites  # a fixture
+
+
+@pytest.mark.parametrize(
+    'words, what', [('audit', 'sites'), ('store collect', 'chunks')]
+)
+def test_a_command_has_a_bar_while_the_agent_works(
+    sites, words, what, monkeypatch, tmp_path_factory
+):
+    folder, seen, tell = (
+        tmp_path_factory.mktemp('s'),
+        threading.Event(),
+        headway.tell,
+    )
+
+    def tell_and_wait(*step):
+        tell(*step)
+        if sites[0].agent.actions.act('/headway'):
+            seen.wait()
+
+    monkeypatch.setattr(headway, 'tell', tell_and_wait)
+    sites[0].create(agents.data_of(600_000))
+    conf = folder / 'glance-api.conf'
+    conf.write_text(f'[glance_geo]\nagent_socket = {folder}/agent.sock\n')
+    serving = serve_local(sites[0].agent.local_server, f'{folder}/agent.sock')
+    argv = ['glance-geo', '--config-file', str(conf), *words.split()]
+    try:
+        with Terminal(argv, os.environ) as terminal:
+            terminal.expect(rf'{what}: +0%.*<')
+            seen.set()
+            assert terminal.wait() == 0
+    finally:
+        seen.set()
+        serving.stop()
+    assert not [line for line in terminal.lines() if '%|' in line]

@@ -1,0 +1,171 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The scope's grammar, the sites that it means, and their joined answers."""
+
+import contextlib
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from glance_geo_client import cells, errors
+from glance_geo_client.scope import choice, grammar, joining
+from glance_geo_client.scope.grammar import Around, Group, parse
+
+SITES = st.sampled_from('abcde')
+
+
+def scopes(terms):
+    return st.recursive(
+        terms,
+        lambda inner: st.builds(
+            Group,
+            st.sampled_from('&|%'),
+            st.lists(inner, min_size=2, max_size=3).map(tuple),
+        ),
+        max_leaves=10,
+    )
+
+
+def written(scope, blank=' '):
+    if isinstance(scope, Around):
+        return f'around({scope.centre},{blank}{scope.rtt_ms}ms)'
+    if isinstance(scope, Group):
+        parts = (written(part, blank) for part in scope.parts)
+        return '(' + f'{blank}{scope.operator}{blank}'.join(parts) + ')'
+    return scope
+
+
+@given(
+    scopes(
+        st.sampled_from(['paris', 'RegionOne', 'eu-*', 'e[!1-3]', 'around'])
+        | st.builds(Around, SITES, st.integers(0, 999).map(lambda n: n / 4))
+    ),
+    st.sampled_from(['', ' ', '\n\t']),
+)
+def test_a_scope_is_read_as_it_was_written_in_both_forms(scope, blank):
+    text = written(scope, blank)
+    assert parse(text) == parse(text.replace('|', '||')) == scope
+    assert grammar.given(json.dumps({'image': text}), {}) == scope
+
+
+@given(st.text() | st.text('ab&|%(), {}":1'))
+def test_any_text_is_read_or_refused(text):
+    with contextlib.suppress(errors.UsageInvalid):
+        grammar.given(text, {})
+
+
+def test_operators_bind_from_left_to_right():
+    assert parse('a | b & c') == parse('(a | b) & c')
+    assert parse('a & b | c') == parse('(a & b) | c')
+    assert len(parse('&'.join(['a'] * 5000)).parts) == 5000
+    assert parse('around(a, 0.5s)') == Around('a', 500)
+
+
+@pytest.mark.parametrize(
+    'text, said',
+    [
+        ('a &', 'a site at its end'),
+        ('a ^ b', 'or % at character 3'),
+        ('a,b', 'or % at character 2'),
+        ('(a', 'closing parenthesis'),
+        ('around(a, 50)', 'a time'),
+        ('{"image": 1}', 'no text'),
+        ('{"imgae": "a"}', 'no service type'),
+        ('{image}', 'not JSON'),
+        pytest.param('(' * 5000, 'nesting', id='deep'),
+        pytest.param('a&a|' * 5000 + 'a', 'nesting', id='alternating'),
+    ],
+)
+def test_a_refusal_says_what_is_wrong(text, said):
+    with pytest.raises(errors.UsageInvalid, match=said):
+        grammar.given(text, {})
+
+
+def test_the_option_goes_before_the_variables():
+    both = {'OS_SCOPE_IMAGE': 'b', 'OS_SCOPE': 'c'}
+    assert grammar.given('a', both) == 'a'
+    assert grammar.given('', both) is None
+    assert grammar.given(None, both) == 'b'
+    assert grammar.given('{"compute": "a"}', both) == 'b'
+    assert grammar.given(None, {**both, 'OS_SCOPE_IMAGE': ''}) == 'c'
+    assert grammar.given(None, {}) is None
+
+
+@given(scopes(SITES), st.sets(SITES))
+def test_the_chosen_sites_meet_the_scope_whenever_any_can(scope, down):
+    def holds(up):
+        text = written(scope).replace('%', '&')
+        return eval(text, {site: site in up for site in 'abcde'})
+
+    # Sites are found to be down only by asking them.
+    failed = set()
+    while more := set(choice.chosen(scope, failed)) & down - failed:
+        failed |= more
+    answered = set(choice.chosen(scope, failed)) - down
+    up = set('abcde') - down
+    assert choice.is_met(scope, failed) == holds(answered) == holds(up)
+    assert bool(answered) == bool(up & set(written(scope)))
+
+
+@pytest.mark.parametrize(
+    'text, failed, placed',
+    [
+        ('a', '', ''),
+        ('a | b', 'a', ''),
+        ('b & a & b', 'a', 'sites b,a'),
+        ('a & (b | c)', 'b', 'sites a,c'),
+        ('a & (b | c)', 'bc', 'sites a,b'),
+        ('zone', '', 'sites b,c'),
+        ('a % zone', '', 'spread a,b,c'),
+        ('(a % b) | (a & c)', 'b', 'sites a,c'),
+    ],
+)
+def test_a_scope_is_a_placement(text, failed, placed):
+    scope = choice.resolve(parse(text), set('abc'), lambda zone: 'bc')
+    assert ' '.join(choice.placement(scope, set(failed)).values()) == placed
+
+
+def test_an_image_is_not_both_copied_and_spread():
+    with pytest.raises(errors.UsageInvalid):
+        choice.placement(parse('a % (b & c)'))
+
+
+@given(st.dictionaries(SITES, st.dictionaries(SITES, SITES), min_size=1))
+def test_joined_images_are_each_there_once_and_in_order(held):
+    _, rows = joining.images(
+        {site: (('ID', 'Name'), [*its.items()]) for site, its in held.items()},
+        'name:desc',
+    )
+    assert sorted(row[0] for row in rows) == sorted(
+        set().union(*held.values())
+    )
+    assert rows == sorted(rows, key=lambda row: row[1], reverse=True)
+    for image, name, sites, others in (map(cells.plain, row) for row in rows):
+        assert sites == [site for site in held if image in held[site]]
+        assert others == [site for site in sites if held[site][image] != name]
+
+
+@given(st.dictionaries(SITES, st.lists(SITES), min_size=1))
+def test_each_sites_list_can_be_told_from_the_joined_one(held):
+    _, rows = joining.rows(
+        {site: (['X'], [[x] for x in its]) for site, its in held.items()}
+    )
+    for site, its in held.items():
+        found = [x for x, sites in rows if site in cells.plain(sites)]
+        assert sorted(found) == sorted(its)
+
+
+def test_differences_are_marked_and_the_order_of_tags_is_none():
+    names = 'tags', 'properties'
+    answers = {
+        'a': (names, (['x', 'y'], {'os': 'linux', 'v': '1'})),
+        'b': (names, (['y', 'x'], {'os': 'linux'})),
+    }
+    _, values = joining.fields(answers, folded=False)
+    assert [value.human_readable() for value in values] == [
+        'x, y',
+        'os=linux\n* a: v=1\n* b: v=(none)',
+        'a, b',
+        'properties.v',
+    ]

@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A reader of the operator guide, who types what it says and nothing else."""
+
+import re
+import time
+from concurrent import futures
+from pathlib import Path
+
+from tests.support import documents, machines
+
+FIRST = ('paris', 'rennes', 'nantes')
+_SOON = 300  # seconds
+COMMIT = """
+git -C ~/glance_geo -c user.name=Reader -c user.email=reader@example.org \
+    commit --quiet --allow-empty --message 'A release'
+"""
+# What the guide asks for before its first step.
+_GIVEN = f"""
+git init --quiet ~/glance_geo
+git -C ~/glance_geo add .
+{COMMIT}
+ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519
+cp ~/.ssh/id_ed25519.pub ~/.ssh/authorized_keys
+echo "* $(cat /etc/ssh/ssh_host_ed25519_key.pub)" > ~/.ssh/known_hosts
+"""
+
+
+class Reader:
+    """Has the machines, and writes ``transcript.txt`` in ``folder``.
+
+    :ivar sites: the machines that run, by name
+    :ivar layers: of a machine after the guide's first step
+    """
+
+    def __init__(self, network: machines.Network, folder: Path):
+        self._network, self._folder = network, folder
+        self.sites: dict[str, machines.Machine] = {}
+        self.layers = [machines.debian()]
+
+    def _machine(self, number, name, folder):
+        # The medium that is carried from site to site.
+        (self._folder / 'usb').mkdir(exist_ok=True)
+        runs = ['--boot', f'--bind={self._folder}/usb:/media/usb']
+        return machines.Machine(
+            self._network, number, name, self.layers, folder, runs
+        )
+
+    def install_debians(self, step: documents.Block) -> None:
+        """Type, once for all sites and runs, what installs from Debian."""
+
+        def make(folder):
+            machine = self._machine(100, 'template', folder)
+            try:
+                self.type(step, machine)
+            finally:
+                machine.stop()
+
+        recipe = self.layers[0].name + step.text
+        self.layers.insert(0, machines.cached(recipe, make))
+
+    def template(self) -> machines.Machine:
+        """Return a machine that has the source. Once it is stopped, sites
+        start as copies of it."""
+        machine = self._machine(101, 'template', self._folder / 'template')
+        machines.copy_source(machine.path('/root/glance_geo'))
+        machine.must(_GIVEN)
+        self.layers.insert(0, machine.disk)
+        return machine
+
+    def switch_on(self, site: str) -> None:
+        """Start the machine of one more site, at the next address."""
+        self.sites[site] = self._machine(
+            len(self.sites) + 1, site, self._folder / site
+        )
+
+    def follow(self, steps, everywhere=FIRST) -> None:
+        """Type each step where its caption says.
+
+        :param everywhere: the sites that "At every site" means
+        """
+        assert steps
+        for step in steps:
+            where = step.caption.removeprefix('At ')
+            named = re.split(', | and ', where)
+            sites = everywhere if where == 'every site' else named
+            with futures.ThreadPoolExecutor() as terminals:
+                typing = [
+                    terminals.submit(self.type, step, self.sites[site])
+                    for site in sites
+                ]
+            for each in typing:
+                each.result()
+
+    def type(self, step: documents.Block, machine: machines.Machine) -> None:
+        """Type a step; again only if the guide says "Soon it prints"."""
+        began = time.monotonic()
+        patient = step.prints and step.prints.caption.startswith('Soon')
+        while True:
+            done = machine.run(step.text, step.online)
+            took = time.monotonic() - began
+            told = (
+                f'### {step.place} at {machine.name}: exit code '
+                f'{done.returncode} after {took:.0f} s\n{step.text}'
+                f'---\n{done.stdout}{done.stderr}\n'
+            )
+            with (self._folder / 'transcript.txt').open('a') as transcript:
+                transcript.write(told)
+            if done.returncode == 0 and step.fits(done.stdout):
+                return
+            assert patient and took < _SOON, (
+                told + machine.run('journalctl --lines 15').stdout
+            )
+            time.sleep(5)

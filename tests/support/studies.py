@@ -1,0 +1,24 @@
+# SPDX-License-Identifier: Apache-2.0
+"""``tools/study``, as a shell runs it."""
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.labs import TOOLS
+
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason='links need root')
+
+
+def command(*arguments):
+    return [sys.executable, TOOLS / 'study', *arguments, '-f', 'json']
+
+
+def study(*arguments):
+    """Run it with success; return what it prints."""
+    done = subprocess.run(command(*arguments), stdout=subprocess.PIPE)
+    assert done.returncode == 0, done.stdout[-3000:]
+    return json.loads(done.stdout)

@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A program on a terminal of its own."""
+
+import contextlib
+import os
+import pty
+import re
+import select
+import signal
+import subprocess
+import termios
+import time
+
+from tests.support import preloaded
+
+_PATIENCE = 180
+_ERASE = '\x1b[K'
+
+
+class Terminal(contextlib.AbstractContextManager):
+    """Runs a program; ``text`` is all that it has written so far."""
+
+    def __init__(self, argv, environment):
+        self._ours, its = pty.openpty()
+        termios.tcsetwinsize(its, (50, 160))
+        self._written = b''
+        environment = {**environment, 'TERM': 'xterm'}
+        environment.pop('NO_COLOR', None)
+        self._process = preloaded.start(
+            argv, subprocess.DEVNULL, its, its, environment
+        )
+        os.close(its)
+
+    def __exit__(self, *error):
+        if self._process.poll() is None:
+            os.kill(self._process.pid, signal.SIGKILL)
+            self._process.wait()
+        os.close(self._ours)
+
+    @property
+    def text(self):
+        return self._written.decode(errors='replace')
+
+    def _read(self, deadline):
+        """Read what comes next; return False once the program has ended."""
+        left = deadline - time.monotonic()
+        assert left > 0, self.text
+        assert select.select([self._ours], [], [], left)[0], self.text
+        try:
+            self._written += os.read(self._ours, 65536)
+        except OSError:
+            return False
+        return True
+
+    def expect(self, pattern):
+        """Wait until the program has written what matches."""
+        deadline = time.monotonic() + _PATIENCE
+        while not re.search(pattern, self.text):
+            assert self._read(deadline), self.text
+
+    def wait(self):
+        """Return the exit code, once all is read."""
+        deadline = time.monotonic() + _PATIENCE
+        while self._read(deadline):
+            pass
+        return self._process.wait()
+
+    def interrupt(self):
+        """Press Ctrl-C; return the exit code."""
+        os.kill(self._process.pid, signal.SIGINT)
+        return self.wait()
+
+    def lines(self):
+        """Return what is left to see, after lines were written over."""
+        seen = []
+        for line in self.text.split('\n'):
+            left = ''
+            for part in line.split('\r'):
+                if part.startswith(_ERASE):
+                    left, part = '', part.removeprefix(_ERASE)
+                left = part + left[len(part) :]
+            seen.append(left.rstrip())
+        return [line for line in seen if line]

@@ -1,0 +1,139 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Agents in this process that serve their status page."""
+
+import json
+import uuid
+
+import httpx
+import pytest
+from geolab import uploads
+
+from glance_geo.core.images.bits import holding_id
+from glance_geo.core.topology import node_name
+from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.records.record_store import RecordStore
+from glance_geo.replication.api.listeners import serve_page
+from tests.support import agents, servers
+
+MANIFEST = b'm' * 32
+SIZE = 2 << 30
+_ZONES = ('alps', 'baltic', 'iberia', 'nordic', 'overseas', 'west')
+
+
+class WatchedSite(agents.Site):
+    """Paris, with a real agent and page. The other sites do not run: tests
+    write the records that they would send."""
+
+    def __init__(self, folder, authority, others=('nantes', 'rennes')):
+        super().__init__('paris', folder, authority)
+        self.others = others
+        self.port = servers.free_port()
+        self.url = f'http://127.0.0.1:{self.port}/'
+        self.connect([_Peer(name) for name in others])
+        for sync in self.agent.syncs.values():
+            sync.reachable = True
+        self._page = self.agent.monitor.page('127.0.0.1')
+        self._count = 0
+        self.listen()
+
+    def listen(self):
+        self.serving = serve_page(self._page, ('127.0.0.1', self.port))
+
+    def stop(self):
+        self.agent.monitor.stop()
+        super().stop()
+
+    def follow(self):
+        self.agent.storage.follower.once()
+
+    def get(self, path, **headers):
+        return httpx.get(
+            self.url + path, headers=headers, timeout=60, trust_env=False
+        )
+
+    def event(self, kind, query='', such=bool):
+        """Return the first event of a kind that a function accepts."""
+        with httpx.stream(
+            'GET', f'{self.url}events?{query}', timeout=60, trust_env=False
+        ) as answer:
+            lines = answer.raise_for_status().iter_lines()
+            for _, line in zip(range(300), lines, strict=False):
+                if line == f'event: {kind}':
+                    found = json.loads(next(lines).removeprefix('data: '))
+                    if such(found):
+                        return found
+        raise AssertionError(f'no such {kind}')
+
+    def image(self, name, **properties):
+        """Make an image that is newer than all before; return its id."""
+        self._count += 1
+        image = str(uuid.UUID(int=self._count << 96))
+        uploads.record(
+            self.records, 'paris', image, MANIFEST, SIZE, **properties
+        )
+        fields = {'name': name, 'created_at': self._count}
+        self.records.update('image', image, lambda _: fields)
+        return image
+
+    def holds(self, image, site, percent=100, **pull):
+        """Write what a site reports of an image."""
+        holding = {
+            'image': image,
+            'site': site,
+            'node': node_name(site),
+            'manifest': MANIFEST.hex(),
+            'here': percent,
+            'total': 100,
+            'stored': percent,
+            'data': -(-SIZE * percent // 100),
+            'source': 'paris',
+            **({'pull': {'since': 1, **pull}} if pull else {}),
+        }
+        self.records.update(
+            'holding',
+            holding_id(image, node_name(site)),
+            lambda _: {'holding': holding},
+        )
+
+    def conflict(self, image, field='prop:os'):
+        """Change a property here and at rennes at the same time."""
+        other = RecordStore(MemoryEngine(), 'rennes')
+        other.absorb(self.records.get('image', image))
+        for records in (other, self.records):
+            value = {'value': f'secret of {records.site}', 'removed': False}
+            records.update('image', image, lambda _, its=value: {field: its})
+        self.records.absorb(other.get('image', image))
+
+
+class _Peer:
+    port = 1
+
+    def __init__(self, name):
+        self.name = name
+
+
+@pytest.fixture
+def site(tmp_path, authority):
+    made = WatchedSite(tmp_path, authority)
+    yield made
+    made.stop()
+
+
+def among_500(folder, authority, rng):
+    """Return a site of a cloud of 500 with six zones; edge-007 is away."""
+    site = WatchedSite(
+        folder, authority, [f'edge-{number:03}' for number in range(499)]
+    )
+    for number, name in enumerate(site.others):
+        zone = number % len(_ZONES)
+        said = {'site': {'name': name, 'zone': _ZONES[zone]}}
+        site.records.update('site', name, lambda _, its=said: its)
+        sync = site.agent.syncs[name]
+        sync.is_partner = number % 71 == 7
+        sync.reachable = (sync.is_partner or number % 5 > 0) or None
+        sync.estimate = (
+            (12, 35, 25, 45, 130, 8)[zone] * rng.uniform(0.5, 2) / 1000
+        )
+    away = site.agent.syncs['edge-007']
+    away.reachable, away.error = False, 'connection timed out'
+    return site

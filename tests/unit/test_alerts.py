@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Metrics, their documentation, alerts, runbooks and dashboard agree."""
+
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+from prometheus_client import ProcessCollector
+
+from glance_geo.replication.monitoring import families
+
+ROOT = Path(__file__).resolve().parents[2]
+DOCS, RULES = ROOT / 'doc' / 'source', ROOT / 'etc' / 'prometheus'
+(GROUP,) = yaml.safe_load((RULES / 'alerts.yml').read_text())['groups']
+LABELS = {its.full_name: {'site', *its.labels} for its in families.ALL} | {
+    sample.name: set()
+    for metric in ProcessCollector('glance_geo', registry=None).collect()
+    for sample in metric.samples
+}
+
+
+def test_every_metric_is_documented_as_it_is():
+    text = (DOCS / 'metrics.rst').read_text()
+    assert re.findall(r'^``glance_geo_(\S+)``\n  (.*)', text, re.M) == [
+        (its.form, its.text) for its in families.ALL
+    ]
+
+
+def test_only_metrics_and_labels_that_exist_are_named():
+    files = [
+        *DOCS.rglob('*.rst'),
+        *RULES.iterdir(),
+        *ROOT.glob('etc/grafana/*'),
+    ]
+    named = [
+        found
+        for file in files
+        # The client's package is no metric.
+        for found in re.findall(
+            r'\b(glance_geo_(?!client)[a-z_]+)(\{.*?\})?', file.read_text()
+        )
+    ]
+    assert len(named) > 200
+    for name, selector in named:
+        assert name in LABELS
+        assert set(re.findall(r'(\w+)[=!]', selector)) <= LABELS[name], name
+
+
+def test_every_alert_has_a_runbook_and_a_test():
+    alerts = [rule['alert'] for rule in GROUP['rules']]
+    runbooks = (DOCS / 'runbooks.rst').read_text()
+    assert re.findall(r'^(GlanceGeo\w+)\n=', runbooks, re.M) == alerts
+    tests = (RULES / 'alerts.test.yml').read_text()
+    assert set(re.findall(r'alertname="(\w+)"', tests)) == set(alerts)
+    for rule in GROUP['rules']:
+        anchor = rule['alert'].lower()
+        assert rule['annotations']['runbook'] == f'runbooks.html#{anchor}'
+
+
+@pytest.mark.skipif(
+    not shutil.which('promtool'),
+    reason='needs promtool: apt-get install prometheus',
+)
+@pytest.mark.parametrize(
+    'command', ['check config prometheus.yml', 'test rules alerts.test.yml']
+)
+def test_promtool_agrees(command):
+    subprocess.run(['promtool', *command.split()], cwd=RULES, check=True)

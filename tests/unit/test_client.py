@@ -1,0 +1,215 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The openstack plugin: its help, what it imports, and odd answers."""
+
+import hashlib
+import shlex
+import subprocess
+import sys
+from importlib import metadata
+from types import SimpleNamespace
+
+import pytest
+import requests
+from keystoneauth1 import access, fixture, session
+
+from glance_geo_client import api, cells, errors
+from glance_geo_client.scope import grammar, hook, saving, sites, writing
+
+OURS = metadata.entry_points(group='openstack.image_geo.v1')
+IMAGE = '7c1d9a52-3f0e-4b8a-9d41-6e2f5a8c0b17'
+DATA = bytes(range(250)) * 4
+
+
+def test_each_help_has_examples_that_parse():
+    assert OURS
+    for entry in OURS:
+        command, name = entry.load()(None, None), entry.name.replace('_', ' ')
+        parser = command.get_parser(name)
+        assert command.examples, name
+        for example in command.examples:
+            assert f'\n  openstack {example}\n' in parser.format_help()
+            assert example.startswith(name)
+            parser.parse_args(shlex.split(example.removeprefix(name)))
+
+
+def test_the_plugin_needs_no_glance():
+    code = (
+        'import sys\n'
+        'sys.modules.update(glance=None, glance_geo=None, glance_store=None)\n'
+        'import glance_geo_client.plugin, '
+    )
+    modules = ', '.join(entry.module for entry in OURS)
+    subprocess.run([sys.executable, '-c', code + modules], check=True)
+
+
+def test_every_command_that_writes_can_wait():
+    for entry in (*OURS, *metadata.entry_points(group='openstack.image.v2')):
+        name = entry.name.replace('_', ' ')
+        if name.startswith('image') and name.endswith(
+            ('create', 'set', 'delete')
+        ):
+            assert hook.runner(name) is writing.run
+        if hook.runner(name) is writing.run:
+            parser = entry.load()(None, None).get_parser(name)
+            assert '[--wait]' in hook.add_wait_options(parser).format_usage()
+
+
+def test_a_name_does_not_command_the_terminal():
+    assert cells.Cell('a\x1b[2J\r').human_readable() == 'a?[2J?'
+
+
+def test_pages_are_followed_but_not_to_other_hosts(requests_mock):
+    requests_mock.get(
+        'http://a/v2/geo/sites',
+        [
+            {'json': {'sites': [1], 'next': 'http://evil/?marker=x'}},
+            {'json': {'sites': [], 'next': '/v2/geo/sites?marker=y'}},
+            {'json': {'sites': [2], 'next': None}},
+        ],
+    )
+    site = api.Api(session.Session(), 'http://a/v2/')
+    assert site.items('/geo/sites', 'sites') == [1, 2]
+    assert requests_mock.last_request.qs['marker'] == ['y']
+
+
+@pytest.mark.parametrize(
+    'answer, said',
+    [
+        ({'status_code': 404}, 'does not serve /v2/geo: ask its operator'),
+        ({'status_code': 502, 'text': '<h1>Bad\nGateway</h1>'}, '^Bad Gate'),
+        ({'text': 'a portal'}, 'does not answer with JSON'),
+        ({'json': {'sites': [], 'next': '?marker=x'}}, 'repeats the pages'),
+        ({'exc': requests.ReadTimeout}, 'silent for 120 s'),
+    ],
+)
+def test_odd_answers_are_explained(requests_mock, answer, said):
+    requests_mock.get('http://a/v2/geo/sites', **answer)
+    with pytest.raises(errors.ClientError, match=said):
+        api.Api(session.Session(), 'http://a').items('/geo/sites', 'sites')
+
+
+def within(scope, names='abc'):
+    """Return the sites of a scope, for a user at the site b."""
+    token = fixture.V3Token()
+    service = token.add_service('image')
+    for name in names:
+        service.add_endpoint('public', f'http://{name}', name)
+    manager = SimpleNamespace(
+        auth_ref=access.create(body=token),
+        session=session.Session(),
+        interface='public',
+        region_name='b',
+    )
+    return sites.Sites(manager, grammar.parse(scope), 10)
+
+
+def test_zones_and_distances_come_from_any_site(requests_mock, capsys):
+    listed = [
+        {'name': 'a', 'zone': 'eu', 'state': 'alive', 'rtt_ms': 50},
+        {'name': 'b', 'zone': 'eu', 'state': 'down', 'rtt_ms': None},
+        {'name': 'c', 'zone': None, 'state': 'alive', 'rtt_ms': 0},
+        {'name': 'd', 'zone': 'eu', 'state': 'retired', 'rtt_ms': 1},
+    ]
+    requests_mock.get('http://a/v2/geo/sites', json={'sites': listed})
+    assert within('e?').chosen == ['b', 'a']
+    assert within('around(c, 49ms)').chosen == ['c']
+    near = within('around(c, 50ms)')
+    assert near.chosen == ['c', 'a'] and not near.report()
+    assert capsys.readouterr().err.startswith('b: left out')
+
+
+def test_five_hundred_sites_that_fail_alike_take_one_line(capsys):
+    def fail(site):
+        raise errors.Refused('not yours', 403)
+
+    names = [f's{number}' for number in range(500)]
+    found = within('&'.join(names), names)
+    assert not found.ask(fail) and not found.report()
+    assert capsys.readouterr().err == f'{", ".join(names)}: not yours\n'
+
+
+@pytest.mark.parametrize(
+    'answer, is_repeated',
+    [
+        ({'status_code': 403}, True),
+        ({'status_code': 504}, False),
+        ({'exc': requests.ConnectionError}, False),
+    ],
+)
+def test_a_write_that_may_be_done_is_not_repeated(
+    requests_mock, answer, is_repeated
+):
+    class Write:
+        app, cmd_name = SimpleNamespace(), 'image set'
+
+        def take_action(self, parsed_args):
+            self.app.client_manager.image_geo.call('POST', '/images')
+
+    requests_mock.get('/v2/images', json={})
+    requests_mock.post('http://a/v2/images', **answer)
+    second = requests_mock.post('http://b/v2/images', json={'id': IMAGE})
+    given = Write(), SimpleNamespace(wait=False, wait_timeout=1), within('a|b')
+    if is_repeated:
+        assert writing.run(*given) == 0
+    else:
+        with pytest.raises(errors.ClientError, match='may have been done'):
+            writing.run(*given)
+    assert second.called == is_repeated
+
+
+@pytest.fixture
+def save(requests_mock, tmp_path, monkeypatch):
+    """Saves from sites that have some data each; returns who was asked."""
+    monkeypatch.setattr(saving, '_RANGE', 300)
+    image = {
+        'id': IMAGE,
+        'status': 'active',
+        'size': len(DATA),
+        'os_hash_algo': 'sha512',
+        'os_hash_value': hashlib.sha512(DATA).hexdigest(),
+    }
+    requests_mock.get('/v2/images', json={})
+    requests_mock.get(f'/v2/images/{IMAGE}', json=image)
+
+    def run(scope, **held):
+        asked = []
+
+        def content(request, context):
+            part = request.headers.get('Range', 'bytes=0-999')
+            first, last = map(int, part[6:].split('-'))
+            context.status_code = 206 if 'Range' in request.headers else 200
+            asked.append(f'{request.hostname}{first}')
+            return held[request.hostname][first : last + 1]
+
+        requests_mock.get(f'/v2/images/{IMAGE}/file', content=content)
+        given = SimpleNamespace(image=IMAGE, filename=str(tmp_path / 'out'))
+        return saving.run(None, given, within(scope)), ' '.join(sorted(asked))
+
+    return run
+
+
+@pytest.mark.parametrize(
+    'scope, first, asked',
+    [
+        ('a | b', 1000, 'a0'),
+        ('a | b', 700, 'a0 b700'),
+        ('a & b', 1000, 'a0 a600 b300 b800'),
+        ('a & b', 700, 'a0 a600 b300 b600 b800'),
+    ],
+)
+def test_a_download_goes_on_where_it_broke(
+    save, tmp_path, scope, first, asked
+):
+    assert save(scope, a=DATA[:first], b=DATA) == (0, asked)
+    assert (tmp_path / 'out').read_bytes() == DATA
+
+
+def test_p2_no_file_is_left_that_is_not_the_image(save, tmp_path):
+    with pytest.raises(errors.ClientError, match='sha512'):
+        save('a & b', a=DATA, b=DATA[::-1])
+    assert not (tmp_path / 'out').exists()
+    assert save('a', a=DATA[:700])[0] == 1
+    assert not (tmp_path / 'out').exists()
+    (tmp_path / 'out').write_text('earlier')
+    assert save('a', a=b'')[0] == 1
+    assert (tmp_path / 'out').read_text() == 'earlier'

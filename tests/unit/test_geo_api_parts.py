@@ -1,0 +1,126 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Parts of /v2/geo, in the cases that a lab does not come to."""
+
+from unittest import mock
+
+import pytest
+import webob
+from geolab import uploads
+
+from glance_geo.core import errors
+from glance_geo.core.records import markers, vectors
+from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.records.record_store import RecordStore
+from glance_geo.operations import barriers, conflicts, images, links
+from glance_geo.replication.holding import events
+from glance_geo.replication.transfer import causes
+from glance_geo.rest import refusals
+from glance_geo.rest.middleware import GeoMiddleware
+from tests.support.agents import IMAGE
+
+
+@pytest.fixture
+def records():
+    made = RecordStore(MemoryEngine(), 'paris')
+    made.create('image', IMAGE, lambda _: {'name': 'a', 'owner': 'demo'})
+    return made
+
+
+def test_p7_before_the_context_filter_nothing_is_served():
+    misplaced = GeoMiddleware(webob.Response('Glance'), pytest.fail)
+    answer = webob.Request.blank('/v2/geo/links').get_response(misplaced)
+    assert 'after "context"' in answer.json['error']['message']
+    other = webob.Request.blank('/v2/geography').get_response(misplaced)
+    assert other.text == 'Glance'
+
+
+@pytest.mark.parametrize(
+    'kind, status',
+    [(errors.EngineUnavailable, 503), (OSError, 500), (KeyError, 500)],
+)
+def test_p7_a_failure_is_told_without_its_text(kind, status):
+    answer = refusals.of_failure(kind('/run/secret'), 'paris').response(None)
+    assert answer.status_int == status and b'secret' not in answer.body
+    assert ('Retry-After' in answer.headers) is (status == 503)
+
+
+def test_p7_a_marker_tells_of_a_deletion_to_the_owner_alone(records):
+    assert not barriers.is_deleted(records, IMAGE, 'demo')
+    later = mock.Mock()
+    later.states.return_value = [markers.marker(records.get('image', IMAGE))]
+    assert barriers.is_deleted(later, IMAGE, 'demo')
+    assert not barriers.is_deleted(later, IMAGE, 'other')
+
+
+def test_a_conflict_is_not_ended_by_a_value_that_others_would_refuse(records):
+    other = RecordStore(MemoryEngine(), 'rennes')
+    other.absorb(records.get('image', IMAGE))
+    records.update('image', IMAGE, lambda _: {'name': 'b'})
+    records.absorb(other.update('image', IMAGE, lambda _: {'name': 'c'}))
+    with pytest.raises(errors.ConfigurationInvalid, match='same type'):
+        conflicts.resolve(records, 'image', IMAGE, 'name', conflicts.Other([]))
+    conflicts.resolve(records, 'image', IMAGE, 'name', conflicts.Other('d'))
+
+
+def test_distances_between_other_sites_are_estimates(records):
+    records.update('site', 'lyon', lambda _: {'position': [0, 0, 10]})
+    records.update('site', 'metz', lambda _: {'position': [300, 400, 10]})
+    link = links.Link('lyon', 'alive', '', 7.0, *[None] * 5)
+    found = links.sites(records, [link], 'paris', ['nice'], 'lyon')
+    assert {its.name: (its.rtt_ms, its.measured) for its in found} == {
+        'lyon': (0.0, True),
+        'metz': (52.0, False),
+        'nice': (None, False),
+        'paris': (7.0, True),
+    }
+
+
+def test_marks_of_vectors_are_no_writes():
+    mine = {'a.x': 7 | vectors.CLOSED, 'a.': 10**12, 'b.x': 1, 'c.x': 3}
+    assert vectors.lead(mine, {'a.x': 5, 'b.x': 9}) == 5
+
+
+def test_who_missed_events_is_told_so(monkeypatch):
+    monkeypatch.setattr(events, 'KEPT', 2)
+    kept = events.Events({}, lambda: True)
+    whole = {'site': 's', 'node': 's/n', 'here': 1, 'total': 1}
+
+    def after(at, images):
+        for image in images:
+            kept.holding_changed({**whole, 'image': image})
+        return kept.answer({'after': at, 'of': None, 'limit': 9})
+
+    (first,) = after(0, 'aa')['events']
+    assert after(first['at'], 'bc')['complete']
+    late = after(first['at'], 'd')
+    assert not late['complete']
+    assert [its['image'] for its in late['events']] == ['c', 'd']
+
+
+def test_users_hear_of_a_pause_and_not_of_each_of_500_sites():
+    asked = [(f'site s{n}', errors.TransferPaused('x')) for n in range(500)]
+    said = causes.unavailable(IMAGE, 1, asked).plain
+    assert 'paused' in said and '495 more' in said and len(said) < 400
+
+
+def test_p9_shares_count_as_copies_of_a_spread_image():
+    records = RecordStore(MemoryEngine(), 'a')
+    uploads.record(records, 'a', IMAGE, bytes(32), 9, geo_policy='spread')
+    decision = {'sites': ['a', 'b', 'c'], 'why': '', 'each': 2}
+    records.update('placement', IMAGE, lambda _: {'decision': decision})
+
+    def with_share_at(site):
+        node = f'{site}/{site}'
+        held = {'image': IMAGE, 'site': site, 'node': node, 'kept': 'x'}
+        held |= {'manifest': '00' * 32, 'here': 2, 'total': 3, 'stored': 6}
+        records.update(
+            'holding', f'{IMAGE}.{node}', lambda _: {'holding': held}
+        )
+        summarizer = images.Summarizer(records, 'abc')
+        (found,) = summarizer.all()
+        assert found == summarizer.one(records.get('image', IMAGE))
+        return found.missing_at, found.at_risk
+
+    assert with_share_at('a') == (('b', 'c'), True)
+    assert with_share_at('b') == (('c',), True)
+    assert with_share_at('c') == ((), False)

@@ -1,0 +1,84 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The checker of recorded histories finds what is wrong, and nothing else."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+from studylib.history import checker, events, register
+from studylib.history.events import REFUSED, UNKNOWN, Event
+
+from tests.support import planted
+
+DATA = Path(__file__).parents[1] / 'data' / 'histories'
+SOUND = [events.read(path) for path in sorted(DATA.glob('sound-*'))]
+
+
+def needs_go():
+    if not shutil.which('go'):
+        pytest.skip('needs Go, for porcupine')
+
+
+def at(second, kind, site, value=None, **more):
+    return Event(kind, site, 'A', second, second + 0.5, value=value, **more)
+
+
+def showing(*notes, checksum=None):
+    return {'status': '', 'checksum': checksum, 'tags': [], 'notes': [*notes]}
+
+
+def broken(*some, ends):
+    finals = [at(99, 'final', site, shown=ends) for site in 'pr']
+    found = checker.violations([at(0, 'create', 'p'), *some, *finals])
+    return {its.rule for its in found}
+
+
+@pytest.mark.parametrize('fault, rule', planted.FAULTS)
+def test_a_planted_fault_is_found_wherever_it_is(fault, rule):
+    judge = checker
+    if rule not in checker.RULES:
+        needs_go()
+        judge = register
+    assert not any(judge.violations(history) for history in SOUND)
+    assert sum(planted.check_found(its, fault, rule) for its in SOUND)
+
+
+def test_the_writes_that_real_sites_once_lost_are_found():
+    found = checker.violations(events.read(DATA / 'undone-by-a-save.jsonl'))
+    assert [its.rule for its in found] == ['lost write'] * 2
+
+
+def test_p4_writes_on_two_sides_of_a_cut_must_both_be_kept():
+    writes = at(2, 'set', 'p', 'one'), at(4, 'set', 'r', 'two')
+    cut = Event('cut', 'p', '', 1, 9)
+    assert not broken(*writes, ends=showing('two'))
+    assert broken(*writes, ends=showing('one')) == {'lost write'}
+    assert broken(cut, *writes, ends=showing('two')) == {'lost write'}
+    assert not broken(cut, *writes, ends=showing('two', 'one'))
+
+
+def test_a_write_without_an_answer_may_have_an_effect_or_none():
+    unknown = at(2, 'set', 'p', 'one', outcome=UNKNOWN)
+    assert not broken(unknown, ends=showing())
+    assert not broken(unknown, at(4, 'set', 'p', 'two'), ends=showing('one'))
+    seen = at(3, 'show', 'r', shown=showing('one'))
+    assert broken(unknown, seen, ends=showing()) == {'lost write'}
+    refused = at(2, 'set', 'p', 'one', outcome=REFUSED)
+    assert broken(refused, ends=showing('one')) == {'made up'}
+
+
+def test_only_other_sites_may_lag():
+    write = at(2, 'set', 'p', 'one')
+    for site, rules in ('r', set()), ('p', {'lost write'}):
+        stale = at(3, 'show', site, shown=showing())
+        assert broken(write, stale, ends=showing('one')) == rules
+
+
+def test_an_upload_without_an_answer_wins_or_loses_but_not_both():
+    needs_go()
+    unknown = at(1, 'upload', 'p', 'x', outcome=UNKNOWN)
+    seen = at(2, 'show', 'p', shown=showing(checksum='x'))
+    other = at(3, 'upload', 'r', 'y')
+    assert not register.violations([unknown, seen])
+    assert not register.violations([unknown, other])
+    assert register.violations([unknown, seen, other])
