@@ -314,17 +314,23 @@ class Round:
             _DEADLINE,
             'the copy that placement wants',
         )
-        held = [(self._first, image) for image in (self.kept, *uploaded)]
+        # What came for a reader may still go for a disk that was full; then
+        # the next read brings it again.
         for site in (self._first, self._second):
             until(
-                lambda s=site: self._reads_well(s, self.image),
+                lambda s=site: (
+                    self._reads_well(s, self.image)
+                    and self._reads_well(s, self.image, NoSource())
+                ),
                 _DEADLINE,
-                f'a read at {site.name}',
+                f'a read that is kept at {site.name}',
             )
-            held.append((site, self.image))
         # P1, P8: what is told to be here is here, also without the others.
-        for site, image in held:
-            assert self._reads_well(site, image, NoSource()), site.name
+        for image in (self.kept, *uploaded):
+            read = Read(self._first, image, source=NoSource())
+            read.run()
+            what = 'planned' if image is self.kept else 'uploaded'
+            assert not (read.wrong or read.error), f'{what}: {read}'
 
     def _reads_well(self, site, image, source=None):
         read = Read(site, image, source=source)
