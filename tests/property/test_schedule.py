@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """P5, P6: what a node asks of whom, and whom it refers to whom."""
 
+import collections
+import itertools
 import random
 
 import pytest
@@ -73,6 +75,54 @@ def test_p6_what_is_read_ahead_of_one_reader_holds_up_no_other_one():
     assert schedule.next('paris', 48, 0.0).parts.keys() != {200}
     assert schedule.next('paris', 48, 0.0).parts == {200: 1}
     assert schedule.next('paris', 48, 0.0).parts
+
+
+@given(st.lists(st.floats(0, 0.5), min_size=20, max_size=40))
+def test_p5_no_chunk_is_asked_for_more_than_twice_at_once(pauses):
+    """On a node that is busy itself every request is late, a hedge too."""
+    schedule, now = Schedule(random.Random(1)), 0.0
+    for name in ('paris', 'nantes'):
+        schedule.providers.meet(name, Standing.WHOLE)
+        schedule.providers[name].gave(2, -1.0, now)
+    schedule.wants.read('a reader', {1: 0xFF})
+    asked = collections.Counter()
+    for name, pause in zip(itertools.cycle(('paris', 'nantes')), pauses):
+        if any(each.silent for each in schedule.providers):
+            break  # What was asked of it counts as lost.
+        assert max(asked.values(), default=0) <= 2
+        now += pause
+        if request := schedule.next(name, 8, now):
+            asked.update(parts.each(request.parts))
+
+
+@pytest.mark.parametrize('how', ['passes', 'ends', 'fails'])
+def test_p5_a_hedge_that_brings_nothing_leaves_the_first_request(how):
+    """It is still on its way, so nobody is asked for the same."""
+    schedule = Schedule(random.Random(1))
+    for name, speed in (('paris', 2), ('liar', 100)):
+        schedule.providers.meet(name, Standing.WHOLE)
+        schedule.providers[name].gave(speed, -1.0, 0.0)
+    schedule.wants.read('a reader', {1: 0xFF})
+    assert schedule.next('paris', 20, 0.0).parts == {1: 0xFF}
+    hedge = schedule.next('liar', 20, 0.1)
+    assert hedge.parts == {1: 0xFF}
+    if how == 'passes':
+        schedule.passed(hedge, 1, 0xFF, 0.2)
+    schedule.ended(hedge, 0.2, failed=how == 'fails')
+    assert schedule.next('paris', 20, 0.3) is None
+    assert not schedule.lost(0.3)
+
+
+def test_p5_what_others_brought_during_a_silence_is_not_waited_for():
+    schedule = Schedule(random.Random(1))
+    for name in ('paris', 'nantes'):
+        schedule.providers.meet(name, Standing.WHOLE)
+    schedule.wants.read('a reader', {1: 0xFF})
+    first = schedule.next('paris', 20, 0.0)
+    second = schedule.next('nantes', 20, 60.0)
+    assert first.parts == second.parts
+    schedule.arrived(second, 1, 0xFF, 61.0)
+    assert schedule.arrived(first, 1, 1, 62.0)
 
 
 # -- the ledger ---------------------------------------------------------------

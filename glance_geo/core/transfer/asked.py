@@ -115,6 +115,8 @@ class Request:
         asked
     :ivar hedged: what was asked for again, of somebody else or over another
         connection
+    :ivar was_silent: for a while nothing was expected of it, and others were
+        asked for the same
     """
 
     provider: str
@@ -128,6 +130,7 @@ class Request:
     passed: Parts = dataclasses.field(default_factory=dict)
     came: int = 0
     hedged: Parts = dataclasses.field(default_factory=dict)
+    was_silent: bool = False
 
     def speed(self, usual: float, now: float) -> float:
         """Return how many chunks a second it brings, as far as can be told.

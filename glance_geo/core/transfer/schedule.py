@@ -237,15 +237,33 @@ class Schedule:
         for request in self._requests:
             its = self.providers[request.provider]
             if not its.silent and now - request.heard > its.patience:
-                its.silent = True
-                for each in self._requests:
-                    if each.provider == its.name:
-                        self._land(each)
-                self.providers.share()
+                self._set_silent(its, True)
 
-    def _land(self, request: Request) -> None:
-        for part, mask in request.left.items():
-            remove(self._flying, part, mask)
+    def _set_silent(self, its: Provider, silent: bool) -> None:
+        if its.silent != silent:
+            its.silent = silent
+            self.providers.share()
+            for each in self._requests:
+                if each.provider == its.name:
+                    self._note_flying(each.left)
+                    each.was_silent = True
+
+    def _under_way(self) -> list[Request]:
+        """Return the requests of which something is expected."""
+        return [
+            each
+            for each in self._requests
+            if not self.providers[each.provider].silent
+        ]
+
+    def _note_flying(self, some: Iterable[int]) -> None:
+        """See anew what is on its way of some parts. Two requests may have a
+        chunk: it is on its way while one of them may bring it."""
+        requests = self._under_way()
+        for part in some:
+            self._flying.pop(part, None)
+            for each in requests:
+                add(self._flying, part, each.left.get(part, 0))
 
     def _hedge(self, its: Provider, most: int, now: float) -> Parts:
         """Return what is on its way over a connection that is much slower:
@@ -254,6 +272,7 @@ class Schedule:
         # All is on its way: what comes late is divided among those that are
         # free, as the rest was.
         share = self._share(self.wants.all())
+        twice = self._asked_twice()
         for request in self._requests:
             usual = self.providers[request.provider].speed
             if not usual or not its.speed:
@@ -270,6 +289,7 @@ class Schedule:
                             part,
                             mask
                             & ~request.hedged.get(part, 0)
+                            & ~twice.get(part, 0)
                             & self.providers.gives(its, part, now),
                         )
                         for part, mask in request.left.items()
@@ -282,6 +302,17 @@ class Schedule:
             for place in found.items():
                 add(slowest.hedged, *place)
         return found
+
+    def _asked_twice(self) -> Parts:
+        """Return what is on its way over two connections. A third would not
+        help: where a hedge is late too, mostly this node is what is slow."""
+        once: Parts = {}
+        twice: Parts = {}
+        for request in self._under_way():
+            for part, mask in request.left.items():
+                add(twice, part, mask & once.get(part, 0))
+                add(once, part, mask)
+        return twice
 
     def _late(
         self, its: Provider, most: int, without: set[str], now: float
@@ -320,7 +351,7 @@ class Schedule:
         request.came += mask.bit_count()
         self._heard(request, part, mask, now)
         self.wants.settle(part, mask)
-        if not request.hedged:
+        if not (request.hedged or request.was_silent):
             return False
         wanted = self.wants.all()
         return not any(
@@ -339,15 +370,8 @@ class Schedule:
     ) -> None:
         request.heard = now
         remove(request.left, part, mask)
-        remove(self._flying, part, mask)
-        its = self.providers[request.provider]
-        if its.silent:
-            its.silent = False
-            self.providers.share()
-            for each in self._requests:
-                if each.provider == its.name:
-                    for place in each.left.items():
-                        add(self._flying, *place)
+        self._note_flying([part])
+        self._set_silent(self.providers[request.provider], False)
 
     def ended(self, request: Request, now: float, failed: bool) -> None:
         """A request is over.
@@ -355,9 +379,9 @@ class Schedule:
         :param failed: it was refused, or broke off
         """
         del self._requests[request]
-        self._land(request)
+        self._note_flying(request.left)
         its = self.providers[request.provider]
-        its.silent = False
+        self._set_silent(its, False)
         if request.parts:
             its.gave(request.came, request.began, now)
         if failed:
