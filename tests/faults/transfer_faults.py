@@ -268,6 +268,7 @@ def disk_full(stage):
     # What nobody could store, beside what was on its way.
     stage.comes_again += 1.0
     node = stage.sites[READERS[0]]
+    stage.short_of_room.add(node.name)
     copies, share = stage.rng.uniform(1, 4) * MB, UPLOAD_RESERVE / 100
     left = (copies + share * node.store.used_bytes()) / (1 - share)
     taken = fill(node.folder / 'chunks', int(left) + RESERVE)
@@ -282,7 +283,9 @@ def disk_brimful(stage):
     # What nobody could store, beside what was on its way.
     stage.comes_again += 1.0
     stage.fills_disks = True
-    path = stage.sites[READERS[0]].folder / 'chunks' / 'something else'
+    node = stage.sites[READERS[0]]
+    stage.short_of_room.add(node.name)
+    path = node.folder / 'chunks' / 'something else'
     with open(path, 'wb', buffering=0) as file, contextlib.suppress(OSError):
         while True:
             file.write(bytes(MB))

@@ -132,6 +132,7 @@ class Round:
     :param seed: all but the machine's own time is made from it
     :ivar image: which is read everywhere
     :ivar killed: nodes whose agents were
+    :ivar short_of_room: nodes whose disks were full for a while
     :ivar cuts_links: what has not begun to be read may fail
     :ivar fills_disks: uploads may fail
     :ivar comes_again: share of what a site lacks that may cross a link twice:
@@ -140,7 +141,7 @@ class Round:
 
     def __init__(self, sites, seed):
         self.sites, self.rng = sites, random.Random(seed)
-        self.killed = set()
+        self.killed, self.short_of_room = set(), set()
         self.cuts_links = self.fills_disks = False
         self.comes_again = _COMES_AGAIN
         self._reads, self._failed = [], []
@@ -314,23 +315,31 @@ class Round:
             _DEADLINE,
             'the copy that placement wants',
         )
-        # What came for a reader may still go for a disk that was full; then
-        # the next read brings it again.
+        held = [('planned', self._first, self.kept)]
+        held += [('uploaded', self._first, image) for image in uploaded]
         for site in (self._first, self._second):
             until(
-                lambda s=site: (
-                    self._reads_well(s, self.image)
-                    and self._reads_well(s, self.image, NoSource())
-                ),
+                lambda s=site: self._reads_well(s, self.image),
                 _DEADLINE,
-                f'a read that is kept at {site.name}',
+                f'a read at {site.name}',
             )
+            if site.name in self.short_of_room:
+                # A read is served also where its bytes can't be kept.
+                until(
+                    lambda s=site: (
+                        self._reads_well(s, self.image)
+                        and self._reads_well(s, self.image, NoSource())
+                    ),
+                    _DEADLINE,
+                    f'a read that is kept at {site.name}',
+                )
+            else:
+                held.append(('read', site, self.image))
         # P1, P8: what is told to be here is here, also without the others.
-        for image in (self.kept, *uploaded):
-            read = Read(self._first, image, source=NoSource())
+        for why, site, image in held:
+            read = Read(site, image, source=NoSource())
             read.run()
-            what = 'planned' if image is self.kept else 'uploaded'
-            assert not (read.wrong or read.error), f'{what}: {read}'
+            assert not (read.wrong or read.error), f'{why}: {read}'
 
     def _reads_well(self, site, image, source=None):
         read = Read(site, image, source=source)
