@@ -6,9 +6,11 @@
 - ``operations``: what may be asked of a site; ``rest``: the same by HTTP
 - ``db``: image metadata; ``store``: image bits; ``replication``: the agent
 - ``core``: what is pure; ``disk``: what all do on disks
-- ``logs``, ``forks``: what our log says, and what each process makes anew
+- ``logs``, ``forks``, ``green``: what our log says, what each process makes
+  anew, and what eventlet needs
 """
 
-from glance_geo import logs
+from glance_geo import green, logs
 
 logs.install()
+green.hide_trio()

@@ -28,7 +28,9 @@ class _Unforked:
     """
 
     def __init__(self) -> None:
-        self._changed = threading.Condition()
+        # Not the default RLock, which eventlet replaces by halves where it
+        # patches a process after this was made.
+        self._changed = threading.Condition(threading.Lock())
         self._opening = 0
         self._forking = 0
 

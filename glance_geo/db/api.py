@@ -12,6 +12,7 @@ from typing import Any
 
 import webob.exc
 
+from glance_geo import green
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import NodeAgent
 from glance_geo.core.records.limits import Limits
@@ -60,6 +61,8 @@ def _answering(
         try:
             found = call(*arguments, **options)
             answers.worked()
+            # Glance counts on it: its own calls wait for a database server.
+            green.give_way()
             return found
         except (UnicodeEncodeError, OverflowError) as error:
             # JSON may name halves of characters, and integers of any size.

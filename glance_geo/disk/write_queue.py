@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 
+from glance_geo import green
 from glance_geo.disk import ownership
 from glance_geo.forks import PRIVATE, UNFORKED, PerProcess
 
@@ -95,7 +96,10 @@ class _Line:
                 file = ownership.opener(self._path, flags | os.O_CREAT, 0o640)
             PRIVATE.add(file)
         try:
-            fcntl.flock(file, how)
+            if how & fcntl.LOCK_NB:
+                fcntl.flock(file, how)
+            else:
+                green.blocking(fcntl.flock, file, how)
         except OSError:
             PRIVATE.discard(file)
             os.close(file)

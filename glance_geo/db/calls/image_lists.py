@@ -7,6 +7,7 @@ from typing import Any
 from glance.common import exception
 from glance.db import utils as db_utils
 
+from glance_geo import green
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import TAGS
 from glance_geo.core.records.image_fields import Row
@@ -132,7 +133,7 @@ class ImageListCalls(Calls):
 
         found = [
             row
-            for record in candidates()
+            for record in green.giving_way(candidates())
             if (row := accept(record)) is not None
             and (behind is None or order.past(row, behind))
         ]

@@ -87,6 +87,7 @@ _NOT_CALLS = (
     'configure',
     'get_engine',
     'clear_db_env',
+    'get_session',
     'session_for_read',
     'session_for_write',
     'is_image_mutable',

@@ -7,6 +7,7 @@ import dataclasses
 import itertools
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
+from glance_geo import green
 from glance_geo.core.interfaces.engine import Entry, Position, Range, Trait
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
@@ -291,7 +292,7 @@ class ImageSearch:
 
     # -- rows -------------------------------------------------------------
     def _rows(self, found: Iterator[Record]) -> Iterator[Row]:
-        for record in found:
+        for record in green.giving_way(found):
             row = self._accept(record)
             if row is not None and (
                 self._marker is None or self._order.past(row, self._marker)

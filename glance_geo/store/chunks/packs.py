@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import IO
 
+from glance_geo import green
 from glance_geo.core import errors
 from glance_geo.core.images.chunker import Data
 from glance_geo.disk import ownership
@@ -156,7 +157,7 @@ class PackWriter:
     def sync(self) -> None:
         """Return when all that was appended is on stable storage."""
         self._stream.flush()
-        os.fdatasync(self._stream.fileno())
+        green.blocking(os.fdatasync, self._stream.fileno())
         if not self.is_whole:
             raise errors.StoreUnusable(
                 f'{self._path} was removed while it was written'
