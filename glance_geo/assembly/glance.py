@@ -13,6 +13,7 @@ Glance was started with. Such a reading never changes what the process serves.
 
 from __future__ import annotations
 
+import inspect
 import logging
 import sys
 import threading
@@ -24,6 +25,7 @@ from oslo_config import cfg
 from glance_geo.assembly import sql, store_details
 from glance_geo.conf import (
     agent_options,
+    installation,
     limit_options,
     location_keys,
     options,
@@ -41,6 +43,11 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger(__name__)
 
+# What those functions of Glance's SQL API begin with that are no calls of its
+# services: helpers, and those of glance-manage.
+_OF_SQL_ALONE = ('_', 'get_session', 'session_for_', 'visit_', 'purge_')
+# Some of its decorators do not keep the module of what they wrap.
+_DECORATORS = 'glance.common.utils'
 _IGNORED = (
     'A part of this process read the configuration of %s. It %s, and is '
     'ignored. Filters of the paste file that have an oslo_config_project read '
@@ -277,3 +284,24 @@ def _open_or_exit(conf: cfg.ConfigOpts) -> None:
 
     glance.quota.keystone.db = opened
     store_details.install()
+    installation.warn_of_two_glances()
+    if installation.is_glance_newer() and (names := lacking(opened)):
+        LOG.warning(
+            'This Glance is newer than glance_geo, which lacks these calls '
+            'of its data API: %s. Requests that need them will fail. Upgrade '
+            'glance_geo',
+            ', '.join(names),
+        )
+
+
+def lacking(data_api: Any) -> list[str]:
+    """Return the calls of the installed Glance that a data API has not."""
+    from glance.db.sqlalchemy import api as stock
+
+    return sorted(
+        name
+        for name, its in inspect.getmembers(stock, inspect.isfunction)
+        if inspect.unwrap(its).__module__ in (stock.__name__, _DECORATORS)
+        and not name.startswith(_OF_SQL_ALONE)
+        and not hasattr(data_api, name)
+    )

@@ -13,10 +13,24 @@ INTERRUPTED = 130
 """The exit code after Ctrl-C, as shells have it: 128 and SIGINT's number."""
 
 
+def _is_installed(program: str) -> bool:
+    from glance_geo.conf import installation
+    from glance_geo.core import errors
+
+    try:
+        installation.check()
+    except errors.ConfigurationInvalid as error:
+        print(f'{program}: {error}', file=sys.stderr)
+        return False
+    return True
+
+
 def _run(program: str, module: str) -> int:
     # Warnings become log records, which go nowhere until a log is set up.
     logging.captureWarnings(not sys.warnoptions)
     try:
+        if not _is_installed(program):
+            return 1
         code = importlib.import_module(module).main()
     except KeyboardInterrupt:
         code = INTERRUPTED

@@ -5,6 +5,7 @@
   ``limit_options``, ``placement_options``, ``store_options``,
   ``transfer_options``: those of its parts
 - ``location_keys``: the file with the keys that sign locations
+- ``installation``: whether Python, Glance and the libraries can serve
 - ``registration``: with oslo.config; ``sample``: for its generator
 - ``reading``, ``starting``: what a reading of the files said, and how a
   process ends that can't serve; ``glance_folders``: of files that are Glance's

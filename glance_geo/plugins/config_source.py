@@ -7,11 +7,12 @@ before any of them asks for the data API. It supplies no option values; from
 then on, asking for the data API gives ours.
 """
 
+import contextlib
 from typing import Any
 
 from oslo_config import cfg, sources
 
-from glance_geo.conf import starting
+from glance_geo.conf import installation, starting
 
 
 class _NoValues(sources.ConfigurationSource):
@@ -25,9 +26,12 @@ class GlanceGeoSourceDriver(sources.ConfigurationSourceDriver):
     """Puts glance_geo's data API in the place of Glance's SQL one."""
 
     def __init__(self) -> None:
-        from glance_geo.assembly import glance
+        # Without this driver Glance would start on its SQL database. What is
+        # missing is told when the source is opened.
+        with contextlib.suppress(ImportError):
+            from glance_geo.assembly import glance
 
-        glance.replace_get_api_if_loaded()
+            glance.replace_get_api_if_loaded()
 
     def list_options_for_discovery(self) -> list[cfg.Opt]:
         from glance_geo.conf import agent_options, options, server_options
@@ -44,6 +48,8 @@ class GlanceGeoSourceDriver(sources.ConfigurationSourceDriver):
         # oslo.config logs and swallows an Exception from here, and Glance
         # would start on its SQL database: only SystemExit gets through.
         try:
+            if starting.is_glances(conf):
+                installation.check(unused=installation.OF_THE_AGENT)
             from glance_geo.assembly import glance
             from glance_geo.conf import options
 

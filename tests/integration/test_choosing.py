@@ -14,6 +14,7 @@ run = glance_programs.run  # a fixture
 
 # SQL's own, or used by glance-manage alone.
 SQL_ONLY = {
+    'get_session',
     'purge_deleted_rows',
     'purge_deleted_rows_from_images',
     'session_for_read',
