@@ -37,7 +37,8 @@ class Lab:
     """A lab in a folder, running or not.
 
     :ivar code: site -> the folder of another release of glance_geo that it
-        runs (``pip install --target``); sites that are not named run this one
+        runs (``pip install --target``), or a virtual environment with another
+        Glance; sites that are not named run this one
     :ivar workers: processes of each glance-api
     """
 
@@ -135,7 +136,7 @@ class Lab:
                     site['ipfs_api'],
                     convert,
                     extra,
-                    geo_api=name not in self.code,
+                    code=self.code.get(name),
                     stock=stock,
                 )
             if status_page:
@@ -294,8 +295,8 @@ class Lab:
         return ['ip', 'netns', 'exec', netns] if netns else []
 
     def spawn(self, name, role, argv, environment=None):
-        """Start a process of a site, and return at once."""
-        self._started[f'{name}/{role}'] = processes.start(
+        """Start a process of a site; return it at once."""
+        self._started[f'{name}/{role}'] = started = processes.start(
             self.folder,
             f'{name}/{role}',
             argv,
@@ -303,6 +304,7 @@ class Lab:
             environment,
             self.links.netns(name),
         )
+        return started
 
     def _start_all(self, which):
         """Start (site, role) of services together; wait until all answer."""

@@ -129,11 +129,15 @@ output_format = raw
 """
 
 
-def shipped_paste():
-    """Return the path of the paste file that Glance ships."""
+def shipped_paste(code=None):
+    """Return the path of the paste file that Glance ships.
+
+    :param code: see ``Lab.code``
+    """
     import glance
 
     for root in (
+        code or Path(sys.prefix),
         Path(sys.prefix),
         Path(glance.__file__).parents[4],
         Path('/'),
@@ -144,10 +148,10 @@ def shipped_paste():
     raise LabError('glance-api-paste.ini is not where Glance installs it')
 
 
-def _write_paste(path, geo_api=False):
+def _write_paste(path, geo_api=False, code=None):
     paste = configparser.ConfigParser(interpolation=None)
     paste.optionxform = str  # type: ignore
-    paste.read(shipped_paste())
+    paste.read(shipped_paste(code))
     paste['composite:glance-api-lab'] = dict(paste['composite:glance-api'])
     paste['composite:api']['lab'] = (
         'cors http_proxy_to_wsgi versionnegotiation labtoken context '
@@ -171,7 +175,7 @@ def write_site(
     ipfs_api,
     convert,
     extra,
-    geo_api=True,
+    code=None,
     stock=False,
 ):
     """Write a site's configuration.
@@ -181,13 +185,14 @@ def write_site(
         database
     :param convert: imported images become raw
     :param extra: more lines for ``[DEFAULT]``
-    :param geo_api: it serves /v2/geo, which earlier releases do not have
+    :param code: see ``Lab.code``; such a site does not serve /v2/geo, which
+        earlier releases do not have
     :param stock: it has nothing of glance_geo, and a file store
     """
     template = _CONF.replace('{source}', '' if stock else _SOURCE)
     template = template.replace('{geo}', '' if stock else _GEO)
     if stock:
-        stores, geo_api = Stores(('file',)), False
+        stores = Stores(('file',))
     for name in ('etc', 'run', 'log', 'staging', 'tasks'):
         (folder / name).mkdir(parents=True, exist_ok=True)
     (folder / 'run').chmod(0o750)
@@ -213,6 +218,7 @@ def write_site(
             ),
         )
     )
-    _write_paste(folder / 'etc' / 'glance-api-paste.ini', geo_api)
+    paste = folder / 'etc' / 'glance-api-paste.ini'
+    _write_paste(paste, not (stock or code), code)
     # The client would read the user's and the machine's.
     (folder / 'etc' / 'clouds.yaml').write_text('clouds: {}\n')

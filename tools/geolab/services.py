@@ -10,6 +10,9 @@ from urllib.parse import urlsplit
 from geolab import apart, ipfs, keystone
 from geolab.processes import program
 
+APPLICATION = 'glance.common.wsgi_app:init_app()'
+"""What ``glance.wsgi.api`` calls, which Glance 30.0 does not have yet."""
+
 
 class Service(typing.NamedTuple):
     argv: list[str]
@@ -31,12 +34,12 @@ def api_answers(site):
 def _api(lab, name):
     site = lab.sites[name]
     argv = [
-        program('gunicorn'),
+        program('gunicorn', lab.code.get(name)),
         *('-w', str(lab.workers), '--threads', '8'),
         *('-b', urlsplit(site['endpoint']).netloc),
         # Among dozens that start at once, a worker takes minutes to.
         *('--timeout', '600', '--graceful-timeout', '3'),
-        *('--log-level', 'warning', 'glance.wsgi.api:application'),
+        *('--log-level', 'warning', APPLICATION),
     ]
     return Service(argv, lab.environment(name), lambda: api_answers(site))
 
