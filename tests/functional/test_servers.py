@@ -1,0 +1,186 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The samples in ``etc`` work, each under its server, with the Glance of this
+environment. ``tests/releases`` runs this with every release."""
+
+import contextlib
+import http.client
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import urlsplit
+
+import httpx
+import pytest
+
+from tests.support import wsgi_servers
+from tests.support.labs import Client, Lab, command, wait
+
+pytestmark = pytest.mark.long
+
+MIB = 1 << 20
+_DEADLINE = 300
+
+
+@pytest.fixture(scope='module')
+def lab(tmp_path_factory):
+    made = Lab(tmp_path_factory.mktemp('lab'))
+    made.workers = 1
+    made.up(['paris', 'rennes'], apis=['rennes'])
+    yield made
+    made.down()
+
+
+@pytest.fixture(scope='module', params=wsgi_servers.ALL)
+def kept(request, lab):
+    made = wsgi_servers.Server(request.param, lab, 'paris')
+    yield made
+    made.kill()
+
+
+@pytest.fixture
+def server(kept):
+    """It serves paris, whatever the test before did to it."""
+    if not kept.pids():
+        kept.start()
+    return kept
+
+
+@pytest.fixture
+def paris(lab, server):
+    return Client(lab, 'paris')
+
+
+def test_p2_what_is_uploaded_is_read_here_and_afar(paris, rennes, rng):
+    for writer, reader in ((paris, paris), (paris, rennes), (rennes, paris)):
+        data = rng.randbytes(9 * MIB + 1)
+        image = writer.create(data=data)
+        reader.wait_active(image)
+        part = reader.read(image, Range='bytes=5000000-5999999')
+        assert part.status_code == 206
+        assert part.content == data[5_000_000:6_000_000]
+        assert reader.read(image).content == data
+
+
+def test_an_upload_as_cinders_may_pause(server, paris, rng):
+    parts = [rng.randbytes(size) for size in (4 * MIB, 4 * MIB, 1234567)]
+
+    def slowly():
+        yield parts[0]
+        time.sleep(15)  # Longer than any server's own limit but Apache's.
+        yield from parts[1:]
+
+    image = paris.create()
+    if server.kind is wsgi_servers.debians_uwsgi:
+        # The guide says what Debian's file lacks. Nothing is half kept.
+        with contextlib.suppress(httpx.TransportError):
+            assert paris.upload(image, slowly()).is_error
+        wait(lambda: paris.show(image)['status'] == 'queued', _DEADLINE)
+        assert paris.upload(image, b''.join(parts)).status_code == 204
+    else:
+        assert paris.upload(image, slowly()).status_code == 204
+    assert paris.read(image).content == b''.join(parts)
+
+
+def test_an_image_is_imported(paris, rng):
+    data, image = rng.randbytes(3 * MIB), paris.create()
+    kind = {'Content-Type': 'application/octet-stream'}
+    path = f'/v2/images/{image}'
+    paris.http.put(f'{path}/stage', content=data, headers=kind)
+    how = {'method': {'name': 'glance-direct'}}
+    assert paris.http.post(f'{path}/import', json=how).status_code == 202
+    paris.wait_active(image)
+    assert paris.read(image).content == data
+
+
+def test_p1_all_workers_write_at_once(server, paris, rennes, rng):
+    """Workers that took over their parent's connection or numbers would lose
+    writes, and green threads that wait for each other would hang."""
+    name = f'at once under {server.kind.__name__}'
+    contents = [rng.randbytes(50_000) for _ in range(48)]
+    with ThreadPoolExecutor(16) as pool:
+        made = list(pool.map(lambda data: paris.create(name, data), contents))
+    listed = paris.listed(name=name, limit=100)
+    assert listed.keys() == set(made)
+    wait(lambda: rennes.listed(name=name, limit=100) == listed, _DEADLINE)
+    assert [paris.read(image).content for image in made] == contents
+
+
+def test_a_slow_reader_holds_up_nobody_and_gets_all(lab, paris, rennes, rng):
+    data = rng.randbytes(24 * MIB)
+    image = rennes.create(data=data)
+    paris.wait_active(image)
+    address = urlsplit(lab.sites['paris']['endpoint']).netloc
+    with contextlib.closing(http.client.HTTPConnection(address)) as slow:
+        slow.request(
+            'GET', f'/v2/images/{image}/file', None, dict(paris.http.headers)
+        )
+        answer = slow.getresponse()
+        got = answer.read(1000)
+        for _ in range(4):  # so that each worker is asked, mostly
+            assert paris.read(paris.create(data=b'other')).content == b'other'
+        assert got + answer.read() == data
+
+
+def test_p1_a_reload_loses_nothing(server, paris, rennes):
+    if server.kind is wsgi_servers.debians_uwsgi:
+        pytest.skip('this file says exit-on-reload')
+    before, old = paris.create(data=b'before'), server.pids()
+    server.reload()
+    wait(lambda: server.pids() & old == {server.process.pid}, _DEADLINE)
+    wait(server.answers, _DEADLINE)
+    after = paris.create(data=b'after')
+    for site in (paris, rennes):
+        site.wait_active(after)
+        assert site.read(before).content == b'before'
+        assert site.read(after).content == b'after'
+
+
+def test_p1_sigterm_in_an_upload_leaves_all_or_nothing(
+    lab, server, paris, rng
+):
+    data, told = rng.randbytes(8 * MIB), threading.Event()
+    before, image = paris.create(data=b'before'), paris.create()
+
+    def in_two_parts():
+        yield data[: 5 * MIB]
+        told.wait(_DEADLINE)
+        yield data[5 * MIB :]
+
+    def upload():
+        length = {'Content-Length': str(len(data))}
+        with contextlib.suppress(httpx.TransportError):
+            return paris.upload(image, in_two_parts(), **length).is_success
+
+    with ThreadPoolExecutor(1) as pool:
+        acknowledged = pool.submit(upload)
+        wait(lambda: paris.show(image)['status'] == 'saving', _DEADLINE)
+        server.terminate()
+        told.set()
+    wait(lambda: not server.pids(), _DEADLINE, 'it does not end')
+    server.start()
+    assert paris.read(before).content == b'before'
+    if acknowledged.result() or paris.show(image)['status'] == 'active':
+        assert paris.read(image).content == data
+    else:
+        assert paris.read(image).status_code == 204
+    command(lab, 'paris', 'glance-geo', 'store', 'check')
+
+
+def test_a_start_that_can_not_serve_says_why(lab, kept):
+    kept.kill()
+    conf = lab.folder / 'paris/etc/glance-api.conf'
+    sound = conf.read_text()
+    conf.write_text(sound.replace('sqlite:', 'sqlit:'))
+    kept.log.write_text('')
+    try:
+        kept.spawn()
+        wait(lambda: "scheme 'sqlit'" in kept.log.read_text(), _DEADLINE)
+        assert not kept.answers()
+        if kept.kind not in (
+            wsgi_servers.mod_wsgi,
+            wsgi_servers.debians_uwsgi,
+        ):
+            wait(lambda: not kept.pids(), _DEADLINE, 'it does not end')
+    finally:
+        kept.kill()
+        conf.write_text(sound)

@@ -1,0 +1,162 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A lab's glance-api under each server, as the samples in ``etc`` have it.
+
+Only the address, the user and paths of a sample are replaced.
+"""
+
+import importlib.util
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+from geolab import processes, services
+
+from tests.support.documents import ROOT
+
+_ETC = ROOT / 'etc'
+_ADDRESS = '0.0.0.0:9292'
+_DEBIANS = Path('/etc/glance/glance-api-uwsgi.ini')
+_MODULES = '/usr/lib/apache2/modules'
+# What Debian's apache2.conf and its enabled modules say, as far as it matters.
+_APACHE = """\
+ServerName localhost
+PidFile {folder}/run/apache.pid
+DefaultRuntimeDir {folder}/run
+ErrorLog {folder}/log/glance-api.log
+LoadModule mpm_event_module {modules}/mod_mpm_event.so
+LoadModule authz_core_module {modules}/mod_authz_core.so
+LoadModule reqtimeout_module {modules}/mod_reqtimeout.so
+RequestReadTimeout body=10,minrate=500
+{wsgi}
+WSGISocketPrefix {folder}/run/wsgi
+<Directory />
+    Require all denied
+</Directory>
+"""
+
+
+def _program(name):
+    beside = shutil.which(Path(sys.executable).with_name(name))
+    return beside or shutil.which(name) or pytest.skip(f'needs {name}')
+
+
+def _written(folder, name, text):
+    (folder / 'etc' / name).write_text(text)
+    return str(folder / 'etc' / name)
+
+
+def gunicorn(folder, address):
+    sample = (_ETC / 'gunicorn/glance-api.py').read_text()
+    file = _written(folder, 'server.py', sample.replace(_ADDRESS, address))
+    return [sys.executable, '-m', 'gunicorn', '--config', file]
+
+
+def _uwsgi(folder, text):
+    """Debian's build has Python as a plugin, and a program for each."""
+    program = shutil.which('uwsgi_python3') or _program('uwsgi')
+    file = _written(folder, 'server.ini', text)
+    return [program, '--ini', file, '--virtualenv', sys.prefix]
+
+
+def uwsgi(folder, address):
+    sample = (_ETC / 'uwsgi/glance-api.ini').read_text()
+    return _uwsgi(folder, sample.replace(_ADDRESS, address))
+
+
+def debians_uwsgi(folder, address):
+    """With the file of Debian's package, to which its unit adds a socket."""
+    if not _DEBIANS.exists():
+        pytest.skip("needs Debian's glance-api")
+    lines = [
+        line
+        for line in _DEBIANS.read_text().splitlines()
+        if not line.startswith(('uid', 'gid', 'chdir', 'logto', 'plugins'))
+    ]
+    return [*_uwsgi(folder, '\n'.join(lines)), '--http-socket', address]
+
+
+def mod_wsgi(folder, address):
+    load = f'LoadModule wsgi_module {_MODULES}/mod_wsgi.so'
+    if not os.path.exists(load.split()[-1]):
+        express = [_program('mod_wsgi-express'), 'module-config']
+        load = subprocess.check_output(express, text=True)
+    sample = (
+        (_ETC / 'apache/glance-api.conf')
+        .read_text()
+        .replace(_ADDRESS, address)
+        .replace('*:9292', address)
+        .replace(
+            'user=glance group=glance', f'home=/ python-home={sys.prefix}'
+        )
+        .replace('/usr/share/glance-geo', str(_ETC))
+    )
+    text = _APACHE.format(folder=folder, modules=_MODULES, wsgi=load) + sample
+    # mod_wsgi runs nothing as root, whose files the lab's may be.
+    nobody = ['unshare', '--map-user=65534', '--map-group=65534']
+    return [
+        *(() if os.geteuid() else nobody),
+        *(_program('apache2'), '-DFOREGROUND'),
+        *('-f', _written(folder, 'apache.conf', text)),
+    ]
+
+
+def eventlet(folder, address):
+    if importlib.util.find_spec('glance.cmd.api') is None:
+        pytest.skip('Glance 33 and later have no server of their own')
+    host, port = address.split(':')
+    sample = (_ETC / 'eventlet/glance-api.conf').read_text()
+    text = sample.replace('0.0.0.0', host).replace('9292', port)
+    return [
+        _program('glance-api'),
+        *('--config-file', str(folder / 'etc' / 'glance-api.conf')),
+        *('--config-file', _written(folder, 'server.conf', text)),
+    ]
+
+
+ALL = (gunicorn, uwsgi, debians_uwsgi, mod_wsgi, eventlet)
+
+
+class Server:
+    """One of ``ALL`` at a site of a lab that has no glance-api there."""
+
+    def __init__(self, kind, lab, site):
+        self.kind, self._lab, self._site = kind, lab, site
+        self.log = lab.folder / site / 'log' / 'glance-api.log'
+        address = urlsplit(lab.sites[site]['endpoint']).netloc
+        self._argv = kind(lab.folder / site, address)
+
+    def spawn(self):
+        """Start it, and return at once."""
+        environment = self._lab.environment(self._site)
+        self.process = self._lab.spawn(
+            self._site, 'glance-api', self._argv, environment
+        )
+
+    def start(self):
+        self.spawn()
+        self._lab.wait(self._site, 'glance-api', self.answers)
+
+    def answers(self):
+        return services.api_answers(self._lab.sites[self._site])
+
+    def kill(self):
+        self._lab.kill(self._site, 'glance-api')
+
+    def pids(self):
+        """Return its processes, the first one too."""
+        running = processes.running(self._lab.folder).items()
+        role = f'{self._site}/glance-api'
+        return {pid for pid, its in running if its == role}
+
+    def reload(self):
+        """Do what ``systemctl reload`` does."""
+        graceful = signal.SIGUSR1 if self.kind is mod_wsgi else signal.SIGHUP
+        os.kill(self.process.pid, graceful)
+
+    def terminate(self):
+        os.kill(self.process.pid, signal.SIGTERM)
