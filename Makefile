@@ -16,11 +16,18 @@ PYTHON ?= python3
 VENV := .venv-lab
 STAMP := $(VENV)/.installed
 
-.PHONY: demo test long bench evaluation venv images config kubo clean
+.PHONY: needs demo test long bench evaluation venv images config kubo clean
 
-$(STAMP): setup.cfg requirements.txt tools/requirements.txt client/pyproject.toml
-	@$(PYTHON) -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' || \
-	  { echo "make: Python 3.11 or later with venv is needed: apt-get install python3 python3-venv"; exit 1; }
+# Names at once all that is missing, before minutes go into installing.
+needs:
+	@$(PYTHON) -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' \
+	  2>/dev/null || lacks=' python3-venv'; \
+	command -v git >/dev/null || lacks="$$lacks git"; \
+	[ -z '$(NEEDS_MKE2FS)' ] || PATH="$$PATH:/sbin" command -v mke2fs >/dev/null || \
+	  lacks="$$lacks e2fsprogs"; \
+	[ -z "$$lacks" ] || { echo "make: this needs Python 3.11 or later, and: apt-get install$$lacks"; exit 1; }
+
+$(STAMP): setup.cfg requirements.txt tools/requirements.txt client/pyproject.toml | needs
 	$(PYTHON) -m venv $(VENV)
 	$(VENV)/bin/pip install -q --upgrade pip
 	$(VENV)/bin/pip install -q -r tools/requirements.txt -e . -e ./client
@@ -28,6 +35,7 @@ $(STAMP): setup.cfg requirements.txt tools/requirements.txt client/pyproject.tom
 
 venv: $(STAMP)
 
+demo: NEEDS_MKE2FS = $(if $(IMAGE),,yes)
 demo: $(STAMP)
 	$(VENV)/bin/python tools/demo $(if $(IMAGE),--image '$(IMAGE)')
 
