@@ -11,7 +11,7 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / 'tools'))
 
-from geolab import apart, planning, processes  # noqa: E402
+from geolab import apart, layout, planning, processes  # noqa: E402
 
 from glance_geo.db.records import fence  # noqa: E402
 from tests.support import kubo, preloaded, seeds  # noqa: E402
@@ -111,6 +111,6 @@ def glance_work_folder(tmp_path_factory):
     folder = tmp_path_factory.mktemp('glance-work')
     (folder / 'glance').symlink_to(Path(glance.__file__).parent)
     (folder / 'etc').mkdir()
-    for entry in (Path(sys.prefix) / 'etc' / 'glance').iterdir():
+    for entry in layout.shipped_paste().parent.iterdir():
         (folder / 'etc' / entry.name).symlink_to(entry)
     return folder

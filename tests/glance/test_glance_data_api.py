@@ -67,15 +67,13 @@ CLASSES = {
 
 
 class MetadefFiles:
-    context = RequestContext(is_admin=True)
-
     @classmethod
     def db_load_metadefs(cls, data_api):
         metadef_files.load(data_api, metadef_files.read(Path('etc/metadefs')))
 
     @classmethod
     def db_unload_metadefs(cls, data_api):
-        metadef_files.unload(data_api, cls.context)
+        metadef_files.unload(data_api, RequestContext(is_admin=True))
 
 
 def reset(data_api):

@@ -20,6 +20,7 @@ import os
 import pkgutil
 import socket
 import sys
+from importlib import metadata
 
 import glance.tests.functional.v2 as v2
 import pytest
@@ -51,6 +52,11 @@ DIFFERENCES = {
         _LOOKS_INTO_FILES,
     ),
 }
+if metadata.version('glance').startswith('30.'):
+    DIFFERENCES['test_cache_image_queue_delete'] = (
+        'counts on the image not being cached yet four requests later; the '
+        'green thread that caches it needs fewer turns than on SQL'
+    )
 
 _resolve = socket.getaddrinfo
 

@@ -195,7 +195,9 @@ class Machine:
         """Return where the host sees a file of the machine."""
         return Path(f'/proc/{self._pid}/root{inside}')
 
-    def run(self, script: str, online=False) -> subprocess.CompletedProcess:
+    def run(
+        self, script: str, online=False, seconds=600
+    ) -> subprocess.CompletedProcess:
         """Run commands in root's bash, until one fails.
 
         :param online: in the host's network; services that they start stay
@@ -217,7 +219,7 @@ class Machine:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=3600 if online else 600,
+            timeout=3600 if online else seconds,
         )
 
     def must(self, script: str, online=False) -> str:

@@ -1,0 +1,52 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Debian 13's own Glance and libraries, with the packages of the guide."""
+
+import dataclasses
+
+import pytest
+
+from tests.releases import suites
+from tests.support import documents, machines, reader
+
+pytestmark = [pytest.mark.long, pytest.mark.root]
+
+_FOR_TESTS = """
+apt-get update
+DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
+    python3-pytest python3-hypothesis python3-ddt python3-oslotest \
+    python3-requests-mock python3-boto3 python3-xattr python3-pymysql \
+    python3-psycopg2 python3-redis redis-server gunicorn e2fsprogs \
+    apache2 libapache2-mod-wsgi-py3
+systemctl disable --now apache2 redis-server
+# Test modules import these two, which Debian lacks.
+pip list --format freeze > /tmp/pins
+pip install --break-system-packages -c /tmp/pins riak 'ipfshttpclient<0.8'
+"""
+# Debian has Glance's tests, but not the files that they read.
+_DATA_OF_TESTS = """
+pip download --quiet --no-deps --dest /tmp glance==30.0.0
+python3 -m zipfile --extract /tmp/glance-*.whl /tmp/wheel
+cp -r /tmp/wheel/glance/tests/{etc,var} \
+    /usr/lib/python3/dist-packages/glance/tests
+"""
+
+
+@pytest.fixture(scope='module')
+def machine(tmp_path_factory):
+    machines.needed()
+    debians, ours = documents.steps('three-sites')[:2]
+    with machines.Network() as network:
+        someone = reader.Reader(network, tmp_path_factory.mktemp('debian'))
+        someone.install_debians(debians)
+        someone.install_debians(dataclasses.replace(debians, text=_FOR_TESTS))
+        made = someone.template()
+        made.must(_DATA_OF_TESTS, online=True)
+        someone.type(ours, made)
+        # What is tested is the package.
+        made.must('cd ~/glance_geo; rm -r glance_geo *.egg-info')
+        yield made
+
+
+@pytest.mark.parametrize('suite', suites.ALL)
+def test_debians_glance_serves(machine, suite):
+    suite(lambda line: machine.run(line, seconds=3600))

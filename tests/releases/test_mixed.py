@@ -1,0 +1,142 @@
+# SPDX-License-Identifier: Apache-2.0
+"""P4 between releases of Glance: at two sites of one cloud, and at one site
+that is being upgraded."""
+
+import itertools
+
+import pytest
+from geolab import services
+
+from tests.releases import series
+from tests.support import servers
+from tests.support.labs import Client, Lab, wait
+
+pytestmark = pytest.mark.long
+
+ADMIN = 'root:admin:admin'
+MEMBER = 'another-project'
+_SECONDS = 120
+
+
+@pytest.fixture
+def lab(tmp_path):
+    made = Lab(tmp_path / 'lab')
+    made.workers = 1
+    yield made
+    made.down()
+
+
+def ask(client, method, path, **options):
+    answer = client.http.request(method, f'/v2/{path}', **options)
+    assert answer.is_success, answer.text
+    return answer.json() if answer.content else None
+
+
+def is_shown_alike(one, other, path):
+    def shown(client):
+        found = client.http.get(f'/v2/{path}').json()
+        # Where an image's bits are is told by each site as far as it knows.
+        found.pop('geo_holdings', None)
+        return found
+
+    return shown(one) == shown(other)
+
+
+def images(writer, other, rng):
+    """Every format that the writer knows; the other changes only names."""
+    formats = ask(writer, 'GET', 'schemas/image')['properties']['disk_format']
+    made = [
+        writer.create(disk_format=each, tags=['a'], hw_of_tomorrow='kept')
+        for each in filter(None, formats['enum'])
+    ]
+    data = rng.randbytes(3_000_000)
+    made.append(writer.create(data=data))
+    ask(writer, 'POST', f'images/{made[-1]}/members', json={'member': MEMBER})
+    other.wait_active(made[-1])
+    assert other.read(made[-1]).content == data
+    for image in made:
+        wait(lambda its=image: other.show(its), _SECONDS)
+        before = writer.show(image)
+        other.set(image, name='renamed')
+        wait(lambda its=image: writer.show(its)['name'] == 'renamed', _SECONDS)
+        after = writer.show(image)
+        changed = {
+            k for k in {*before, *after} if before.get(k) != after.get(k)
+        }
+        assert changed <= {'name', 'updated_at', 'geo_holdings'}
+    member = f'images/{made[-1]}/members/{MEMBER}'
+    wait(lambda: is_shown_alike(writer, other, member), _SECONDS)
+    ask(other, 'PUT', member, json={'status': 'accepted'})
+    wait(lambda: ask(writer, 'GET', member)['status'] == 'accepted', _SECONDS)
+    assert other.delete(made[-1]).status_code == 204
+    wait(lambda: writer.show(made[-1]) is None, _SECONDS)
+
+
+def metadefs(writer, other, rng):
+    name = f'Test::{rng.getrandbits(32)}'
+    path = f'metadefs/namespaces/{name}'
+    cores = {'cores': {'title': 'Cores', 'type': 'integer', 'minimum': 1}}
+    namespace = {
+        'namespace': name,
+        'properties': cores,
+        'objects': [{'name': 'cpu', 'properties': cores}],
+        'tags': [{'name': 'fast'}],
+        'resource_type_associations': [{'name': 'OS::Glance::Image'}],
+    }
+    ask(writer, 'POST', 'metadefs/namespaces', json=namespace)
+    wait(lambda: is_shown_alike(writer, other, path), _SECONDS)
+    before = ask(writer, 'GET', path)
+    ask(other, 'PUT', path, json={'namespace': name, 'description': 'seen'})
+    wait(lambda: 'description' in ask(writer, 'GET', path), _SECONDS)
+    after = ask(writer, 'GET', path)
+    assert all(after[part] == before[part] for part in namespace)
+
+
+def tasks(writer, other, rng):
+    image, data = writer.create(), rng.randbytes(100_000)
+    kind = {'Content-Type': 'application/octet-stream'}
+    ask(writer, 'PUT', f'images/{image}/stage', content=data, headers=kind)
+    how = {'method': {'name': 'glance-direct'}}
+    ask(writer, 'POST', f'images/{image}/import', json=how)
+
+    def has_ended():
+        found = other.http.get(f'/v2/images/{image}/tasks')
+        told = found.json()['tasks'] if found.is_success else ()
+        return [task['status'] for task in told] == ['success']
+
+    wait(has_ended, _SECONDS)
+    other.wait_active(image)
+    assert other.read(image).content == data
+
+
+def exchange(older, newer, rng):
+    for kind in (images, metadefs, tasks):
+        kind(newer, older, rng)
+        kind(older, newer, rng)
+
+
+def test_p4_sites_of_the_oldest_and_the_newest_make_one_cloud(lab, rng):
+    oldest, *_, newest = series.GLANCE
+    lab.code = {
+        'paris': series.environment(oldest),
+        'rennes': series.environment(newest),
+    }
+    lab.up(list(lab.code))
+    exchange(*(Client(lab, site, ADMIN) for site in lab.code), rng)
+
+
+@pytest.mark.parametrize('old, new', itertools.pairwise(series.GLANCE))
+def test_p4_two_releases_share_a_redis_during_an_upgrade(lab, old, new, rng):
+    lab.code = {'paris': series.environment(old)}
+    lab.up(['paris'], metadata='redis')
+    address = f'127.0.0.1:{servers.free_port()}'
+    gunicorn = str(series.environment(new) / 'bin/gunicorn')
+    argv = [gunicorn, '--threads=8', '--timeout=600', f'--bind={address}']
+    lab.spawn(
+        'paris', 'new', [*argv, services.APPLICATION], lab.environment('paris')
+    )
+    site = {'endpoint': f'http://{address}'}
+    lab.wait('paris', 'new', lambda: services.api_answers(site))
+    older, newer = Client(lab, 'paris', ADMIN), Client(lab, 'paris', ADMIN)
+    newer.http.base_url = site['endpoint']
+    exchange(older, newer, rng)

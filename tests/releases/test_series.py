@@ -1,0 +1,64 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Each series of OpenStack, from PyPI under its own pins."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+from geolab import processes
+
+from tests.releases import series, suites
+from tests.support import machines
+from tests.support.documents import ROOT
+
+pytestmark = pytest.mark.long
+
+
+@pytest.mark.parametrize('suite', suites.ALL)
+@pytest.mark.parametrize('name', series.GLANCE)
+def test_a_series_serves(name, suite, tmp_path):
+    folder = series.environment(name)
+    assert any(
+        each.startswith(f'glance=={series.GLANCE[name]}.')
+        for each in series.installed(folder)
+    )
+    environment = {**os.environ, 'PATH': f'{folder}/bin:{os.environ["PATH"]}'}
+    environment.pop('PYTEST_XDIST_WORKER', None)
+
+    def run(line):
+        return subprocess.run(
+            line,
+            shell=True,
+            cwd=ROOT,
+            env=environment,
+            capture_output=True,
+            text=True,
+        )
+
+    suite(run)
+
+
+@pytest.mark.parametrize('name', series.GLANCE)
+def test_installing_and_removing_change_nothing_of_the_cloud(name, tmp_path):
+    """As the guide does it, in an environment that has Glance alone."""
+    folder, pins = tmp_path / 'glance', tmp_path / 'pins.txt'
+    pip = [folder / 'bin/pip', '--quiet']
+    install = [*pip, 'install', '--no-compile', '--constraint']
+    processes.check([sys.executable, '-m', 'venv', folder])
+    processes.check([*install, series.HERE / f'pins/{name}.txt', 'glance'])
+    before = series.installed(folder)
+    pins.write_text('\n'.join(before))
+    machines.copy_source(tmp_path / 'source')
+    processes.check(
+        [*install, pins, tmp_path / 'source'],
+        {**os.environ, 'PBR_VERSION': '0.0.1'},
+    )
+    assert before < series.installed(folder)
+    processes.check([folder / 'bin/glance-geo', '--version'])
+    added = series.installed(folder) - before
+    processes.check([*pip, 'uninstall', '--yes', *added])
+    assert series.installed(folder) == before
+    assert not [
+        each for each in folder.rglob('*glance?geo*') if each.is_file()
+    ]
