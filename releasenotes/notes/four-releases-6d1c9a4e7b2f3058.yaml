@@ -1,9 +1,9 @@
 ---
 features:
   - |
-    Glance 30 to 33 and Debian 13's own are tested, under gunicorn, uWSGI,
-    mod_wsgi and the eventlet server. ``etc/apache`` and ``etc/eventlet`` have
-    samples.
+    ``etc/apache`` and ``etc/eventlet`` have samples for mod_wsgi and for
+    Glance's own server. The guide's page "Releases" says what was tested with
+    which release of Glance.
 upgrade:
   - |
     glance-api, the agent and ``glance-geo`` end at their start, with one line,
