@@ -113,6 +113,19 @@ def test_p5_a_hedge_that_brings_nothing_leaves_the_first_request(how):
     assert not schedule.lost(0.3)
 
 
+@pytest.mark.parametrize('is_held_back', [True, False])
+def test_p5_what_waits_for_the_own_budget_is_not_asked_again(is_held_back):
+    """A second request would be paid from the same budget."""
+    schedule = Schedule(random.Random(1))
+    schedule.providers.meet('paris', Standing.WHOLE)
+    schedule.providers['paris'].gave(10, -1.0, 0.0)
+    schedule.wants.plan({1: 0xFF}, Purpose.PLACEMENT)
+    first = schedule.next('paris', 20, 0.0)
+    if is_held_back:
+        first.hold_back()
+    assert (schedule.next('paris', 20, 3.0) is None) is is_held_back
+
+
 def test_p5_what_others_brought_during_a_silence_is_not_waited_for():
     schedule = Schedule(random.Random(1))
     for name in ('paris', 'nantes'):

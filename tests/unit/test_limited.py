@@ -3,7 +3,10 @@
 
 import contextlib
 
+import pytest
+
 from glance_geo.core.transfer.asked import PlacedNames
+from glance_geo.core.transfer.rates import Rates
 from glance_geo.replication.transfer.flow import Flow
 from glance_geo.replication.transfer.limited import LimitedProvider
 from glance_geo.replication.transfer.pauses import Pauses
@@ -27,3 +30,23 @@ def test_all_that_does_not_come_is_said_before_it_is_told_who_has_it():
         for frame in frames:
             happened.append(frame)
     assert happened == [b'', b'one', b'', b'', 'told']
+
+
+@pytest.mark.parametrize('rate, times', [(100_000, 1), (100_000_000, 0)])
+def test_p5_who_asks_is_told_if_its_own_budget_holds_it_back(rate, times):
+    """Or it would take the provider for slow, and ask for the same again."""
+
+    class Provider:
+        def chunks(self, image, manifest, names, purpose=None):
+            return contextlib.nullcontext(iter([b'one']))
+
+    flow, told = Flow(Pauses(None)), []
+    flow.limit({'paris': Rates(rate)})
+    names = PlacedNames(
+        *([bytes(32)] * 8, {0: 255}, 8, (), True, 0, None),
+        held_back=lambda: told.append(1),
+    )
+    limited = LimitedProvider(Provider(), 'paris', flow)
+    with limited.chunks('image', b'manifest', names) as frames:
+        assert list(frames) == [b'one']
+    assert len(told) == times

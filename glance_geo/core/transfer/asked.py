@@ -57,6 +57,8 @@ class PlacedNames(Sequence[bytes]):
     :ivar told: to be called with what the provider tells, if it does
     :ivar bases: returns images that are here, like this one, and at the
         provider too; best first
+    :ivar held_back: to be called if the budget of whoever asks does not let
+        all of it come at once
     """
 
     names: Sequence[bytes]
@@ -67,6 +69,7 @@ class PlacedNames(Sequence[bytes]):
     seen: int | None
     told: Callable[[Crowd], None]
     bases: Callable[[], Sequence[Base]] = tuple
+    held_back: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
         return len(self.names)
@@ -117,6 +120,8 @@ class Request:
         connection
     :ivar was_silent: for a while nothing was expected of it, and others were
         asked for the same
+    :ivar is_held_back: it is slow by this node's own budget, and ends by
+        itself once it has brought its turn's worth
     """
 
     provider: str
@@ -131,6 +136,10 @@ class Request:
     came: int = 0
     hedged: Parts = dataclasses.field(default_factory=dict)
     was_silent: bool = False
+    is_held_back: bool = False
+
+    def hold_back(self) -> None:
+        self.is_held_back = True
 
     def speed(self, usual: float, now: float) -> float:
         """Return how many chunks a second it brings, as far as can be told.

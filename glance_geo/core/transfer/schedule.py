@@ -275,7 +275,7 @@ class Schedule:
         twice = self._asked_twice()
         for request in self._requests:
             usual = self.providers[request.provider].speed
-            if not usual or not its.speed:
+            if request.is_held_back or not usual or not its.speed:
                 continue
             left = min(count(request.left), request.most - request.came)
             wait = (

@@ -87,9 +87,13 @@ class LimitedProvider:
         self._check(claim.image)
         # Who only asks what is there by now moves next to nothing.
         chunks = min(names.most, len(names))
-        granted = chunks and self._take(claim, chunks * AVERAGE, _SECONDS)
-        if chunks and not granted:
-            return
+        wanted = chunks * AVERAGE
+        granted = wanted and self._flow.ask(claim, wanted)[0]
+        if granted < wanted:
+            names.held_back()
+            granted = granted or self._take(claim, wanted, _SECONDS)
+            if not granted:
+                return
         fewer = dataclasses.replace(
             names, most=min(names.most, max(1, granted // AVERAGE))
         )

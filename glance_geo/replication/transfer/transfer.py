@@ -323,6 +323,7 @@ class Transfer:
             functools.partial(self._bases.at, request.provider)
             if self._bases and not is_of_segments
             else tuple,
+            request.hold_back,
         )
 
     def lost_base(self, request: Request) -> None:
