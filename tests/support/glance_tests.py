@@ -49,6 +49,8 @@ class OnGeo:
         # Glance registers the options of file stores; geo ones have their
         # own, under the same store names.
         super().setup_stores()
+        if not CONF.enabled_backends:
+            return  # The test brings a store of its own, such as Cinder's.
         stores = {name: 'geo' for name in ('store1', 'store2', 'store3')}
         self.config(enabled_backends=stores)
         for name in stores:
