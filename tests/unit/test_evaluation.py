@@ -83,6 +83,21 @@ def test_verdicts_follow_the_cells(ours, best, goal):
     assert goal in share.verdict
 
 
+def test_a_verdict_compares_also_where_a_larger_cloud_has_one_engine():
+    def burst(engine, sites, cpu):
+        found = {'ms': {'show': [sites]}, 'spread_seconds': 1}
+        cell = Cell('burst', engine, sites, 100, 0)
+        return {cell: {'cpu': cpu, 'figures': found}}
+
+    (finding,) = findings.of(
+        burst('sqlite', 3, 0.5)
+        | burst('postgresql', 3, 0.5)
+        | burst('sqlite', 45, 1.0)
+        | burst('postgresql', 45, 0.5)
+    )
+    assert '(3 sites, 100 ms): SQLite' in finding.verdict
+
+
 def test_a_report_shows_what_is_void_and_what_failed(tmp_path):
     results, failed = Results(tmp_path), Cell('burst', 'redis', 9, 20, 0.1)
     results.begin(CONDITIONS, RUN)

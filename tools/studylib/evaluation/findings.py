@@ -203,7 +203,14 @@ def _distribution(found: Grid) -> Finding:
     def of(version, name, scale=1):
         return lambda its: its.get(version) and its.get(version)[name] / scale
 
-    origin = of('first', 'origin_bytes', 2**20)
+    origin, seconds = (
+        of('first', 'origin_bytes', 2**20),
+        of('first', 'seconds'),
+    )
+    sentences = (
+        _sentence('Its origin sends', 'MiB', found, origin),
+        _sentence('The last site has it after', 's', found, seconds),
+    )
     firsts = (
         its.get('first') for row in found.values() for its in row.values()
     )
@@ -221,16 +228,14 @@ def _distribution(found: Grid) -> Finding:
         )
     return Finding(
         'What does an image cost that all sites want?',
-        _sentence('Its origin sends', 'MiB', found, origin),
+        ' '.join(dict.fromkeys(sentences)),
         method,
         [
             _table('Sent by the origin', 'MiB', found, origin, 'bars'),
             _table(
                 'Over all links', 'MiB', found, of('first', 'bytes', 2**20)
             ),
-            _table(
-                'Until the last has it', 's', found, of('first', 'seconds')
-            ),
+            _table('Until the last has it', 's', found, seconds),
             _table(
                 'The next version, over all links',
                 'MiB',
@@ -243,6 +248,8 @@ def _distribution(found: Grid) -> Finding:
 
 def _burst(found: Grid) -> Finding:
     def largest(good):
+        # One engine alone compares with nothing.
+        good = {at: row for at, row in good.items() if len(row) > 1} or good
         most = max(where.sites for where in good)
         return figures.typical(
             {at: good[at] for at in good if at.sites == most}
@@ -256,7 +263,8 @@ def _burst(found: Grid) -> Finding:
         _sentence('The median request', 'ms', found, _ms, largest),
         'The burst of juice: a user at every site creates, shows, updates, '
         'lists and deletes, a quarter of a second apart. Times are of the '
-        'edge sites; the verdict is of the largest cloud that is not void.',
+        'edge sites; the verdict is of the largest cloud in which two '
+        'engines are not void.',
         [
             _table('The median kind of request', 'ms', found, _ms),
             _table(

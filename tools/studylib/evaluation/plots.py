@@ -43,8 +43,12 @@ def _lines(axes, table):
 
 
 def _bars(axes, table):
+    # A lone bar compares with nothing, and may set the scale for all.
+    rows = {
+        label: row for label, row in table.rows.items() if len(row) > 1
+    } or table.rows
     place, ticks = 0, []
-    for label, row in table.rows.items():
+    for label, row in rows.items():
         ticks.append(place + (len(row) - 1) / 2)
         for engine, (value, is_void) in row.items():
             colour = _COLOURS[engine]
@@ -54,9 +58,7 @@ def _bars(axes, table):
             axes.bar_label(bar, [table.text(label, engine)], padding=3, size=8)
             place += 1
         place += 1
-    axes.set_yticks(
-        ticks, [its.replace('ms, ', 'ms,\n') for its in table.rows]
-    )
+    axes.set_yticks(ticks, [its.replace('ms, ', 'ms,\n') for its in rows])
     axes.invert_yaxis()
     axes.margins(x=0.2, y=0.01)
     axes.xaxis.set_visible(False)
