@@ -29,7 +29,7 @@ def _let_strike(kept, rng, rounds, fault):
         Round(kept.get(), seed).run(fault)
 
 
-@pytest.mark.parametrize('rounds', variants((2, 10), (2,)))
+@pytest.mark.parametrize('rounds', variants((1, 10), (1,)))
 @pytest.mark.parametrize('fault', ALL, ids=lambda fault: fault.__name__)
 def test_images_are_placed_while_something_fails(kept, rng, fault, rounds):
     if fault is disk_full and not kept.get().has_disk:
