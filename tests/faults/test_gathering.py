@@ -12,6 +12,7 @@ from glance_geo.core.records import gathering, holding_pages, vectors
 from glance_geo.db.engines.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.holding.gatherer import Gatherer
+from tests.support.tiers import variants
 
 NODE = 'paris/paris'
 IMAGES = [f'{number:08x}-2222-3333-4444-555555555555' for number in range(40)]
@@ -77,7 +78,7 @@ class Node:
         return found
 
 
-@pytest.mark.parametrize('restarts', [False, True])
+@pytest.mark.parametrize('restarts', variants((False, True), (True,)))
 @pytest.mark.parametrize(
     'split, step', [(8, 1), (1, 7)], ids=['once', 'and again']
 )
