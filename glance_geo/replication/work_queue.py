@@ -82,7 +82,8 @@ class WorkQueue(Generic[Key, Value]):
         self._working: set[Key] = set()
         self._is_long = is_long
         # What is being tried may be past what has changed since.
-        self._hurried: set[Key] = set()
+        # Key -> whether it is tried again at once.
+        self._hurried: dict[Key, bool] = {}
         self._hurry_at = 0.0
         self._asked: dict[Key, Value] = {}
         self._incidents = logs.Incidents(LOG)
@@ -148,24 +149,24 @@ class WorkQueue(Generic[Key, Value]):
     def hurry(self, key: Key | None = None, at_once: bool = False) -> None:
         """Try soon again what failed, since it may succeed now.
 
-        :param key: what; None: all that failed
+        :param key: what; None: all that failed, and at once what is ``first``,
+            which news of other things would overtake
         :param at_once: before what others hurry
         """
         with self._lock:
-            found = (
-                self._waiting.values()
-                if key is None
-                else filter(None, [self._waiting.get(key)])
-            )
             now = time.monotonic()
-            soon = now if at_once else self._soon()
-            for each in found:
-                # Not sooner either: all are due at once, and in their order.
-                each.due = soon if each.due > now else each.due
-                each.tries = min(each.tries, 1)
-            self._hurried |= (
-                self._working if key is None else self._working & {key}
-            )
+            soon = self._soon()
+            keys = [*self._waiting, *self._working] if key is None else [key]
+            first = set(self.first() if key is None else ())
+            for each in keys:
+                is_now = at_once or each in first
+                if its := self._waiting.get(each):
+                    # Not sooner either: all are due at once, in their order.
+                    if its.due > now:
+                        its.due = now if is_now else soon
+                    its.tries = min(its.tries, 1)
+                if each in self._working:
+                    self._hurried[each] = self._hurried.get(each) or is_now
         self._wake()
 
     def _soon(self) -> float:
@@ -187,6 +188,19 @@ class WorkQueue(Generic[Key, Value]):
                 max(0.0, found.due - time.monotonic()),
                 pause_after(found.tries, self._retry, self._longest),
             )
+
+    def kept_waiting_by(self, key: Key) -> Key | None:
+        """Return what comes before something in ``first``, and is due, but
+        can't be done beside it."""
+        if not self._is_long(key):
+            return None
+        now = time.monotonic()
+        with self._lock:
+            for each in itertools.takewhile(key.__ne__, self.first()):
+                its = self._waiting.get(each)
+                if its and its.due <= now and self._is_long(each):
+                    return each
+        return None
 
     def has(self, key: Key) -> bool:
         """Say whether something is being done, or is to be."""
@@ -220,7 +234,7 @@ class WorkQueue(Generic[Key, Value]):
                 self._waiting.setdefault(key, self._later(key, its))
             elif asked is not None:
                 self.ask(key, asked)
-            self._hurried.discard(key)
+            self._hurried.pop(key, None)
         if len(self.workers) > 1:
             self._wake()  # others may have waited for this to end
         return 0.0
@@ -246,7 +260,8 @@ class WorkQueue(Generic[Key, Value]):
 
     def _later(self, key: Key, failed: _Waiting[Value]) -> _Waiting[Value]:
         if key in self._hurried:
-            return _Waiting(failed.value, self._soon(), 1)
+            due = time.monotonic() if self._hurried[key] else self._soon()
+            return _Waiting(failed.value, due, 1)
         tries = failed.tries + 1
         pause = pause_after(tries, self._retry, self._longest)
         return _Waiting(

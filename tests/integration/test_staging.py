@@ -194,15 +194,17 @@ def test_a_time_of_day_is_the_next_one():
         assert time.strftime('%H:%M', time.localtime(found)) == f'{text:0>5}'
 
 
+@pytest.mark.parametrize('stalls', [5, 7])
 def test_what_is_due_first_comes_first_by_a_slow_link(
-    sites, monkeypatch, caplog
+    sites, monkeypatch, caplog, stalls
 ):
+    """Also if the first image ends while the thread of another one stalls."""
     monkeypatch.setattr(pulling, '_LARGE_BYTES', 1000)
     caplog.set_level('INFO', pulling.LOG.name)
     paris, rennes, _ = sites
     images = {by: f'11111111-2222-3333-4444-{by:012}' for by in (9, 5, 1, 7)}
     for by, image in images.items():
-        data = random.Random(by).randbytes(600_000)
+        data = random.Random(by).randbytes(2_000_000 if by == 1 else 600_000)
         uploads.create(paris.records, paris.store, 'paris', image, data)
     traffic, puller = (
         rennes.agent.transfers.traffic,
@@ -214,9 +216,21 @@ def test_what_is_due_first_comes_first_by_a_slow_link(
         found = [paris.records.get('image', image)]
         staging.stage(paris.records, found, ['rennes'], request(by=by))
     paris.agent.exchange.written()
-    wait(lambda: len(puller.attempts.states()) == len(images))
+    wait(lambda: all(map(puller.attempts.has_failed, images.values())))
+    wait(lambda: list(puller.queue.first()) == sorted(images.values()))
     wait(lambda: not puller.pulled)
+    check = puller.fitting.check
+
+    def check_late(bits, *others):
+        if bits.image == images.get(stalls) and puller.is_held_up(images[1]):
+            wait(lambda: not puller.queue.has(images[1]))
+        check(bits, *others)
+
+    monkeypatch.setattr(puller.fitting, 'check', check_late)
     traffic.resume({})
+    # News of the last one does not put it before those that were stopped.
+    paris.records.update('image', images[9], lambda _: {'name': 'renamed'})
+    paris.agent.exchange.written()
     wait(lambda: not any(map(puller.queue.has, images.values())), 40)
     came = [
         record.getMessage().split()[1]

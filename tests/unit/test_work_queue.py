@@ -4,6 +4,7 @@
 import threading
 import time
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -202,3 +203,26 @@ def test_what_comes_first_is_done_before_what_waited_longer():
     assert finished.wait(20)
     queue.stop()
     assert ''.join(key for key, _ in done) == 'dbace'
+
+
+@pytest.mark.parametrize('while_tried', [False, True])
+def test_what_comes_first_is_not_overtaken_when_all_are_hurried(while_tried):
+    def work(key, value):
+        if len(done) == 1 and while_tried:
+            hurry()
+        return len(done) > 1
+
+    def hurry():
+        queue.hurry()
+        queue.put('news', 0)
+
+    queue, done, finished = run(work, lambda done: len(done) == 3, retry=1e6)
+    queue.first = lambda: ['due']
+    queue.put('due', 0)
+    queue.start()
+    if not while_tried:
+        wait(lambda: queue.next_try('due'))
+        hurry()
+    wait(finished.is_set)
+    queue.stop()
+    assert [key for key, _ in done] == ['due', 'due', 'news']

@@ -3,6 +3,7 @@
 other, and small ones beside them, which mostly wait for answers."""
 
 import logging
+import threading
 from collections.abc import Callable
 
 from glance_geo import logs
@@ -105,6 +106,8 @@ class Puller:
         self._beside: set[str] = set()
         # What comes when another image has come, by the same link.
         self._later: dict[str, None] = {}
+        # Who finds a link free also finds that those who waited are due.
+        self._turns = threading.RLock()
         self.attempts = Attempts(self.queue.next_try)
 
     @property
@@ -220,16 +223,34 @@ class Puller:
             )
         self.dismiss(image)
         self._touched(image, manifest)
-        self._try_those_behind()
         return True
+
+    def _check_turn(self, bits: ImageBits, manifest: bytes) -> None:
+        """Return if an image may be fetched now.
+
+        :raises ComesLater: it is tried again when a link is free
+        :raises BitsUnavailable: see ``check_holders``
+        """
+        with self._turns:
+            try:
+                self._check_holders(bits, manifest)
+                if first := self.queue.kept_waiting_by(bits.image):
+                    raise errors.ComesLater(
+                        f'image {bits.image}: image {first} is due before it',
+                        f'image {first} comes first',
+                    )
+            except errors.ComesLater:
+                self._later[bits.image] = None
+                raise
 
     def _try_those_behind(self) -> None:
         """A link is free again: try some of those that wait for it, and at
         once the first one that should be here at some time."""
-        due = [image for image in self.queue.first() if image in self._later]
-        for image in list(dict.fromkeys([*due, *self._later]))[:_NEXT]:
-            self._later.pop(image, None)
-            self.queue.hurry(image, at_once=image in due[:1])
+        with self._turns:
+            due = [its for its in self.queue.first() if its in self._later]
+            for image in list(dict.fromkeys([*due, *self._later]))[:_NEXT]:
+                del self._later[image]
+                self.queue.hurry(image, at_once=image in due[:1])
 
     def _bring(
         self, bits: ImageBits, manifest: bytes, share: Share | None
@@ -244,7 +265,7 @@ class Puller:
             self.fitting.check(bits, manifest, share.part if share else 1.0)
 
         check()
-        self._check_holders(bits, manifest)
+        self._check_turn(bits, manifest)
         try:
             self._fetcher.pull(
                 bits.read_as,
@@ -259,7 +280,9 @@ class Puller:
             check()  # something else took the room meanwhile
             raise
         finally:
-            self.ended(bits.read_as)
+            with self._turns:
+                self.ended(bits.read_as)
+                self._try_those_behind()
         return self._fetcher.movements.end(bits.read_as, Purpose.PLACEMENT)
 
     def _failed(self, image: str, error: Exception) -> None:
@@ -268,7 +291,6 @@ class Puller:
             self.attempts.fail(image, State.WAITING, error)
             return
         if isinstance(error, errors.ComesLater):
-            self._later[image] = None
             self.attempts.fail(image, State.WAITING, error)
             return
         self._try_those_behind()
