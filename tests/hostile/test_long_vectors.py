@@ -2,8 +2,10 @@
 """A member that tells of writes that nobody made, a million at a time or few
 by few: vectors stay short, and what honest sites write is known (P4, P7)."""
 
+import contextlib
 from unittest import mock
 
+import httpx
 import pytest
 
 from glance_geo.core.records import validation
@@ -24,8 +26,11 @@ def test_p7_a_million_entries_are_refused(met):
     assert not exchange(sync)
     assert 'bytes' in sync.error or 'entries' in sync.error, sync.error
     peer = nantes.agent.syncs['paris'].peer
+    # The agent does not read so much, so the sender may miss its answer.
+    with contextlib.suppress(httpx.NetworkError):
+        body = wire.pack({'vector': many})
+        assert peer._http.post('/v1/records', content=body).status_code == 400
     for path, document in (
-        ('/v1/records', {'vector': many}),
         ('/v1/records', {'vector': dict(list(many.items())[:100_000])}),
         ('/v1/hint', {'news': dict(list(many.items())[:1000])}),
     ):

@@ -3,7 +3,9 @@
 once, and what is wanted comes back by itself."""
 
 import shutil
+import tempfile
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -24,20 +26,25 @@ sites = agents.sites  # a fixture
 
 def restart(site, peers, *, empty='', older=None):
     """Stop a site's agent and store, damage its folder, start again."""
-    folder = site.store.path
+    folder, port = site.store.path, site.port
+    site.serving.stop()
     for sync in site.agent.syncs.values():
         sync.stop()
     site.agent.storage.follower.stop()
     site.agent.transfers.fetcher.close_idle_sessions(force=True)
     site.store.close()
+    # In one step: a thread of the old agent may still open the index, which
+    # makes files.
+    lost = Path(tempfile.mkdtemp(dir=site.folder))
     if empty == 'folder' or older:
-        shutil.rmtree(folder)
+        folder.rename(lost)
     if older:
         shutil.copytree(older, folder)
     elif empty == 'packs':
-        shutil.rmtree(folder / 'packs')
+        (folder / 'packs').rename(lost)
     site.store = ChunkStore(folder)
     site.connect(peers)
+    site.serve(port)
     site.run()
 
 
