@@ -51,6 +51,19 @@ def test_p9_metrics_tell_what_readers_found_and_waited_for(sites, tmp_path):
         assert found[name, ('found', where), site] == count
 
 
+def test_p9_the_first_transfer_over_a_link_is_an_increase(sites):
+    paris, rennes, _ = sites
+    before = metrics(rennes)
+    manifest = paris.create(data_of(100_000))
+    wait(lambda: rennes.records.get('image', IMAGE))
+    read(rennes, manifest)
+    name = 'glance_geo_transfer_bytes_total'
+    moved = [
+        key for key, its in metrics(rennes).items() if name in key and its
+    ]
+    assert [before.get(key) for key in moved] == [0]
+
+
 def test_p9_metrics_count_what_a_site_did_not_give(sites):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(100_000))
@@ -58,6 +71,7 @@ def test_p9_metrics_count_what_a_site_did_not_give(sites):
     provider = rennes.agent.transfers.traffic.limited(
         rennes.agent.peers['paris'], 'paris'
     )
+    before = metrics(rennes)
     with (
         pytest.raises(errors.PeerRefused),
         provider.chunks(IMAGE, bytes(32), [manifest]) as frames,
@@ -65,4 +79,4 @@ def test_p9_metrics_count_what_a_site_did_not_give(sites):
         list(frames)
     labels = ('peer', 'paris'), ('site', 'rennes'), ('why', 'refused')
     name = 'glance_geo_transfer_failures_total'
-    assert metrics(rennes)[name, *labels] == 1
+    assert (before[name, *labels], metrics(rennes)[name, *labels]) == (0, 1)

@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Every metric of the agent. A test holds doc/source/metrics.rst to it."""
 
+from glance_geo.core.transfer.purpose import Purpose
 from glance_geo.replication.monitoring import samples as read
 from glance_geo.replication.monitoring.samples import Family, at
+from glance_geo.replication.transfer.flow import FAILURES
 
 ALL = (
     # -- the node -----------------------------------------------------------
@@ -199,7 +201,12 @@ ALL = (
     ),
     Family(
         'transfer_bytes_total{way,peer,purpose}',
-        read.each_way('bytes.*.*'),
+        read.from_zero(
+            read.each_way('bytes.*.*'),
+            read.WAYS,
+            None,
+            [each.label for each in Purpose],
+        ),
         'bytes of images that were fetched from a site, or given to it',
     ),
     Family(
@@ -219,7 +226,9 @@ ALL = (
     ),
     Family(
         'transfer_failures_total{peer,why}',
-        at('transfers.fetched.failures.*.*'),
+        read.from_zero(
+            at('transfers.fetched.failures.*.*'), None, [*FAILURES.values()]
+        ),
         'requests for chunks that failed: unreachable, refused or wrong',
     ),
     Family(

@@ -2,6 +2,7 @@
 """Reading the samples of a metric from an agent's status: pure functions."""
 
 import collections
+import itertools
 from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
 from typing import Any, NamedTuple
 
@@ -11,6 +12,7 @@ Status = Mapping[str, Any]
 Samples = Iterator[tuple[tuple[str, ...], Any]]
 """The values of labels, and what the status has for them."""
 Reader = Callable[[Status], Samples]
+WAYS = 'fetched', 'given'
 
 
 class Family(NamedTuple):
@@ -68,7 +70,7 @@ def each_way(path: str) -> Reader:
     """Return a reader of a path in what was fetched and in what was given."""
     return lambda status: (
         sample
-        for way in ('fetched', 'given')
+        for way in WAYS
         for sample in _walk(
             status, f'transfers.{way}.{path}'.split('.'), (way,)
         )
@@ -82,6 +84,24 @@ def of_peers(name: str) -> Reader:
         for peer in status.get('peers', ())
         if not peer['retired']
     )
+
+
+def from_zero(read: Reader, *labels: Sequence[str] | None) -> Reader:
+    """Return a reader of counters, which are there for each partner before
+    anything was counted: Prometheus takes the first value of a series for
+    where it began, and would miss the first transfer over a link.
+
+    :param labels: the values of each label; None: the partners
+    """
+
+    def read_all(status: Status) -> Samples:
+        partners = [
+            site for (site,), its in of_peers('partner')(status) if its
+        ]
+        known = itertools.product(*(its or partners for its in labels))
+        yield from (dict.fromkeys(known, 0) | dict(read(status))).items()
+
+    return read_all
 
 
 def health(status: Status) -> Samples:

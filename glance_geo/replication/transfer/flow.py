@@ -19,7 +19,7 @@ NODE = ''
 _PAYLOAD = 0.95
 # Who waits for a link does so again and again.
 _HELD_UP_SECONDS = 5.0
-_FAILURES: dict[type[errors.GeoError], str] = {
+FAILURES: dict[type[errors.GeoError], str] = {
     errors.Unreachable: 'unreachable',
     errors.PeerRefused: 'refused',
     errors.PeerMisbehaved: 'wrong',
@@ -200,7 +200,7 @@ class Flow:
         why = next(
             (
                 text
-                for kind, text in _FAILURES.items()
+                for kind, text in FAILURES.items()
                 if isinstance(error, kind)
             ),
             None,
