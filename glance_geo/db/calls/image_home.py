@@ -56,7 +56,7 @@ class HomeClaims:
         self._node_agent = node_agent
         self._update = update
 
-    def check(self, record: Record, claimed: list[str]) -> None:
+    def check(self, record: Record) -> None:
         """Let bits be put at this site only once it is the image's home.
 
         :raises _HomeElsewhere: another site must agree first
@@ -65,19 +65,18 @@ class HomeClaims:
         home = values.get('home')
         if (
             home not in (None, self._site)
-            and not claimed
             and (values.get('data') or {}).get('status') == 'queued'
         ):
             raise _HomeElsewhere(home)
 
-    def check_lock(self, record: Record, claimed: list[str]) -> None:
+    def check_lock(self, record: Record) -> None:
         """Let an import lock an image here, unless its bits are on their way
         at another site: staged there, nobody else can import them.
 
         :raises InvalidImageStatusTransition: (409) naming that site
         :raises _HomeElsewhere: see ``check``
         """
-        self.check(record, claimed)
+        self.check(record)
         values = shown(record)
         home = values.get('home')
         status = (values.get('data') or {}).get('status')
@@ -88,18 +87,16 @@ class HomeClaims:
             )
 
     def update(
-        self,
-        image_id: str,
-        change: Callable[[Any, list[str]], Any],
-        whole: bool = False,
+        self, image_id: str, change: Callable[[Any], Any], whole: bool = False
     ) -> Any:
         """Update an image; where its home must agree first, ask it to.
 
         :param whole: the caller writes all that it has read of the image
         :raises InvalidImageStatusTransition: (409) the home is cut off; or it
-            had changes of which the caller knows nothing
+            had changes of which the caller knows nothing; or another site
+            asked for the image at the same time
         """
-        claimed: list[str] = []
+        claimed = False
         known: dict[str, Any] = {}
 
         def read(present: Any) -> Any:
@@ -111,12 +108,30 @@ class HomeClaims:
                     f'image, and try again.'
                 )
             known.update(seen)
-            return change(present, claimed)
+            return change(present)
 
         try:
             return self._update(image_id, read)
         except _HomeElsewhere as elsewhere:
             home = elsewhere.args[0]
+        self._claim(image_id, home)
+        claimed = True
+        try:
+            return self._update(image_id, read)
+        except _HomeElsewhere as elsewhere:
+            # Until this write the image is queued, so the agent hands it to
+            # any site that asks.
+            raise exception.InvalidImageStatusTransition(
+                f'Site {elsewhere.args[0]} began to give image {image_id} its '
+                f'data at the same time as site {self._site}: look at the '
+                f'image, and try again if it is still queued.'
+            ) from None
+
+    def _claim(self, image_id: str, home: str) -> None:
+        """Have an image's home hand it over to this site.
+
+        :raises InvalidImageStatusTransition: (409) it does not
+        """
         try:
             self._node_agent.claim_home(image_id)
         except (errors.HomeUnreachable, errors.PeerRefused) as error:
@@ -132,5 +147,3 @@ class HomeClaims:
                 f'{self._site}, and {says}. Upload at {home}, or try '
                 f'again later.'
             ) from error
-        claimed.append(home)
-        return self._update(image_id, read)

@@ -32,10 +32,10 @@ class ImagePropertyCalls(Calls):
     def image_set_property_atomic(self, image_id, name, value):
         _check_settable(name)
 
-        def change(present: Any, claimed: list[str]) -> dict[str, Any]:
+        def change(present: Any) -> dict[str, Any]:
             if present is None:
                 raise not_found(image_id)
-            self._home.check_lock(present, claimed)
+            self._home.check_lock(present)
             field = self._field(name)
             current = shown(present).get(field)
             if current is not None and not current['removed']:

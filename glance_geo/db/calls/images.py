@@ -154,10 +154,10 @@ class ImageCalls(Calls):
         binds = from_state == 'queued' and wanted.get('status') in BINDING
         site = self._records.site
 
-        def change(present: Any, claimed: list[str]) -> dict[str, Any]:
+        def change(present: Any) -> dict[str, Any]:
             record = self._access.checked(context, image_id, present)
             if binds:
-                self._home.check(record, claimed)
+                self._home.check(record)
             current = shown(record)
             columns = image_fields.image_columns(image_id, current)
             check_mutable(context, columns)
