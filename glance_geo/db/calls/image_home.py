@@ -69,6 +69,21 @@ class HomeClaims:
         ):
             raise _HomeElsewhere(home)
 
+    def check_unfilled(self, record: Record) -> None:
+        """Let a caller that has read a queued image bind it, unless another
+        site has begun to since.
+
+        :raises InvalidImageStatusTransition: naming that site
+        """
+        values = shown(record)
+        home = values.get('home')
+        status = (values.get('data') or {}).get('status')
+        if home not in (None, self._site) and status in BINDING:
+            raise exception.InvalidImageStatusTransition(
+                f'Image {record.id} is {status} at site {home}, and site '
+                f'{self._site} heard of it only now: it takes no other data.'
+            )
+
     def check_lock(self, record: Record) -> None:
         """Let an import lock an image here, unless its bits are on their way
         at another site: staged there, nobody else can import them.
@@ -143,7 +158,7 @@ class HomeClaims:
             )
             raise exception.InvalidImageStatusTransition(
                 f'Image {image_id} was created at site {home}, which must '
-                f'agree before its data is uploaded at site '
-                f'{self._site}, and {says}. Upload at {home}, or try '
+                f'agree before it is given data at site '
+                f'{self._site}, and {says}. Do it at {home}, or try '
                 f'again later.'
             ) from error

@@ -151,13 +151,17 @@ class ImageCalls(Calls):
         check_values(values, bool(values.get('status')))
         wanted = column_values(values)
         wanted['updated_at'] = now_us()
-        binds = from_state == 'queued' and wanted.get('status') in BINDING
+        # Glance names no state to come from when a user adds a location.
+        was = from_state or reading.status
+        binds = was == 'queued' and wanted.get('status') in BINDING
         site = self._records.site
 
         def change(present: Any) -> dict[str, Any]:
             record = self._access.checked(context, image_id, present)
             if binds:
                 self._home.check(record)
+            if binds and not from_state:
+                self._home.check_unfilled(record)
             current = shown(record)
             columns = image_fields.image_columns(image_id, current)
             check_mutable(context, columns)

@@ -49,6 +49,11 @@ class Reading:
         # The caller is not told the id of a location that it has added.
         self._locations = None if None in by_id else by_id
 
+    @property
+    def status(self) -> str | None:
+        """The status that the caller knows."""
+        return self._columns.get('status')
+
     def changed(self, columns: Mapping[str, Any]) -> dict[str, Any]:
         """Return those of some columns that the caller has changed."""
         return {
