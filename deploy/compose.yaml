@@ -7,7 +7,9 @@ x-container: &container
     context: ..
     dockerfile: deploy/container/Containerfile
   init: true
-  tmpfs: /run/glance-geo:mode=1777
+  # Debian reserves this number for glance. A mode would not do: runc gives the
+  # mount that of the folder in the image.
+  tmpfs: /run/glance-geo:uid=64062,gid=64062
   restart: on-failure
 
 x-site: &site
@@ -18,7 +20,7 @@ x-site: &site
     keystone:
       condition: service_healthy
   healthcheck:
-    test: curl -fs http://127.0.0.1:9292/healthcheck
+    test: test -S /run/glance-geo/agent.sock && curl -fs http://127.0.0.1:9292/healthcheck
     interval: 5s
     start_period: 5m
 

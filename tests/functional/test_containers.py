@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The container file and the compose file, carried out without an engine."""
+"""The container file and the compose file: under Docker where that runs, and
+carried out without an engine."""
 
+import functools
+import os
 import shlex
 import subprocess
 import time
@@ -9,9 +12,22 @@ import pytest
 import yaml
 
 from tests.support import documents, machines
+from tests.support.labs import wait
 
 DEPLOY = documents.ROOT / 'deploy'
 EXEC = 'docker compose exec '
+
+
+def typed():
+    """Return the service and the command of each ``exec`` in the guide."""
+    found = [
+        line.removeprefix(EXEC).split(maxsplit=1)
+        for block in documents.blocks(documents.CHAPTERS / 'containers.rst')
+        for line in block.text.splitlines()
+        if line.startswith(EXEC)
+    ]
+    assert found
+    return found
 
 
 def instructions():
@@ -89,13 +105,6 @@ def test_the_compose_files_sites_share_an_image(tmp_path):
     (tmp_path / 'hosts').write_text(
         ''.join(f'192.0.2.{n} {name}\n' for name, n in numbers.items())
     )
-    typed = [
-        line.removeprefix(EXEC).split(maxsplit=1)
-        for block in documents.blocks(documents.CHAPTERS / 'containers.rst')
-        for line in block.text.splitlines()
-        if line.startswith(EXEC)
-    ]
-    assert typed
     with machines.Network() as network:
         image, running = build(network, tmp_path / 'image'), {}
         for name, service in compose['services'].items():
@@ -108,7 +117,43 @@ def test_the_compose_files_sites_share_an_image(tmp_path):
                 [*arguments(service, image, tmp_path)],
             )
             soon(running[name], service['healthcheck']['test'])
-        for name, command in typed:
+        for name, command in typed():
             soon(running[name], command)
         running['nantes'].run('kill -9 $(pgrep -f "bin/glance-geo-agen[t]")')
         assert running['nantes'].process.wait(300) == 1
+
+
+def succeeds(line):
+    """Run a line in the folder of the compose file, as a project that no
+    reader of the guide has."""
+    environment = {**os.environ, 'COMPOSE_PROJECT_NAME': 'glance-geo-test'}
+    done = subprocess.run(
+        line, shell=True, cwd=DEPLOY, env=environment, stdin=subprocess.DEVNULL
+    )
+    return not done.returncode
+
+
+def has_restarted(service, times):
+    return succeeds(
+        f'test {times} = $(docker inspect --format {{{{.RestartCount}}}} '
+        f'$(docker compose ps --quiet {service}))'
+    )
+
+
+@pytest.mark.long
+def test_docker_runs_the_compose_file():
+    if not succeeds('docker compose ls'):
+        pytest.skip('needs a Docker engine, and docker compose')
+    try:
+        assert succeeds('docker compose up --build --wait')
+        for name, command in typed():
+            wait(functools.partial(succeeds, f'{EXEC} {name} {command}'), 120)
+        assert all(has_restarted(name, 0) for name, _ in typed())
+        succeeds(f'{EXEC} rennes pkill -9 -f bin/glance-geo-agent')
+        wait(lambda: has_restarted('rennes', 1), 120)
+        assert succeeds('docker compose up --wait')
+        for name, command in typed()[1:]:
+            wait(functools.partial(succeeds, f'{EXEC} {name} {command}'), 120)
+    finally:
+        succeeds('docker compose logs --tail 30')
+        assert succeeds('docker compose down --volumes')
