@@ -52,7 +52,8 @@ DIFFERENCES = {
         _LOOKS_INTO_FILES,
     ),
 }
-if metadata.version('glance').startswith('30.'):
+# Up to Glance 32, these tests run under eventlet.
+if int(metadata.version('glance').partition('.')[0]) <= 32:
     DIFFERENCES['test_cache_image_queue_delete'] = (
         'counts on the image not being cached yet four requests later; the '
         'green thread that caches it needs fewer turns than on SQL'
