@@ -4,12 +4,12 @@
 Only the address, the user and paths of a sample are replaced.
 """
 
-import importlib.util
 import os
 import shutil
 import signal
 import subprocess
 import sys
+from importlib import metadata
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -106,7 +106,7 @@ def mod_wsgi(folder, address):
 
 
 def eventlet(folder, address):
-    if importlib.util.find_spec('glance.cmd.api') is None:
+    if int(metadata.version('glance').partition('.')[0]) >= 33:
         pytest.skip('Glance 33 and later have no server of their own')
     host, port = address.split(':')
     sample = (_ETC / 'eventlet/glance-api.conf').read_text()
