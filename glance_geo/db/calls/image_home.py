@@ -56,17 +56,22 @@ class HomeClaims:
         self._node_agent = node_agent
         self._update = update
 
+    def _elsewhere(self, record: Record) -> tuple[str | None, str | None]:
+        """Return an image's home and the state of its data there; None for
+        both unless that is another site."""
+        values = shown(record)
+        home = values.get('home')
+        if home in (None, self._site):
+            return None, None
+        return home, (values.get('data') or {}).get('status')
+
     def check(self, record: Record) -> None:
         """Let bits be put at this site only once it is the image's home.
 
         :raises _HomeElsewhere: another site must agree first
         """
-        values = shown(record)
-        home = values.get('home')
-        if (
-            home not in (None, self._site)
-            and (values.get('data') or {}).get('status') == 'queued'
-        ):
+        home, status = self._elsewhere(record)
+        if status == 'queued':
             raise _HomeElsewhere(home)
 
     def check_unfilled(self, record: Record) -> None:
@@ -75,10 +80,8 @@ class HomeClaims:
 
         :raises InvalidImageStatusTransition: naming that site
         """
-        values = shown(record)
-        home = values.get('home')
-        status = (values.get('data') or {}).get('status')
-        if home not in (None, self._site) and status in BINDING:
+        home, status = self._elsewhere(record)
+        if status in BINDING:
             raise exception.InvalidImageStatusTransition(
                 f'Image {record.id} is {status} at site {home}, and site '
                 f'{self._site} heard of it only now: it takes no other data.'
@@ -92,10 +95,8 @@ class HomeClaims:
         :raises _HomeElsewhere: see ``check``
         """
         self.check(record)
-        values = shown(record)
-        home = values.get('home')
-        status = (values.get('data') or {}).get('status')
-        if home not in (None, self._site) and status in FILLING:
+        home, status = self._elsewhere(record)
+        if status in FILLING:
             raise exception.InvalidImageStatusTransition(
                 f'Image {record.id} is {status} at site {home}, which has its '
                 f'data: import it there. Or delete it, and create it anew.'
