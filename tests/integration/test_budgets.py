@@ -104,7 +104,8 @@ def test_p6_a_tiny_limit_holds_no_worker_that_others_need(sites, seen):
             == 10
         )
     )
-    assert paris.serving.state()['lanes']['bits']['running'] == 0
+    # Each of them has a worker for a moment, whenever it may send a little.
+    wait(lambda: paris.serving.state()['lanes']['bits']['running'] == 0)
     assert read(nantes, manifest) == data
     peer.close()
 

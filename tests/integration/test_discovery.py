@@ -118,23 +118,36 @@ def test_a_site_of_the_release_before_says_no_address_and_stays_as_it_is(make):
     assert not old.agent.peers
 
 
+def test_a_peer_that_is_dropped_while_it_answers_is_out_of_reach(make):
+    paris = make('paris')
+    peer = make('rennes').client('paris', paris.port)
+
+    def check(answer):
+        """As when another thread comes between the lines of ``ssl``."""
+        socket = answer.extensions['network_stream'].get_extra_info('socket')
+        peer.close()
+        socket._sslobj.getpeercert()
+
+    peer._check = check
+    with pytest.raises(errors.Unreachable, match='no peer any more'):
+        peer.hint()
+
+
 def test_p7_a_wrong_address_reaches_nobody_in_the_name_of_a_site(make):
     """Where the record of a site says that it is where another one is."""
     paris = make('paris')
     rennes, lyon = make('rennes', paris), make('lyon', paris)
-    lyon.agent.contacts.standing._address = lambda: Address(
-        '127.0.0.1', paris.port
-    )
+    # It says so when it calls, too: that would count for more than its record.
+    lyon.port = paris.port
     lyon.agent.contacts.standing.announce()
     lets_in(paris, 'rennes', 'lyon')
-    wait(
-        lambda: (
-            'lyon' in rennes.agent.peers
-            and rennes.agent.syncs['lyon'].reachable is False
-        )
-    )
-    assert 'is site paris, not lyon' in rennes.agent.syncs['lyon'].error
-    assert rennes.agent.syncs['paris'].reachable
+
+    def is_refused():
+        sync = rennes.agent.syncs.get('lyon')
+        return sync and 'is site paris, not lyon' in (sync.error or '')
+
+    wait(is_refused)
+    wait(knows(rennes, 'paris'))
     # What ``peers`` says wins: paris itself is asked where that has it.
     assert rennes.agent.peers['paris'].address == f'127.0.0.1:{paris.port}'
 

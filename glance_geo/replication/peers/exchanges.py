@@ -160,7 +160,9 @@ class Exchanges:
                     self.last_error = None
                 yield answer
                 self._tell(path, answer, time.monotonic() - began)
-        except RuntimeError as error:
+        except (RuntimeError, ValueError, AttributeError) as error:
+            # httpx raises the first once it is closed; ssl the others, where
+            # another thread has closed the socket that this one uses.
             if not http.is_closed:
                 raise
             raise errors.Unreachable(
