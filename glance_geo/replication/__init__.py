@@ -6,6 +6,7 @@
   keeps them
 - ``status``: how it fares; ``monitoring``: the same for Prometheus, load
   balancers and browsers
+- ``twins``: finds another agent that runs under this site's name
 - ``nodes``: this node among those of its site; ``site_work``: what the one
   that leads does
 - ``worker``: what is done again and again; ``worker_pool``: by threads that

@@ -13,7 +13,6 @@ from glance_geo.replication.keys.certificates import Certificate
 from glance_geo.replication.nodes import (
     Alone,
     Presence,
-    check_alone,
     check_certificate,
     own_nodes,
     reaching_all,
@@ -22,6 +21,7 @@ from glance_geo.replication.peers.client import PeerClient
 from glance_geo.replication.peers.nodes import Connect, NodeClients
 from glance_geo.replication.sync.admission import Admission
 from glance_geo.replication.sync.standing import Standing
+from glance_geo.replication.twins import Twins
 from glance_geo.replication.worker import Worker
 
 
@@ -36,6 +36,7 @@ class Contacts:
     :param changed: called when another node leads, stops or comes
     :ivar admission: says which sites are let in
     :ivar connect: reaches a site by any of its nodes
+    :ivar twins: finds agents that must not run; None: it is not looked for
     :ivar presence: this node among those of its site
     :ivar nodes: clients of single nodes
     :ivar led: the site's records, which change here while this node leads
@@ -59,11 +60,12 @@ class Contacts:
         self.admission.expect((peer.site, peer.host) for peer in peers)
         for peer in peers:
             peer.others = functools.partial(self.admission.reached, peer.site)
-        check = (
-            functools.partial(check_alone, log, site, self.node, connect)
+        self.twins = (
+            Twins(log, site, self.node, connect)
             if shared is None and connect is not None
-            else lambda address: None
+            else None
         )
+        check = self.twins.check if self.twins else lambda address: None
         self.presence = Presence(
             shared or Alone(self.node, check), address, changed
         )

@@ -74,6 +74,8 @@ class SiteExchange:
             digests=self.digests,
             attested=self.attested,
         )
+        if contacts.twins is not None:
+            contacts.twins.answering = self.syncs.answering
         self.discovery = (
             None
             if contacts.connect is None

@@ -7,12 +7,10 @@ from collections.abc import Callable, Mapping
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.nodes import Node, SiteNodes
-from glance_geo.core.interfaces.records import RecordLog
 from glance_geo.core.topology import Address, NodeName, node_name
 from glance_geo.replication.keys.certificates import Certificate
 from glance_geo.replication.peers.client import PeerClient
 from glance_geo.replication.peers.nodes import Connect
-from glance_geo.replication.sync import membership
 from glance_geo.replication.sync.admission import Admission
 from glance_geo.replication.worker import Worker
 
@@ -57,56 +55,6 @@ class Alone:
 
     def leave(self) -> None:
         pass
-
-
-def check_alone(
-    log: RecordLog,
-    site: str,
-    node: NodeName,
-    connect: Connect,
-    own: Address | None,
-) -> None:
-    """Check that this is the only agent that may run, by the site's record.
-
-    :param own: where this node is reached
-    :raises ConfigurationInvalid: another one does; the text says what to do
-    """
-    for name, address in membership.nodes_of(
-        log.get('site', site), site
-    ).items():
-        if address in (None, own):
-            continue
-        if not _answers(connect, site, name, address):
-            continue  # it was renamed, or moved here
-        if name == node:
-            raise errors.ConfigurationInvalid(
-                f'[glance_geo] node_name: an agent of node {node} runs '
-                f'already, at {address}: give each node of a site a name of '
-                f'its own, and a certificate for it ("glance-geo site init '
-                f'--node")'
-            )
-        raise errors.ConfigurationInvalid(
-            f'site {site} runs on node {name} already, at {address}, and '
-            f'[glance_geo] metadata_backend of this node {node} is a file of '
-            f'its own: nodes of one site need a Redis, Riak or CockroachDB '
-            f'that they share. "glance-geo metadata migrate" moves what is at '
-            f'{name} there; then set metadata_backend at both. A site of its '
-            f'own needs another site_name'
-        )
-
-
-def _answers(
-    connect: Connect, site: str, node: NodeName, address: Address
-) -> bool:
-    peer = connect(site, address)
-    peer.node = node
-    try:
-        peer.standing()
-    except errors.GeoError:
-        return False
-    finally:
-        peer.close()
-    return True
 
 
 class Presence:

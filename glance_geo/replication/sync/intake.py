@@ -2,8 +2,9 @@
 """Taking in records that a peer sends: checked, and counted as seen only if
 they came and were stored."""
 
+import contextlib
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import RecordLog
@@ -33,18 +34,34 @@ def validate(record: Record) -> None:
     validation.revocation(record, time.time_ns() // 1000)
 
 
+def read_one(encoded: bytes, key: str) -> Record:
+    """Return the one record that a peer was asked for.
+
+    :raises PeerMisbehaved: it is another one, or none that can be meant
+    """
+    with _of_a_peer():
+        record = codec.decode(encoded)
+        if record.key != key:
+            raise errors.RecordInvalid(f'it is not {key}')
+        validate(record)
+    return record
+
+
 def take_one(log: RecordLog, encoded: bytes, key: str) -> bool:
     """Take in the one record that a peer was asked for.
 
     :returns: whether anything here changed
     :raises PeerMisbehaved: it is another one, or none that can be meant
     """
+    with _of_a_peer():
+        return log.absorb(read_one(encoded, key))
+
+
+@contextlib.contextmanager
+def _of_a_peer() -> Iterator[None]:
+    """Blame the peer for a record that is of no use, within."""
     try:
-        record = codec.decode(encoded)
-        if record.key != key:
-            raise errors.RecordInvalid(f'it is not {key}')
-        validate(record)
-        return log.absorb(record)
+        yield
     except (
         errors.RecordCorrupt,
         errors.RecordTooNew,

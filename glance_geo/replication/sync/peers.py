@@ -343,6 +343,14 @@ class PeerSyncs(Mapping[str, PeerSync]):
         """
         return membership.members(self._log, {*self, self._site})
 
+    def answering(self) -> list[PeerClient]:
+        """Return the peers that answered when they were asked last."""
+        return [
+            sync.peer
+            for sync in self.values()
+            if sync.reachable and not sync.is_silent
+        ]
+
     def ask(self, site: str) -> Latest | None:
         """Ask a site what it wrote last; None if it can't be asked."""
         sync = self.get(site)
