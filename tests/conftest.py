@@ -20,9 +20,16 @@ from tests.support import kubo, preloaded, seeds  # noqa: E402
 apart.become_apart()
 # So do the other workers that run tests at once (pytest-xdist).
 if worker := os.environ.get('PYTEST_XDIST_WORKER'):
-    share = len(planning.PORTS) // int(os.environ['PYTEST_XDIST_WORKER_COUNT'])
-    mine = planning.PORTS[int(worker.removeprefix('gw')) * share :][:share]
+    number = int(worker.removeprefix('gw'))
+    workers = int(os.environ['PYTEST_XDIST_WORKER_COUNT'])
+    share = len(planning.PORTS) // workers
+    mine = planning.PORTS[number * share :][:share]
     os.environ[planning.PORTS_VARIABLE] = f'{mine[0]}-{mine[-1]}'
+    # Cores of its own, too: the dozen processes of one test would starve the
+    # other worker's, and threads that pass the interpreter's lock from one
+    # busy core to another take twice as long.
+    cores = sorted(os.sched_getaffinity(0))
+    os.sched_setaffinity(0, cores[number::workers] or cores)
 
 processes.popen = preloaded.start
 

@@ -7,7 +7,8 @@ from tests.support.labs import Client, Lab, Stores
 SITES = ('paris', 'rennes', 'nantes')
 
 
-@pytest.fixture(scope='session')
+# Not for the session: idle agents would slow all tests that follow.
+@pytest.fixture(scope='package')
 def lab(tmp_path_factory):
     made = Lab(tmp_path_factory.mktemp('lab') / 'lab')
     made.up(
@@ -22,7 +23,7 @@ def lab(tmp_path_factory):
     made.down()
 
 
-@pytest.fixture(scope='session')
+@pytest.fixture(scope='package')
 def shared_keystone_lab(tmp_path_factory):
     made = Lab(tmp_path_factory.mktemp('keystone-lab') / 'lab')
     made.up(SITES, keystone='per-site')

@@ -3,7 +3,6 @@
 evicting, which never takes a copy that is needed (P8)."""
 
 import json
-import time
 from concurrent import futures
 from types import SimpleNamespace
 
@@ -31,8 +30,7 @@ def run(monkeypatch):
 
 
 def wait(condition):
-    """Ask seldom: commands take their time from the agents' threads."""
-    agents.wait(lambda: condition() or time.sleep(0.2), 120)
+    agents.wait(condition, 120)
 
 
 def agent_of(site):

@@ -2,7 +2,6 @@
 """Sites with agents in this process, which reach each other over TLS."""
 
 import functools
-import time
 
 import pytest
 from geolab import uploads
@@ -21,15 +20,16 @@ from glance_geo.replication.sync import admission
 from glance_geo.replication.sync.peers import Intervals
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader
+from tests.support.polling import poll
 
 IMAGE = '11111111-2222-3333-4444-555555555555'
+# All agents of a test share one interpreter's lock. At five exchanges a second
+# they had two thirds of it while nothing was new; hints make news prompt.
+_INTERVALS = Intervals(sync=1.0, tombstones=1.0, silence=0.2)
 
 
-def wait(condition, seconds=20):
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, 'not in time'
-        time.sleep(0.01)
+def wait(condition, seconds=60):
+    assert poll(condition, seconds, 0.01), 'not in time'
 
 
 class Site:
@@ -73,7 +73,7 @@ class Site:
             self.records,
             self.store,
             [self.client(peer.name, peer.port) for peer in peers],
-            Intervals(sync=0.2, tombstones=0.2, silence=0.2),
+            _INTERVALS,
             HoldingRules(collect_interval=3600, trash_days=0),
             address=self.address,
             connect=(

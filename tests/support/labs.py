@@ -4,7 +4,6 @@
 import json
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import httpx
@@ -20,17 +19,14 @@ from geolab.processes import LabError  # noqa: E402, F401
 from glance_geo.operations import stores  # noqa: E402
 from glance_geo.replication.peers.local import LocalAgent  # noqa: E402
 from glance_geo.store.chunks.chunkstore import ChunkStore  # noqa: E402
+from tests.support.polling import poll  # noqa: E402
 
 
 def wait(condition, seconds=30, what='not in time'):
     """Return the condition's first true value."""
-    deadline = time.monotonic() + seconds
-    while True:
-        value = condition()
-        if value:
-            return value
-        assert time.monotonic() < deadline, what
-        time.sleep(0.05)
+    value = poll(condition, seconds, 0.05)
+    assert value, what
+    return value
 
 
 class Client:

@@ -8,10 +8,11 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 from pathlib import Path
 
 import redis
+
+from tests.support.polling import poll
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / 'tools'))
 
@@ -35,14 +36,10 @@ def until(true, seconds=30, what='condition'):
 
     :raises TimeoutError: it did not in time
     """
-    deadline = time.monotonic() + seconds
-    while True:
-        found = true()
-        if found:
-            return found
-        if time.monotonic() > deadline:
-            raise TimeoutError(what)
-        time.sleep(0.02)
+    found = poll(true, seconds, 0.02)
+    if not found:
+        raise TimeoutError(what)
+    return found
 
 
 class RedisServer:
