@@ -257,6 +257,9 @@ class Round:
         self.killed.add(node.name)
         node.kill()
 
+    def broke(self):
+        """Connections broke; bytes on links are not counted here."""
+
     @property
     def is_moving(self):
         """Whether clients still work."""

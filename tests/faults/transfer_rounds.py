@@ -152,16 +152,19 @@ class Round:
         return self.rng.uniform(0.05, most)
 
     def kill(self, node):
-        """Kill an agent. What had crossed its links and was not durable yet
-        comes again; how much that is depends on the machine's load."""
         self.killed.add(node.name)
         node.kill()
-        if node.site in READERS:
+        self.broke()
+
+    def broke(self):
+        """Connections broke. What had crossed a link and was not durable yet
+        may come again; how much that is depends on the machine's load."""
+        for name in READERS:
             durable = sum(
-                node.store.view([image.id], image.manifest).held()[2]
-                for image in (self.image, self.kept)
+                self.sites[name].store.view([its.id], its.manifest).held()[2]
+                for its in (self.image, self.kept)
             )
-            self._lost[node.site] = max(0, self._came(node.site) - durable)
+            self._lost[name] = max(0, self._came(name) - durable)
 
     @property
     def is_moving(self):
