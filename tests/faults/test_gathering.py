@@ -78,10 +78,13 @@ class Node:
         return found
 
 
+# Pages are split once, or again and again; the disk is full at one write in
+# so many.
+_SOME, _ALL = [(8, 3), (1, 59)], [(8, 1), (1, 7)]
+
+
 @pytest.mark.parametrize('restarts', variants((False, True), (True,)))
-@pytest.mark.parametrize(
-    'split, step', [(8, 1), (1, 7)], ids=['once', 'and again']
-)
+@pytest.mark.parametrize('split, step', variants(_SOME + _ALL, _SOME))
 def test_p9_a_disk_that_is_full_at_any_write_loses_no_holding(
     monkeypatch, restarts, split, step
 ):

@@ -127,6 +127,7 @@ def test_p3_glance_with_other_files_serves_its_own_site(tmp_path, machine):
         assert set(warned) <= {pid for pid, _ in workers}
 
 
+@pytest.mark.long
 def test_a_lab_reads_nothing_of_the_machines_site(tmp_path, machine):
     poison(machine)
     poison(tmp_path / '.glance')

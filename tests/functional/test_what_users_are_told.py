@@ -132,16 +132,19 @@ class Poisoned(OnGeo, functional.SynchronousAPIBase):
     __test__ = False
     metadata_engine = 'memory'
     targets = ()
+    step = 1
+    """Each error is thrown under one request in so many."""
 
     def runTest(self):
         self.start_server(enable_cache=False)
         self.answers = []
         images = None
-        for error in poisoned():
+        for number, error in enumerate(poisoned()):
             # Where all of the metadata fails, nothing changes.
             if images is None or self.targets is BITS:
                 images = self.make('file'), self.make(), self.make('stage')
-            for request in self.requests(*images):
+            requests = self.requests(*images)
+            for request in requests[number % self.step :: self.step]:
                 with failing(error, self.targets):
                     self.ask(error, request)
 
@@ -190,15 +193,21 @@ class Poisoned(OnGeo, functional.SynchronousAPIBase):
 
 
 @pytest.mark.parametrize(
-    'targets, requests',
-    [(METADATA, of_metadata), (BITS, of_bits)],
-    ids=['metadata', 'bits'],
+    'targets, requests, step',
+    [
+        pytest.param(METADATA, of_metadata, 4, id='some of metadata'),
+        pytest.param(
+            METADATA, of_metadata, 1, id='metadata', marks=pytest.mark.long
+        ),
+        pytest.param(BITS, of_bits, 1, id='bits'),
+    ],
 )
 def test_p7_users_are_told_nothing_of_an_errors_own_text(
-    glance_work_folder, monkeypatch, targets, requests
+    glance_work_folder, monkeypatch, targets, requests, step
 ):
     monkeypatch.chdir(glance_work_folder)
     monkeypatch.setattr(Poisoned, 'targets', targets)
+    monkeypatch.setattr(Poisoned, 'step', step)
     monkeypatch.setattr(
         Poisoned, 'requests', staticmethod(requests), raising=False
     )

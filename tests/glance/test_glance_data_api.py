@@ -7,7 +7,8 @@ functions that choose and reset the data API are ours.
 
 Redis behind Sentinel, and as a Cluster, are long: they run the scripts that
 Redis alone runs, and what is theirs, finding the server and keeping a site's
-keys in one slot, shows in the conformance tests of engines.
+keys in one slot, shows in the conformance tests of engines. So is the engine
+in memory, on which the histories and most unit tests run.
 """
 
 import tempfile
@@ -44,7 +45,7 @@ ENGINES = {
     'Riak': 'riak',
 }
 
-LONG = ('redis-sentinel', 'redis-cluster')
+LONG = ('memory', 'redis-sentinel', 'redis-cluster')
 
 CLASSES = {
     'Driver': (base.TestDriver, base.DriverTests),

@@ -26,7 +26,7 @@ def _hold(family, seeds):
 @pytest.mark.parametrize('family', history.FAMILIES)
 def test_p4_nothing_acknowledged_is_lost(family):
     """The same ones each time; the long test goes on with others."""
-    _hold(family, range(10))
+    _hold(family, range(4))
 
 
 @pytest.mark.long

@@ -34,6 +34,7 @@ from tests.hostile.greedy import (
     unbounded,
 )
 from tests.support.large_records import import_lock, member
+from tests.support.tiers import variants
 
 MIB = limits.MIB
 
@@ -512,7 +513,7 @@ def _one_greedy_day(seed, steps):
             )
 
 
-@pytest.mark.parametrize('seed', range(3))
+@pytest.mark.parametrize('seed', variants(range(3), [1]))
 def test_p4_a_greedy_day(seed):
     _one_greedy_day(seed, 40)
 

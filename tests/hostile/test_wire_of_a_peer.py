@@ -29,7 +29,7 @@ from tests.hostile.members import OWN, exchange, is_well
 from tests.support.agents import IMAGE, data_of, read
 
 LOG = logging.getLogger(__name__)
-SOME = pytest.param(0.025, id='some')
+SOME = pytest.param(0.01, id='some')
 ALL = pytest.param(1, id='all', marks=pytest.mark.long)
 _AT_ONCE = 1000
 

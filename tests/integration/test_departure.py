@@ -19,6 +19,7 @@ from glance_geo.replication.sync import membership
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
 from tests.support.holdings import holdings_at
+from tests.support.tiers import variants
 
 authority = agents.authority  # a fixture
 DATA = data_of(1_500_000)
@@ -223,7 +224,7 @@ def test_a_site_may_stay_after_all(sites):
     rennes.agent.peers['paris'].keep(IMAGE, manifest)
 
 
-@pytest.mark.parametrize('release', ['this', 'before'])
+@pytest.mark.parametrize('release', variants(['this', 'before'], ['this']))
 def test_p8_many_images_are_promised_together(sites, monkeypatch, release):
     paris, rennes, nantes = sites
     monkeypatch.setattr(promises, 'MOST', 7)

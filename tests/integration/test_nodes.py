@@ -14,6 +14,7 @@ from glance_geo.replication.sync.membership import nodes_of
 from tests.support import agents, cockroach, engines
 from tests.support.nodes import RunningNode
 from tests.support.servers import until
+from tests.support.tiers import variants
 
 authority = agents.authority  # a fixture
 
@@ -115,7 +116,7 @@ def test_p3_the_loss_of_a_node_is_not_that_of_its_site(make, redis):
 
 # -- at an engine that all sites share ----------------------------------------
 @pytest.fixture(
-    params=['cockroachdb', 'riak', pytest.param('sql', marks=pytest.mark.long)]
+    params=variants(['cockroachdb', 'riak', 'sql'], ['cockroachdb'])
 )
 def shared(request, tmp_path):
     """The address of one, also beside Glance's own SQL."""

@@ -7,6 +7,8 @@ import pytest
 from studylib import scale, scenarios
 from studylib.releases import ReleaseAbsent
 
+from tests.support.tiers import variants
+
 
 @pytest.fixture(autouse=True)
 def quiet():
@@ -55,7 +57,7 @@ def check_outcome(name, sites):
 
 
 @pytest.mark.parametrize(
-    'name', ['cuts', 'nodes that stop', 'earlier releases']
+    'name', variants(['cuts', 'nodes that stop', 'earlier releases'], ['cuts'])
 )
 def test_p3_sites_agree_after_troubles(name):
     check_outcome(name, 6)
