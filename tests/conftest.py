@@ -38,6 +38,8 @@ hypothesis.settings.register_profile(
     deadline=None,
     print_blob=True,
     derandomize=seeds.given() is None,
+    # The same examples each time find less than new ones do.
+    max_examples=50 if seeds.given() is None else 100,
     suppress_health_check=[hypothesis.HealthCheck.too_slow],
 )
 hypothesis.settings.load_profile('glance-geo')

@@ -28,9 +28,6 @@ DISK_MIB = 512
 _DEADLINE = 120
 _PAUSE_SECONDS = 0.15
 _NONCE = '0' * 16
-# Images that one client makes at most: all wait until each is where it should
-# be.
-_MADE = 15
 
 
 class Sites(Cloud):
@@ -113,15 +110,17 @@ class Client(threading.Thread):
     """Somebody who makes images at one site, and changes, reads and deletes
     them, as that site's glance-api does.
 
+    :param most: how many images it makes
     :ivar turn: held while it does one thing
     :ivar images: what it was told
     :ivar errors: what went wrong where nothing should
     :ivar may_fail: the site can't take writes at times, and says so
     """
 
-    def __init__(self, node, rng, others):
+    def __init__(self, node, rng, others, most):
         super().__init__(daemon=True)
         self.node, self._rng, self._others = node, rng, others
+        self._most = most
         self.turn = threading.Lock()
         self.images, self.errors = [], []
         self.over = threading.Event()
@@ -145,7 +144,7 @@ class Client(threading.Thread):
     def _do_something(self):
         """P3: none of this needs another site."""
         own = self._live
-        may_make = len(self.images) < _MADE
+        may_make = len(self.images) < self._most
         if may_make and (len(own) < 3 or self._rng.random() < 0.4):
             self._create()
             return
@@ -229,12 +228,14 @@ class Round:
     """One round.
 
     :param seed: all but the machine's own time is made from it
+    :param most: images of one client; all wait until each is where it should
+        be
     :ivar killed: nodes whose agents were
     :ivar gone: sites that never come back
     :ivar clients: site -> who works there
     """
 
-    def __init__(self, sites, seed):
+    def __init__(self, sites, seed, most):
         self.sites, self.rng = sites, random.Random(seed)
         self.killed, self.gone = set(), set()
         self.cuts_links = self.fills_disks = False
@@ -246,6 +247,7 @@ class Round:
                 random.Random(self.rng.random()),
                 # All of them, once they are there.
                 _Values(self.clients),
+                most,
             )
         self._wrong = None
 

@@ -26,7 +26,7 @@ def _let_strike(kept, rng, rounds, fault):
     for number in range(rounds):
         seed = rng.getrandbits(32)
         print(f'Round {number + 1}, seed {seed}: {fault.__name__}')
-        Round(kept.get(), seed).run(fault)
+        Round(kept.get(), seed, 9 if rounds == 1 else 15).run(fault)
 
 
 @pytest.mark.parametrize('rounds', variants((1, 10), (1,)))

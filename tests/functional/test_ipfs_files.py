@@ -63,6 +63,7 @@ def test_ranges(here):
         assert read(node, cid, start, length) == data[start : start + length]
 
 
+@pytest.mark.long
 def test_a_large_image_has_nodes_between_and_memory_stays(lossy):
     import tracemalloc
 
@@ -136,6 +137,7 @@ def test_p2_each_removed_block_is_detected(lossy):
             assert read(node, cid, 0, 100) == data[:100]
 
 
+@pytest.mark.long
 def test_p2_every_leaf_in_turn(lossy):
     node = lossy.node(timeout=1.0)
     data = data_of(4 * MIB, 20)

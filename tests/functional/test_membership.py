@@ -106,6 +106,7 @@ def test_a_site_joins_and_leaves_by_commands(quiet):
         wait(lambda s=site: states(quiet, s)['lyon'] == 'retired', 60)
 
 
+@pytest.mark.long
 def test_who_may_not_join_reads_what_to_do(quiet):
     def refused(site, *arguments):
         """Return the one line with which a command ends."""

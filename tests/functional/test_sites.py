@@ -513,6 +513,7 @@ def test_deleting_frees_the_bits_at_every_site(lab, sites, store):
         assert freed[0]['bytes_freed'] > 2_900_000
 
 
+@pytest.mark.long
 def test_many_clients_at_once(lab, sites):
     """What Glance on SQLite does not survive (a third of calls fail)."""
     paris = sites[0]
@@ -552,6 +553,7 @@ def test_p5_a_patched_image_moves_little(lab, sites, geo_only):
     assert lab.bytes()['paris-rennes'] - before < 1_500_000
 
 
+@pytest.mark.long
 def test_p5_a_transfer_that_was_cut_off_resumes(lab, sites):
     paris, rennes, _ = sites
     data = data_of(50_000_000, 18)

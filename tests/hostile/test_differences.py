@@ -8,6 +8,7 @@ from glance_geo.replication.peers import wire
 from glance_geo.replication.peers.differences import frame
 from tests.support import agents
 from tests.support.agents import wait
+from tests.support.tiers import variants
 from tests.support.updates import UPDATED, Update, holders
 
 authority = agents.authority  # fixtures
@@ -21,7 +22,7 @@ FRAMES = {
 }
 
 
-@pytest.mark.parametrize('what', FRAMES)
+@pytest.mark.parametrize('what', variants(FRAMES, ['another chunk']))
 def test_p2_false_differences_are_refused(sites, monkeypatch, what):
     monkeypatch.setattr(wire, 'DIFFERENCES_BELOW', float('inf'))
     paris, rennes, nantes = sites

@@ -14,7 +14,6 @@ from glance_geo.replication.sync.membership import nodes_of
 from tests.support import agents, cockroach, engines
 from tests.support.nodes import RunningNode
 from tests.support.servers import until
-from tests.support.tiers import variants
 
 authority = agents.authority  # a fixture
 
@@ -115,9 +114,7 @@ def test_p3_the_loss_of_a_node_is_not_that_of_its_site(make, redis):
 
 
 # -- at an engine that all sites share ----------------------------------------
-@pytest.fixture(
-    params=variants(['cockroachdb', 'riak', 'sql'], ['cockroachdb'])
-)
+@pytest.fixture(params=['cockroachdb', 'riak', 'sql'])
 def shared(request, tmp_path):
     """The address of one, also beside Glance's own SQL."""
     if request.param != 'sql':
@@ -140,6 +137,7 @@ def nodes_of_paris(node):
     return nodes_of(node.records.get('site', 'paris'), 'paris')
 
 
+@pytest.mark.long
 def test_one_leads_where_sites_share_an_engine(make, shared):
     first, second, rennes = make(
         ('paris', 'a', shared), ('paris', 'b', shared), ('rennes', 'c', shared)

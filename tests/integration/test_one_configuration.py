@@ -96,7 +96,11 @@ def warnings(output):
 
 @pytest.mark.parametrize('reads', ['filter_reads', 'token_filter_reads'])
 @pytest.mark.parametrize(
-    'order', ['before glance', 'before asking', 'after asking']
+    'order',
+    tiers.variants(
+        ['before glance', 'before asking', 'after asking'],
+        ['before glance', 'after asking'],
+    ),
 )
 def test_another_reading_does_not_swap_the_data_api(
     run, tmp_path, reads, order

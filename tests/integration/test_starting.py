@@ -254,12 +254,24 @@ CAUSES = [
     (port_taken, ('agent',), 'listen .*in use'),
     (certificate_missing, ('agent',), 'cert_file.*"glance-geo site init"'),
 ]
+# Each cause with one program, and each program with one cause.
+EACH_TIME = {(cause, programs[0]) for cause, programs, _ in CAUSES} | {
+    next((cause, program) for cause, its, _ in CAUSES if program in its)
+    for _, programs, _ in CAUSES
+    for program in programs
+}
 
 
 @pytest.mark.parametrize(
     'cause, program, says',
     [
-        pytest.param(cause, program, says, id=f'{program}-{cause.__name__}')
+        pytest.param(
+            cause,
+            program,
+            says,
+            id=f'{program}-{cause.__name__}',
+            marks=() if (cause, program) in EACH_TIME else pytest.mark.long,
+        )
         for cause, programs, says in CAUSES
         for program in programs
     ],

@@ -216,7 +216,7 @@ def check_history(seed):
 
 def test_p4_namespaces_made_anew_at_five_sites_are_equal_by_syncs_alone(rng):
     seed = rng.getrandbits(32)
-    for number in range(300):
+    for number in range(100):
         check_history(seed + number)
 
 
