@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # make demo [IMAGE=path]   three sites on this machine, the main job
-# make test                every test; about fifty minutes on two cores
+# make test                every test; about 45 minutes on two cores
 # make long                what takes longer, and generated tests with new seeds;
 #                          hours
 # make bench [QUICK=1]     metadata against Glance's SQL, the geo store against
