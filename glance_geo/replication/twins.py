@@ -64,21 +64,24 @@ class Twins:
         """Yield the nodes of this site that answer at another address."""
         record = self._log.get('site', self._site)
         for name, address in membership.nodes_of(record, self._site).items():
-            # One that does not answer was renamed, or moved here.
-            if address and address != own and self._ask(name, address):
-                yield name, address
+            if address and address != own:
+                # One that does not answer was renamed, or moved here.
+                if self._ask(name, address) is not None:
+                    yield name, address
         if own is None or incarnation_order(self._log.incarnation) == 1:
             return
         peer = next(iter(self.answering()), None)
-        told = {} if peer is None else self._nodes_at(peer)
-        for name, address in told.items():
+        told = None if peer is None else self._nodes_at(peer)
+        for name, address in (told or {}).items():
             # A peer may tell an address that leads here: who answers there
             # has to say itself that it is there.
             if address and address != own:
-                if self._ask(name, address).get(name) == address:
+                if (self._ask(name, address) or {}).get(name) == address:
                     yield name, address
 
-    def _ask(self, name: NodeName, address: Address) -> membership.Nodes:
+    def _ask(
+        self, name: NodeName, address: Address
+    ) -> membership.Nodes | None:
         """Return this site's nodes as one of them has them; see
         ``_nodes_at``."""
         peer = self._connect(self._site, address)
@@ -88,11 +91,16 @@ class Twins:
         finally:
             peer.close()
 
-    def _nodes_at(self, peer: PeerClient) -> membership.Nodes:
-        """Return this site's nodes as another agent has them; none: it does
-        not say."""
+    def _nodes_at(self, peer: PeerClient) -> membership.Nodes | None:
+        """Return this site's nodes as another agent has them; none if its
+        record can't be read here, as a later release's; None: it does not
+        answer."""
         try:
-            record = intake.read_one(peer.standing(), f'site/{self._site}')
+            answer = peer.standing()
         except errors.GeoError:
+            return None
+        try:
+            record = intake.read_one(answer, f'site/{self._site}')
+        except errors.PeerMisbehaved:
             return {}
         return membership.nodes_of(record, self._site)

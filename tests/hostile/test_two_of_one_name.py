@@ -6,7 +6,7 @@ import types
 
 import pytest
 
-from glance_geo.core import health
+from glance_geo.core import errors, health
 from glance_geo.core.records import codec
 from glance_geo.core.topology import Address
 from glance_geo.db.engines.memory import MemoryEngine
@@ -108,3 +108,12 @@ def test_p7_a_peer_makes_no_site_take_itself_for_its_twin(begin):
     ]
     twins.check(lyon.address())
     assert asked == [Address('127.0.0.1', 1)]
+
+
+def test_p9_a_twin_is_one_whatever_its_record_is_like():
+    log = RecordStore(MemoryEngine(), 'lyon')
+    log.create('site', 'lyon', lambda _: {'site': {'address': '127.0.0.1:1'}})
+    twin = types.SimpleNamespace(standing=lambda: b'later', close=lambda: None)
+    twins = Twins(log, 'lyon', 'lyon/lyon', lambda site, address: twin)
+    with pytest.raises(errors.ConfigurationInvalid, match='runs already'):
+        twins.check(Address('127.0.0.1', 2))
