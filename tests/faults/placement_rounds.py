@@ -259,7 +259,7 @@ class Round:
         self.killed.add(node.name)
         node.kill()
 
-    def broke(self):
+    def broke(self, sites):
         """Connections broke; bytes on links are not counted here."""
 
     @property

@@ -154,12 +154,12 @@ class Round:
     def kill(self, node):
         self.killed.add(node.name)
         node.kill()
-        self.broke()
+        self.broke({node.site})
 
-    def broke(self):
-        """Connections broke. What had crossed a link and was not durable yet
-        may come again; how much that is depends on the machine's load."""
-        for name in READERS:
+    def broke(self, sites):
+        """The connections by which some sites ask broke. What had come and was
+        not durable yet may come again; how much depends on the load."""
+        for name in sites & {*READERS}:
             durable = sum(
                 self.sites[name].store.view([its.id], its.manifest).held()[2]
                 for its in (self.image, self.kept)

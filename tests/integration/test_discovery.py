@@ -147,6 +147,7 @@ def test_p7_a_wrong_address_reaches_nobody_in_the_name_of_a_site(make):
         return sync and 'is site paris, not lyon' in (sync.error or '')
 
     wait(is_refused)
+    wait(lambda: rennes.agent.syncs['lyon'].reachable is False)
     wait(knows(rennes, 'paris'))
     # What ``peers`` says wins: paris itself is asked where that has it.
     assert rennes.agent.peers['paris'].address == f'127.0.0.1:{paris.port}'

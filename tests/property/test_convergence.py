@@ -345,7 +345,7 @@ def facts(store):
                         yield (record.creation.nonce, field, dot)
 
 
-EXAMPLES = {'memory': 30, 'sqlite': 8, 'redis': 15}
+EXAMPLES = {'memory': 30, 'sqlite': 15, 'redis': 15}
 
 
 @pytest.mark.generated
