@@ -12,7 +12,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.interfaces.engine import Entry
 from glance_geo.core.records.resolution import shown
-from glance_geo.core.transfer import schedule
+from glance_geo.core.transfer import hedges
 from glance_geo.replication.keys import identity
 from glance_geo.replication.peers import wire
 from glance_geo.replication.peers.client import PeerClient
@@ -56,7 +56,7 @@ def test_p5_a_range_fetches_only_what_lies_under_it(sites):
 
 def test_p5_many_readers_cause_one_transfer(sites, monkeypatch):
     # What comes late would be asked for over another connection too.
-    monkeypatch.setattr(schedule, '_HEDGE_SECONDS', float('inf'))
+    monkeypatch.setattr(hedges, '_GAIN_SECONDS', float('inf'))
     paris, rennes, _ = sites
     data = data_of(12_000_000)
     manifest = paris.create(data)

@@ -9,7 +9,7 @@ import time
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.transfer import schedule
+from glance_geo.core.transfer import hedges
 from glance_geo.replication.peers import wire
 from glance_geo.store.download import ImageReader
 from tests.support import agents
@@ -139,7 +139,7 @@ def test_p5_two_readers_at_different_places_share_one_transfer(
     sites, monkeypatch
 ):
     # What comes late would be asked for over another connection too.
-    monkeypatch.setattr(schedule, '_HEDGE_SECONDS', float('inf'))
+    monkeypatch.setattr(hedges, '_GAIN_SECONDS', float('inf'))
     paris, rennes, _ = sites
     data = data_of(12_000_000)
     manifest = paris.create(data)

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core import errors
-from glance_geo.core.transfer import parts
+from glance_geo.core.transfer import hedges, parts
 from glance_geo.core.transfer.ledger import Ledger
 from glance_geo.core.transfer.provider import Standing
 from glance_geo.core.transfer.purpose import Purpose
@@ -95,6 +95,83 @@ def test_p5_no_chunk_is_asked_for_more_than_twice_at_once(pauses):
             asked.update(parts.each(request.parts))
 
 
+@given(st.data())
+def test_p5_what_is_asked_for_twice_keeps_to_a_budget(data):
+    """Whoever waits for a processor, here or there, makes requests late, and
+    then all of their chunks come at once."""
+    schedule, now = Schedule(random.Random(1)), 0.0
+    names = 'paris', 'nantes', 'brest'
+    for name in names:
+        schedule.providers.meet(name, Standing.WHOLE)
+        schedule.providers[name].gave(data.draw(st.integers(1, 99)), -1.0, now)
+    schedule.wants.read('a reader', dict.fromkeys(range(3), parts.ALL))
+    under_way, asked = [], 0
+    while schedule.wants:
+        for name in data.draw(st.permutations(names)) * 8:
+            if request := schedule.next(name, 8, now):
+                under_way.append(request)
+                asked += parts.count(request.parts)
+        # Nobody is silent for so long that he may have gone.
+        now = min(now + data.draw(st.floats(0, 1)), 2.9)
+        request = under_way.pop(data.draw(st.integers(0, len(under_way) - 1)))
+        for place in parts.each(request.parts):
+            schedule.arrived(request, *place, now)
+        schedule.ended(request, now, failed=False)
+    assert asked <= hedges.ALLOWED + (1 + hedges.ALLOWED_SHARE) * 3 * 64
+
+
+def _slow_and_fast(chunks):
+    """Return a schedule, and a request for all to the slower of two."""
+    schedule = Schedule(random.Random(1))
+    for name, speed in (('slow', chunks), ('fast', 1000)):
+        schedule.providers.meet(name, Standing.WHOLE)
+        schedule.providers[name].gave(speed, -1.0, 0.0)
+    schedule.wants.read('a reader', {1: (1 << chunks) - 1})
+    return schedule, schedule.next('slow', 2 * chunks, 0.0)
+
+
+def test_p5_a_hedge_takes_the_end_of_a_request_which_is_left_there():
+    schedule, first = _slow_and_fast(12)
+    hedge = schedule.next('fast', 50, 2.0)
+    assert hedge.parts == {1: 0xFF0}
+    assert not schedule.arrived(hedge, 1, 0xFF0, 2.1)
+    assert not schedule.arrived(first, 1, 0x7, 2.2)
+    assert schedule.arrived(first, 1, 0x8, 2.3)
+
+
+def test_p5_a_request_that_brought_all_is_read_to_its_end():
+    """Its connection is kept then, and what its last frame tells is heard."""
+    schedule, first = _slow_and_fast(12)
+    assert schedule.next('fast', 50, 2.0)
+    assert not schedule.arrived(first, 1, 0xFFF, 2.1)
+
+
+def test_p5_no_budget_leaves_a_reader_to_a_source_that_drips():
+    schedule, first = _slow_and_fast(60)
+    for second in range(1, 7):
+        schedule.arrived(first, 1, 1 << second - 1, second)
+        while request := schedule.next('fast', 50, second):
+            schedule.arrived(request, 1, request.parts[1], second)
+            schedule.ended(request, second + 0.01, failed=False)
+    assert not schedule.wants
+
+
+def test_p5_what_a_member_is_bringing_is_not_asked_of_the_origin_too():
+    """One short answer of it says little of how fast it is."""
+    schedule = Schedule(random.Random(1))
+    for name, standing, speed in (
+        ('paris', Standing.WHOLE, 100),
+        ('nantes', Standing.PART, 1),
+    ):
+        schedule.providers.meet(name, standing)
+        schedule.providers[name].gave(speed, -1.0, 0.0)
+    schedule.providers.has('nantes', 1, parts.ALL)
+    schedule.wants.read('a reader', {1: parts.ALL})
+    first = schedule.next('nantes', 16, 1.0)
+    second = schedule.next('paris', 200, 1.1)
+    assert second.parts and not second.parts[1] & first.parts[1]
+
+
 @pytest.mark.parametrize('how', ['passes', 'ends', 'fails'])
 def test_p5_a_hedge_that_brings_nothing_leaves_the_first_request(how):
     """It is still on its way, so nobody is asked for the same."""
@@ -124,6 +201,20 @@ def test_p5_what_waits_for_the_own_budget_is_not_asked_again(is_held_back):
     if is_held_back:
         first.hold_back()
     assert (schedule.next('paris', 20, 3.0) is None) is is_held_back
+
+
+def test_p5_one_connection_that_hangs_does_not_make_a_provider_silent():
+    """Others would be asked for all that its other connections bring."""
+    schedule = Schedule(random.Random(1))
+    for name in ('paris', 'nantes'):
+        schedule.providers.meet(name, Standing.WHOLE)
+    schedule.wants.read('a reader', {1: 0xFF})
+    schedule.next('paris', 20, 0.0)
+    schedule.wants.read('another', {2: 0xFF})
+    sound = schedule.next('paris', 20, 0.0)
+    schedule.arrived(sound, 2, 1, 59.0)
+    assert schedule.next('nantes', 20, 60.0) is None
+    assert schedule.next('nantes', 20, 120.0)
 
 
 def test_p5_what_others_brought_during_a_silence_is_not_waited_for():
@@ -193,6 +284,13 @@ def test_places_are_told_in_few_bytes_and_found_again(table, indexes):
     assert {parts.index(*place) for place in parts.each(found)} == indexes
     assert {parts.table_of(part) for part in found} <= {table}
     assert parts.checked(found, max(1, len(indexes))) == found
+
+
+@given(wants, st.integers(0, 300))
+def test_the_last_of_some_places_are_in_their_order(places, most):
+    every = list(parts.each(places))
+    found = parts.last_of(places.items(), most)
+    assert list(parts.each(found)) == every[max(0, len(every) - most) :]
 
 
 @pytest.mark.parametrize(

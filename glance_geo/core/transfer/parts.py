@@ -97,6 +97,14 @@ def first_of(places: Iterable[tuple[int, int]], most: int) -> Parts:
     return found
 
 
+def last_of(places: Iterable[tuple[int, int]], most: int) -> Parts:
+    """Return the last of some places, so many at most."""
+    found = dict(places)
+    for place in first_of(found.items(), max(0, count(found) - most)).items():
+        remove(found, *place)
+    return {part: mask for part, mask in found.items() if mask}
+
+
 def checked(document: object, most: int) -> Parts:
     """Return the places that another node names.
 

@@ -53,6 +53,7 @@ class Provider:
     :ivar since: when it was heard first that it has something
     :ivar at: the part that it was asked for last
     :ivar asked: when that was
+    :ivar heard: when something came of it last, over any connection
     :ivar failed: it gave nothing; it is asked now and then, not before
         ``again``, and others for the same
     :ivar doubted: it has given nothing since it failed
@@ -68,7 +69,7 @@ class Provider:
         self.speed = 0.0
         self.at = -1
         self.failed = self.doubted = self.silent = False
-        self.again = self.since = self.asked = 0.0
+        self.again = self.since = self.asked = self.heard = 0.0
         self._empty = 0
         self._pause_seconds = _PAUSE_SECONDS
         # What it lacks for now, and until when.

@@ -18,6 +18,7 @@ import random
 from collections.abc import Iterable
 
 from glance_geo.core.transfer.asked import MOST, Request
+from glance_geo.core.transfer.hedges import Hedges, is_overdue
 from glance_geo.core.transfer.parts import (
     PART,
     Parts,
@@ -37,8 +38,6 @@ from glance_geo.core.transfer.wants import Wants
 # What would come later than the rest by so much is asked of another one too.
 _LATE_SECONDS = 5.0
 _LATE = 3.0
-_HEDGE_SECONDS = 1.0
-_HEDGE = 2.0
 # Who is asked by several is offered more than is to come, and gives what it
 # has given to nobody.
 _OFFERED = 4
@@ -70,6 +69,7 @@ class Schedule:
         self._chance = chance
         self.wants = Wants()
         self.providers = Providers()
+        self._hedges = Hedges(self.providers)
         self._requests: dict[Request, None] = {}
         self._flying: Parts = {}
         self._speed = 0.0
@@ -236,7 +236,9 @@ class Schedule:
     def _notice_silence(self, now: float) -> None:
         for request in self._requests:
             its = self.providers[request.provider]
-            if not its.silent and now - request.heard > its.patience:
+            # One connection that hangs beside sound ones is for a hedge.
+            waited = now - max(request.heard, its.heard)
+            if not its.silent and waited > its.patience:
                 self._set_silent(its, True)
 
     def _set_silent(self, its: Provider, silent: bool) -> None:
@@ -266,53 +268,15 @@ class Schedule:
                 add(self._flying, part, each.left.get(part, 0))
 
     def _hedge(self, its: Provider, most: int, now: float) -> Parts:
-        """Return what is on its way over a connection that is much slower:
-        another provider's, or one that packets were lost on."""
-        slowest, found, longest = None, {}, _HEDGE_SECONDS
         # All is on its way: what comes late is divided among those that are
         # free, as the rest was.
-        share = self._share(self.wants.all())
-        twice = self._asked_twice()
-        for request in self._requests:
-            usual = self.providers[request.provider].speed
-            if request.is_held_back or not usual or not its.speed:
-                continue
-            left = min(count(request.left), request.most - request.came)
-            wait = (
-                left / request.speed(usual, now)
-                - _HEDGE * min(left, most) / its.speed
-            )
-            if wait > longest and (
-                parts := first_of(
-                    (
-                        (
-                            part,
-                            mask
-                            & ~request.hedged.get(part, 0)
-                            & ~twice.get(part, 0)
-                            & self.providers.gives(its, part, now),
-                        )
-                        for part, mask in request.left.items()
-                    ),
-                    min(most, share),
-                )
-            ):
-                slowest, found, longest = request, parts, wait
-        if slowest is not None:
-            for place in found.items():
-                add(slowest.hedged, *place)
-        return found
-
-    def _asked_twice(self) -> Parts:
-        """Return what is on its way over two connections. A third would not
-        help: where a hedge is late too, mostly this node is what is slow."""
-        once: Parts = {}
-        twice: Parts = {}
-        for request in self._under_way():
-            for part, mask in request.left.items():
-                add(twice, part, mask & once.get(part, 0))
-                add(once, part, mask)
-        return twice
+        return self._hedges.choose(
+            its,
+            self._requests,
+            min(most, self._share(self.wants.all())),
+            lambda part: self.providers.gives(its, part, now),
+            now,
+        )
 
     def _late(
         self, its: Provider, most: int, without: set[str], now: float
@@ -324,7 +288,11 @@ class Schedule:
             return {}
         wanted = self.wants.all()
         for request in self._requests:
-            if self.providers[request.provider].standing is not Standing.PART:
+            # What is on its way comes twice, unless that way is very slow.
+            if not (
+                self.providers[request.provider].standing is Standing.PART
+                and is_overdue(request, its.speed, now)
+            ):
                 for part, mask in request.left.items():
                     remove(wanted, part, mask)
         speed = sum(each.speed for each in self.providers)
@@ -350,8 +318,10 @@ class Schedule:
         """
         request.came += mask.bit_count()
         self._heard(request, part, mask, now)
+        if self.wants.has(part, mask):
+            self._hedges.came(mask.bit_count())
         self.wants.settle(part, mask)
-        if not (request.hedged or request.was_silent):
+        if not (request.left and (request.hedged or request.was_silent)):
             return False
         wanted = self.wants.all()
         return not any(
@@ -368,10 +338,11 @@ class Schedule:
     def _heard(
         self, request: Request, part: int, mask: int, now: float
     ) -> None:
-        request.heard = now
+        its = self.providers[request.provider]
+        request.heard = its.heard = now
         remove(request.left, part, mask)
         self._note_flying([part])
-        self._set_silent(self.providers[request.provider], False)
+        self._set_silent(its, False)
 
     def ended(self, request: Request, now: float, failed: bool) -> None:
         """A request is over.
