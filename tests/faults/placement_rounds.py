@@ -259,9 +259,6 @@ class Round:
         self.killed.add(node.name)
         node.kill()
 
-    def broke(self, sites):
-        """Connections broke; bytes on links are not counted here."""
-
     @property
     def is_moving(self):
         """Whether clients still work."""

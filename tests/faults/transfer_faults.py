@@ -230,7 +230,6 @@ def flapping(stage):
         for link in links:
             link.there.is_cut = link.back.is_cut = True
             link.break_connections()
-        stage.broke({*READERS})
         yield stage.some_seconds(0.3)
         for link in links:
             link.there.is_cut = link.back.is_cut = False

@@ -152,19 +152,16 @@ class Round:
         return self.rng.uniform(0.05, most)
 
     def kill(self, node):
+        """Kill an agent. What had crossed its links and was not durable yet
+        comes again; how much that is depends on the machine's load."""
         self.killed.add(node.name)
         node.kill()
-        self.broke({node.site})
-
-    def broke(self, sites):
-        """The connections by which some sites ask broke. What had come and was
-        not durable yet may come again; how much depends on the load."""
-        for name in sites & {*READERS}:
+        if node.site in READERS:
             durable = sum(
-                self.sites[name].store.view([its.id], its.manifest).held()[2]
-                for its in (self.image, self.kept)
+                node.store.view([image.id], image.manifest).held()[2]
+                for image in (self.image, self.kept)
             )
-            self._lost[name] = max(0, self._came(name) - durable)
+            self._lost[node.site] = max(0, self._came(node.site) - durable)
 
     @property
     def is_moving(self):
@@ -200,11 +197,16 @@ class Round:
         self._took = time.monotonic() - self._began
         self._look_at_clients(uploads)
         self._look_at_rights(refused)
-        self._look_at_links()
+        self._look_at_rates()
+        self._look_at_bytes(self.short_of_room)
         for node, before in memory.items():
             if node.name not in self.killed:
                 assert node.memory - before < _MEMORY, node.name  # P7
         self._settle(uploads.images)
+        # By now all has come, also where the first reads failed.
+        self._look_at_bytes(
+            {self._first.name, self._second.name} - self.short_of_room
+        )
         self._look_at_disks()
         for image in (self.image, self.kept, *uploads.images):
             delete(sites[ORIGIN], image.id)
@@ -298,8 +300,16 @@ class Round:
         with peer.chunks(image.id, image.manifest, names) as frames:
             return list(frames)
 
-    def _look_at_links(self):
+    def _look_at_rates(self):
+        most = 1.05 * RATE * (self._took + BURST_SECONDS)
         for name in READERS:
+            came = self._came(name)
+            assert came <= most, f'P6: {name}: {came} bytes, not {most}'
+
+    def _look_at_bytes(self, nodes):
+        for name in READERS:
+            if self.sites[name].name not in nodes:
+                continue
             came = self._came(name)
             missing = self.image.stored
             if name == READERS[0]:
@@ -308,8 +318,6 @@ class Round:
             assert (
                 came <= (1 + self.comes_again) * missing + self._lost[name]
             ), f'P5: {name}: {came} bytes for {missing}'
-            most = 1.05 * RATE * (self._took + BURST_SECONDS)
-            assert came <= most, f'P6: {name}: {came} bytes, not {most}'
 
     def _settle(self, uploaded):
         """Wait until all is as it was to be: what failed has ended."""
