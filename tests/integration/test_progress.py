@@ -174,6 +174,30 @@ def test_p9_many_failures_are_few_writes_and_all_are_told_in_the_end(
     assert not tells._untold
 
 
+def test_p9_a_transfer_is_few_writes_and_its_last_step_is_told(monkeypatch):
+    """Each write is an exchange at every site."""
+    now = [0.0]
+    monkeypatch.setattr(
+        telling, 'time', SimpleNamespace(monotonic=lambda: now[0])
+    )
+    log = RecordStore(MemoryEngine(), 'paris')
+    tells = telling.Telling(log, 'paris/paris')
+
+    def told():
+        found = [shown(record)['holding'] for record in log.list('holding')]
+        return {holding['image']: holding['here'] for holding in found}
+
+    for here in range(1, 36):
+        for image in 'ab':
+            tells.tell({**OF_BEFORE, 'image': image, 'here': here})
+        now[0] += 1
+        tells.tell_on()
+        assert {*told().values()} == {1 if here < 30 else 30}
+    now[0] += telling._REST_SECONDS
+    tells.tell_on()
+    assert told() == {'a': 35, 'b': 35}
+
+
 def test_p9_progress_does_not_fall_back_while_all_is_looked_for():
     """That takes seconds where there are millions of chunks."""
     seen = []

@@ -146,7 +146,7 @@ class Site:
     def begin(self):
         """Start the agent again."""
         self.telling = telling.Telling(self.log, NODE)
-        self.telling._budget = telling.Budget(10**9, 1)
+        self.telling._takes_turn = lambda *_: True
         self.gatherer = gatherer.Gatherer(self.log, self.node)
         self.cursor = {}
 

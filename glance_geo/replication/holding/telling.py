@@ -2,8 +2,9 @@
 """Writes what a node holds, for every site to know: not more often than that
 is worth, since each change goes to all of them."""
 
+import time
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from glance_geo.core import copies
 from glance_geo.core.images import holdings
@@ -21,7 +22,23 @@ _BURST = 30
 _SECONDS = 30.0
 # What steps of a transfer leave of that to what becomes of others.
 _KEPT = {Worth.A_STEP: 10, Worth.NEWS: 0}
+# Each step is an exchange at every site, and takes the processors and links
+# that a crowd needs for the image. Who watches a transfer asks its agent; so a
+# step is told now and then, and when the transfer rests.
+_STEP_SECONDS = 30.0
+_REST_SECONDS = 3.0
 _BITS = ('manifest', 'cid', 'store')
+
+
+class _Untold(NamedTuple):
+    """A holding that waits for its turn.
+
+    :ivar since: when it became so, by the monotonic clock
+    """
+
+    worth: Worth
+    holding: dict[str, Any]
+    since: float
 
 
 class Telling:
@@ -34,7 +51,9 @@ class Telling:
         self._log = log
         self._owner = f'{node}{suffix}'
         self._budget = Budget(_BURST, _SECONDS)
-        self._untold: dict[str, tuple[Worth, dict[str, Any]]] = {}
+        self._untold: dict[str, _Untold] = {}
+        # Image -> when its next step may be told.
+        self._next_step: dict[str, float] = {}
 
     def _id(self, image: str) -> str:
         return holding_id(image, self._owner)
@@ -43,7 +62,9 @@ class Telling:
         """Write a holding, if others should know of what changed: now, or when
         less was told of late."""
         image = holding['image']
-        self._untold.pop(image, None)
+        before, since = self._untold.pop(image, None), time.monotonic()
+        if before is not None and before.holding == holding:
+            since = before.since
         its = {name: holding[name] for name in _BITS if name in holding}
 
         def change(present: Record | None) -> dict[str, Any] | None:
@@ -59,12 +80,31 @@ class Telling:
             worth = holdings.worth(told, new)
             if worth is Worth.NOTHING:
                 return None
-            if worth in _KEPT and not self._budget.take(_KEPT[worth]):
-                self._untold[image] = worth, holding
+            if worth in _KEPT and not self._takes_turn(image, worth, since):
+                self._untold[image] = _Untold(worth, holding, since)
                 return None
             return {'holding': new}
 
         self._log.update('holding', self._id(image), change)
+
+    def _takes_turn(self, image: str, worth: Worth, since: float) -> bool:
+        """Say whether a change may be told now; then it counts as told."""
+        if worth is not Worth.A_STEP:
+            return self._budget.take(_KEPT[worth])
+        now = time.monotonic()
+        if now < min(self._next_step.get(image, now), since + _REST_SECONDS):
+            return False
+        if not self._budget.take(_KEPT[worth]):
+            return False
+        self._next_step = {
+            **{
+                its: at
+                for its, at in list(self._next_step.items())
+                if at > now
+            },
+            image: now + _STEP_SECONDS,
+        }
+        return True
 
     def _told(
         self, image: str, present: Record | None, its: Mapping[str, str]
@@ -90,7 +130,7 @@ class Telling:
 
     def tell_on(self) -> None:
         """Write what was not told so soon."""
-        for worth, holding in list(self._untold.values()):
+        for worth, holding, _ in list(self._untold.values()):
             if self._budget.allows(_KEPT[worth]):
                 self.tell(holding)
 
