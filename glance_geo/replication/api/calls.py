@@ -72,6 +72,8 @@ class Answer:
         self.is_whole = False
         self._items = application(called_with, self._start)
         self.is_live = isinstance(self._items, Live)
+        # Whether it is of a protocol takes longer to find than a slice to send.
+        self._paced = self._items if isinstance(self._items, Paced) else None
         self._pieces: Iterator[bytes] = iter(self._items)
         try:
             self.first = self.more()
@@ -117,9 +119,7 @@ class Answer:
     def wait(self, length: int) -> float:
         """Return in how many seconds to ask again whether so many bytes may
         go out; 0: they go now."""
-        if isinstance(self._items, Paced):
-            return self._items.wait(length)
-        return 0.0
+        return 0.0 if self._paced is None else self._paced.wait(length)
 
     def close(self) -> None:
         close = getattr(self._items, 'close', None)
