@@ -4,6 +4,7 @@
 import pickle
 import random
 import threading
+from types import SimpleNamespace
 
 import pytest
 
@@ -149,3 +150,22 @@ def test_p5_everybody_is_asked_as_he_stands(standing):
     assert made.schedule.providers[PARIS].standing is (
         Standing.WHOLE if standing is None else standing
     )
+
+
+@pytest.mark.parametrize(
+    'places, bases', [({0: 1}, ()), ({0: 1, PLACE[0]: PLACE[1]}, ('a base',))]
+)
+def test_p5_a_segment_in_a_request_does_not_cost_its_differences(
+    places, bases
+):
+    made = Transfer(
+        Wanted('image', b'manifest', ''),
+        TABLES,
+        candidates,
+        random.Random(1),
+        bases=SimpleNamespace(at=lambda node: ('a base',)),
+    )
+    made.schedule.providers.meet(PARIS, Standing.WHOLE)
+    made.schedule.wants.read('a reader', places)
+    request = made.schedule.next(PARIS, 9, 0.0)
+    assert made.asked(request, print).bases() == bases

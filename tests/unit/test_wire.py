@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from glance_geo.core import errors
 from glance_geo.replication.peers import wire
+from glance_geo.replication.peers.client import PeerClient
 
 
 def pieces(data, size):
@@ -73,10 +74,21 @@ def test_a_message_does_not_grow_when_it_is_unpacked(empty):
     assert most < 48 << 20
 
 
+def test_a_burst_does_not_make_a_link_seem_faster_than_it_is():
+    """At 100 Mbit/s, chunks would not be told by their differences then."""
+    client = PeerClient('paris', '127.0.0.1', 1, None, 5)
+    client._measure(36_000_000, 3.0, False)
+    for is_least in (False, True, True):
+        client._measure(400_000, 0.01, is_least)
+    assert 12e6 < client.rate < 13e6 < wire.DIFFERENCES_BELOW
+    client._measure(3_000_000, 3.0, False)
+    assert client.rate < 6e6
+
+
 def test_the_level_of_compression_follows_the_link():
     assert [
         wire.level_for(rate)
-        for rate in (None, 100e6, 30e6, 10e6, 3e6, 2e6, 100e3)
+        for rate in (None, 100e6, 30e6, 20e6, 12e6, 2e6, 100e3)
     ] == [3, 1, 1, 4, 6, 9, 12]
 
 

@@ -27,8 +27,8 @@ from glance_geo.replication.peers.exchanges import (
 from glance_geo.replication.peers.patience import Pace
 from glance_geo.replication.peers.told import Heard
 
-# Weight of the newest measurement in the smoothed rate.
-_SMOOTHING = 0.3
+# What is left of the weight of earlier measurements of the rate with each.
+_KEPT = 0.7
 # A transfer says something of a link's speed from so many bytes on.
 _MEASURABLE = 256 * 1024
 # A node of the release before may have the present one by then.
@@ -57,6 +57,7 @@ class PeerClient(Exchanges):
         self._own = own
         self._heard = Heard()
         self.rate: float | None = None
+        self._measured_seconds = 0.0
         # It has no call for chunks by their places.
         self._old_until = 0.0
 
@@ -283,18 +284,19 @@ class PeerClient(Exchanges):
     def _measure(self, received: int, seconds: float, is_least: bool) -> None:
         """Learn from a transfer how many bytes a second the link carries.
 
+        Each counts by how long it took: a short one finds bytes that have
+        waited in the kernel, and seems faster than the link is.
+
         :param is_least: it may carry more than what was made of chunks
         """
         if received >= _MEASURABLE and seconds > 0:
             with self._lock:
-                rate = received / seconds
+                rate, before = received / seconds, self.rate or 0.0
                 if is_least:
-                    rate = max(rate, self.rate or 0.0)
-                self.rate = (
-                    rate
-                    if self.rate is None
-                    else ((1 - _SMOOTHING) * self.rate + _SMOOTHING * rate)
-                )
+                    rate = max(rate, before)
+                total = _KEPT * self._measured_seconds + seconds
+                self.rate = before + (rate - before) * seconds / total
+                self._measured_seconds = total
 
     def keep(self, image: str, manifest: bytes) -> None:
         """Ask the node to promise that it keeps an image's copy."""

@@ -42,12 +42,12 @@ FETCH = 'fetch'
 LEVEL = 3
 LEVEL_MAXIMUM = 12
 # Of what a stream is compressed with.
-_WINDOW_BITS = 21
+_WINDOW_BITS = 22
 _TABLE_BITS = 20
-_LEVELS = ((30e6, 1), (8e6, 4), (2.5e6, 6), (1e6, 9))
+_LEVELS = ((30e6, 1), (15e6, 4), (4e6, 6), (1e6, 9))
 
 
-DIFFERENCES_BELOW = 13e6
+DIFFERENCES_BELOW = 15e6
 """Bytes per second of a link up to which chunks are told by the difference
 from others."""
 

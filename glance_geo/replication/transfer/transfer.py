@@ -311,7 +311,7 @@ class Transfer:
         standing = self.schedule.providers[request.provider].standing
         request.without |= self._strangers
         # What an image is like is known by its segments; they are like none.
-        is_of_segments = 0 in map(parts.table_of, request.parts)
+        is_of_segments = not any(map(parts.table_of, request.parts))
         return PlacedNames(
             self.tables.names(request.parts),
             request.parts,
