@@ -224,7 +224,7 @@ def test_bench_wan_quick(tmp_path):
     results = bench('wan', '--quick', '--crowd', '3', '--out', str(tmp_path))
     # Bytes are the same on every machine; what takes time may be given up.
     assert 0.2 < results['summary']['bytes_first'] < 0.5
-    assert set(results['summary']) == {
+    assert set(results['summary']) >= {
         'bytes_first',
         'bytes_updated',
         'bytes_third',
@@ -238,6 +238,21 @@ def test_bench_wan_quick(tmp_path):
     assert {'glance_geo', 'web-download'} <= systems
     assert 'goal' in (tmp_path / 'wan.txt').read_text()
     assert (tmp_path / 'wan.svg').stat().st_size > 1000
+
+
+@pytest.mark.long
+@pytest.mark.root
+@pytest.mark.skipif(os.geteuid() != 0, reason='network namespaces need root')
+def test_bench_wan_trials():
+    results = bench(
+        *('wan', '--quick', '--delays', '', '--crowd', '0'),
+        *('--trials', 'ranges,cuts,memory', '--gigabytes', '0.1'),
+    )
+    assert results['failures'] == []
+    summary = results['summary']
+    assert 0.5 < summary['bytes_ranges'] < 1.5
+    assert 0.9 < summary['bytes_cuts'] < 2
+    assert summary['memory_mib'] > 0
 
 
 @pytest.mark.long

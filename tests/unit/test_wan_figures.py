@@ -4,7 +4,7 @@
 import pytest
 import zstandard
 from benchlib import wanfigures, wanreport
-from benchlib.wanimages import Disguised
+from benchlib.wanimages import REBUILT, SERIES, UPGRADED, Disguised
 from benchlib.wanreadings import goodput
 
 
@@ -17,18 +17,22 @@ def row(image='first', **values):
     }
 
 
-def results(*rows, crowd=None):
+def results(*rows, **tried):
     return {
-        **{'rows': list(rows), 'crowd': crowd or {}, 'not_installed': []},
+        **{'rows': list(rows), 'not_installed': [], **tried},
         **{'images': {}, 'limit': 60.0, 'cpus': 2, 'failures': []},
     }
 
 
+def measured(found):
+    figures = wanfigures.summary(found).items()
+    return {name: figure for name, figure in figures if figure is not None}
+
+
 def test_the_summary_has_the_worst_of_each():
     long = {'image': 'long', 'loss': 1.0}
-    some = {'seconds': 4.0, 'origin_sent': 1000, 'bytes': 1000, 'failures': []}
-    many = {'seconds': 6.0, 'origin_sent': 1100, 'bytes': 9000, 'failures': []}
-    some, many = {**some, 'void': False}, {**many, 'void': True}
+    some = {'seconds': 4.0, 'origin_sent': 1000, 'bytes': 1000, 'void': False}
+    many = {'seconds': 6.0, 'origin_sent': 1100, 'bytes': 9000, 'void': True}
     found = results(
         row(),
         row(delay=25.0, first_byte=0.35, void=True),
@@ -42,10 +46,9 @@ def test_the_summary_has_the_worst_of_each():
         row('third', whole=False, share=0.01, first_byte=None),
         crowd={'sites': 10, 'link': 'x', 'alone': some, 'crowd': many},
     )
-    assert wanfigures.summary(found) == {
+    assert measured(found) == {
         'bytes_first': 0.31,
         'bytes_updated': 0.14,
-        'bytes_third': None,
         'goodput_cubic': 0.5,
         'goodput_bbr': 0.8,
         'crowd_origin': 1.1,
@@ -53,13 +56,48 @@ def test_the_summary_has_the_worst_of_each():
         'first_byte_rtts': 3.0,
     }
     assert wanfigures.void(found) == ['crowd_time', 'first_byte_rtts']
-    many['failures'].append('site3: no bits')
-    assert wanfigures.summary(found)['crowd_time'] is None
+    found['failures'].append('site3: no bits')
     text = wanreport.table(found)
     assert '>2' in text and 'rsync -z' in text and '2.00*' in text
     assert 'Failed: site3: no bits' in text
     assert max(map(len, text.splitlines())) <= 110
     assert set(wanfigures.summary(results()).values()) == {None}
+
+
+def test_each_trial_comes_to_the_figure_that_its_goal_names():
+    def took(moved, seconds=1.0, **more):
+        return {
+            **{'bytes': moved, 'origin_sent': moved, 'seconds': seconds},
+            **{'void': False, **more},
+        }
+
+    found = results(
+        crowd={
+            **{'sites': 10, 'link': 'x', 'alone': took(100)},
+            **{'crowd': took(100), 'killed': took(120, 1.05)},
+        },
+        ranges=took(90, stored=100),
+        cuts={'whole': took(100), 'cut': took(101, 11.0)},
+        series={
+            **dict.fromkeys(SERIES, took(25, not_zero=100)),
+            REBUILT: took(10, not_zero=100),
+            UPGRADED: took(40, not_zero=200),
+        },
+        memory=took(1, size=2e10, above_idle={'a': 9 << 20, 'b': 7 << 20}),
+    )
+    assert measured(found) == {
+        'crowd_origin': 1.0,
+        'crowd_time': 1.0,
+        'crowd_killed': 1.2,
+        'bytes_rebuilt': 0.1,
+        'bytes_upgraded': 0.2,
+        'bytes_series': 0.2222,
+        'bytes_ranges': 0.9,
+        'bytes_cuts': 1.01,
+        'memory_mib': 9.0,
+    }
+    text = wanreport.table(found)
+    assert '20 GB' in text and REBUILT in text and 'killed' in text
 
 
 def test_goodput_counts_from_the_first_quarter_on():

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images over shaped links: bytes, time, first byte, goodput, and a crowd.
+"""Images over shaped links: bytes, time, first byte and goodput; and
+``wantrials``.
 
 Sites are agents in a lab with ``--wan``, without glance-api, which adds
 nothing to what crosses a link; the reader is the one that glance-api has. Each
@@ -15,25 +16,22 @@ from typing import Any
 
 from geolab.lab import Lab
 from geolab.layout import GEO
-from geolab.measuring import measured
 from geolab.processes import LabError
 
-from benchlib import Unavailable
-from benchlib.storeinputs import not_zero
+from benchlib import Unavailable, storeinputs, wantrials
 from benchlib.wanfigures import OURS, Row
-from benchlib.wanimages import IMAGES, LONG, Images
-from benchlib.wanreadings import RATE, Reading, goodput, sent
+from benchlib.wanimages import IMAGES, LONG, SERIES, Images
+from benchlib.wanreadings import RATE, Reading, goodput
 from benchlib.wanrivals import RIVALS, Command, Rival
-from benchlib.wansites import Site
+from benchlib.wansites import Site, new_lab
 
 GOODPUT_AT = (100.0, 1.0)
 """Delay and loss of the link on which the goodput is measured."""
 _ENDS = _ORIGIN, _READER = ('paris', 'rennes')
 _ALGORITHMS = Path('/proc/sys/net/ipv4/tcp_available_congestion_control')
-_CROWD = 'delay=25ms,rate=10mbit'
 
 Progress = Callable[[str], None]
-_data = functools.cache(not_zero)
+_data = functools.cache(storeinputs.not_zero)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -58,6 +56,10 @@ class Plan:
     :ivar crowd: how many sites, the origin too; 0: none
     :ivar limit: seconds after which a reading is given up
     :ivar rivals: what else gets images, in the cells that say so
+    :ivar trials: names of functions of ``wantrials``, beside the crowd
+    :ivar made: the folder of ``tools/make-images``
+    :ivar enormous: bytes of the image by which memory is measured
+    :ivar series: names of images, in the order in which they are read
     """
 
     cells: tuple[Cell, ...]
@@ -65,6 +67,10 @@ class Plan:
     crowd: int = 10
     limit: float = 60.0
     rivals: tuple[type[Rival], ...] = RIVALS
+    trials: tuple[str, ...] = ()
+    made: Path = Path()
+    enormous: int = 0
+    series: tuple[str, ...] = SERIES
 
 
 def cells(
@@ -188,7 +194,7 @@ def _measure(
     ]
     labs = GEO, *(kind.stores for kind in rivals)
     for stores in dict.fromkeys(labs):
-        lab, sites = Lab(work / f'{cc}-{stores.names[0]}'), []
+        lab, sites = new_lab(work / f'{cc}-{stores.names[0]}'), []
         try:
             lab.up(_ENDS, wan=f'cc={cc}', stores=stores, apis=())
             if stores == GEO:
@@ -211,68 +217,23 @@ def _measure(
             lab.down()
 
 
-def crowd(
-    images: Images, work: Path, count: int, seed: int, tell: Progress
-) -> dict[str, Any]:
-    """Return what it takes one site, and all at once, to read an image."""
-    names = ['origin', *(f'site{number}' for number in range(1, count))]
-    lab, sites = Lab(work / 'crowd'), []
-    tell(f'a crowd of {count}')
-    try:
-        lab.up(names, wan=_CROWD, apis=())
-        sites = [Site(lab, name) for name in names]
-        origin, *others = sites
-        opening, *known = (
-            origin.ask('put', path, f'{seed}/{number}')
-            for number, path in enumerate(
-                (Path(__file__), images.first, images.first)
-            )
-        )
-        for image, _ in (opening, *known):
-            _all(others, 'wait', image)
-        _all(others, 'first_read', *opening)
-        found = {}
-        for what, readers, image in zip(
-            ('alone', 'crowd'), (others[:1], others), known, strict=True
-        ):
-            tell(f'a crowd of {count}: {what}')
-            found[what] = _read_at_once(lab, readers, image)
-        return {'sites': count, 'link': _CROWD, **found}
-    finally:
-        for site in sites:
-            site.close()
-        lab.down()
-
-
-def _read_at_once(
-    lab: Lab, sites: Sequence[Site], image: tuple[str, str]
-) -> dict[str, Any]:
-    """Let sites read an image; return what it took until all had it."""
-    failures, before = [], sent(lab, 'origin')
-    with measured(lab) as run:
-        for site in sites:
-            site.begin('read', *image)
-        for site in sites:
-            try:
-                site.answer()
-            except LabError as error:
-                failures.append(str(error))
-    return {
-        'seconds': round(run.seconds, 3),
-        'origin_sent': sent(lab, 'origin') - before,
-        'bytes': sum(run.bytes.values()),
-        'failures': failures,
-        'cpu': round(run.cpu, 2),
-        'void': run.void,
+def _trials(
+    plan: Plan, images: Images, work: Path, seed: int
+) -> dict[str, Callable[[], dict[str, Any]]]:
+    """Return what is tried beside the cells, by its name."""
+    first = images.first
+    every = {
+        'ranges': lambda: wantrials.ranges(work, first, seed),
+        'cuts': lambda: wantrials.cuts(work, first, seed),
+        'series': lambda: wantrials.series(
+            work, storeinputs.make(plan.made, plan.series), seed
+        ),
+        'memory': lambda: wantrials.memory(work, plan.enormous),
     }
-
-
-def _all(sites: Sequence[Site], call: str, *arguments: Any) -> None:
-    """Let sites do something at once."""
-    for site in sites:
-        site.begin(call, *arguments)
-    for site in sites:
-        site.answer()
+    found = {name: every[name] for name in plan.trials}
+    if plan.crowd:
+        found['crowd'] = lambda: wantrials.crowd(work, first, seed, plan.crowd)
+    return found
 
 
 def run(
@@ -283,11 +244,11 @@ def run(
     :raises Unavailable: nothing can be measured here
     """
     rows: list[Row] = []
-    many: dict[str, Any] = {}
+    tried: dict[str, Any] = {}
     failures: list[str] = []
     without = [kind.name for kind in plan.rivals if not kind.installed()]
     known = _ALGORITHMS.read_text().split()
-    for cc in plan.algorithms:
+    for cc in plan.algorithms if plan.cells else ():
         if cc not in known:  # modprobe tcp_…, and it is
             without.append(cc)
             continue
@@ -296,16 +257,17 @@ def run(
                 rows.append(row)
         except LabError as error:
             failures.append(f'{cc}: {error}')
-    if plan.crowd:
+    for name, trial in _trials(plan, images, work, seed).items():
+        tell(name)
         try:
-            many = crowd(images, work, plan.crowd, seed, tell)
-        except LabError as error:
-            failures.append(f'crowd: {error}')
-    if failures and not (rows or many):
+            tried[name] = trial()
+        except (LabError, Unavailable) as error:
+            failures.append(f'{name}: {error}')
+    if failures and not (rows or tried):
         raise Unavailable('; '.join(failures))
     return {
         'rows': rows,
-        'crowd': many,
+        **tried,
         'failures': failures,
         'images': {
             what: {

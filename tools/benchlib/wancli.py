@@ -11,7 +11,9 @@ from benchlib import wanfigures, wanimages
 _DESCRIPTION = """\
 A first image, the same after an update, a third that is like it, and a long
 one that nothing makes smaller, read at one site from another over 100 Mbit/s;
-and one image read by a crowd of sites at once, over 10 Mbit/s.
+and one image read by a crowd of sites at once, over 10 Mbit/s. And the trials:
+ranges as a guest reads them, ten cuts of a link, a series of eight images, and
+the memory that agents take for an enormous one.
 
 The summary, the worst of each:
 {meanings}
@@ -19,6 +21,7 @@ The summary, the worst of each:
 "void" names those that were measured while this machine's processors were busy
 for more than 80 % of the time.
 """
+_TRIALS = 'ranges', 'cuts', 'series', 'memory'
 
 
 def add(which: Any) -> argparse.ArgumentParser:
@@ -41,7 +44,7 @@ def add(which: Any) -> argparse.ArgumentParser:
         help='small images, two links, no IPFS: under two minutes',
     )
     for name, default, metavar, text in (
-        ('delays', '0,25,100,300', 'MS,MS', 'each way '),
+        ('delays', '0,25,100,300', 'MS,MS', 'each way; "": no such links '),
         ('losses', '0,0.1,1', '%,%', ''),
         ('cc', 'cubic,bbr', 'NAME,NAME', 'congestion controls '),
     ):
@@ -56,6 +59,26 @@ def add(which: Any) -> argparse.ArgumentParser:
         type=int,
         metavar='SITES',
         help='0: none (default: 10, quick: 6)',
+    )
+    parser.add_argument(
+        '--trials',
+        metavar='NAME,NAME',
+        help=f'(default: {",".join(_TRIALS)}; quick: none)',
+    )
+    parser.add_argument(
+        '--series',
+        default=','.join(wanimages.SERIES),
+        metavar='NAME,NAME',
+        help='images of tools/make-images (default: eight, from bullseye to '
+        'bookworm-upgraded)',
+    )
+    parser.add_argument(
+        '--gigabytes',
+        type=float,
+        default=20.0,
+        metavar='GB',
+        help='of the enormous image; TMPDIR needs room for it twice '
+        '(default: %(default)s)',
     )
     parser.add_argument(
         '--limit',
@@ -82,6 +105,15 @@ def add(which: Any) -> argparse.ArgumentParser:
     return parser
 
 
+def _trials(options: argparse.Namespace) -> tuple[str, ...]:
+    if options.trials is None:
+        return () if options.quick else _TRIALS
+    names = tuple(filter(None, options.trials.split(',')))
+    if not {*names} <= {*_TRIALS}:
+        raise ValueError(f'--trials: there are {", ".join(_TRIALS)}')
+    return names
+
+
 def run(options: argparse.Namespace, progress: Any) -> dict[str, Any]:
     """Return the results.
 
@@ -92,11 +124,11 @@ def run(options: argparse.Namespace, progress: Any) -> dict[str, Any]:
     from benchlib.wanrivals import RIVALS, Rival, Rsync, WebDownload
 
     if options.quick:
-        cells, limit, crowd = wan.QUICK, 12.0, 6
+        cells, limit, crowd = wan.QUICK if options.delays else (), 12.0, 6
         rivals: tuple[type[Rival], ...] = (WebDownload, Rsync)
     else:
         delays, losses = (
-            [float(number) for number in text.split(',')]
+            [float(number) for number in text.split(',') if number]
             for text in (options.delays, options.losses)
         )
         cells, limit, crowd = wan.cells(delays, losses), 60.0, 10
@@ -108,13 +140,17 @@ def run(options: argparse.Namespace, progress: Any) -> dict[str, Any]:
         crowd if options.crowd is None else options.crowd,
         options.limit or limit,
         tuple(kind for kind in rivals if kind.name in beside),
+        _trials(options),
+        options.images.resolve(),
+        round(options.gigabytes * 1e9),
+        tuple(options.series.split(',')),
     )
     with tempfile.TemporaryDirectory(prefix='geo-bench-') as work:
         folder, seed = Path(work), options.seed
         images = (
             wanimages.generated(folder, 16, 48, seed)
             if options.quick
-            else wanimages.debian(options.images.resolve(), folder, 256, seed)
+            else wanimages.debian(plan.made, folder, 256, seed)
         )
         found = wan.run(plan, images, folder, seed, progress)
     return {

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the results of the WAN benchmark come to: pure."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
-from benchlib.wanimages import IMAGES, LONG
+from benchlib.wanimages import IMAGES, LONG, REBUILT, SERIES, UPGRADED
 
 OURS = 'glance_geo'
 Row = dict[str, Any]
@@ -17,7 +17,14 @@ GOALS = {
     'goodput_bbr': 0.75,
     'crowd_origin': 1.15,
     'crowd_time': 1.5,
+    'crowd_killed': 1.1,
     'first_byte_rtts': 2,
+    'bytes_rebuilt': 0.15,
+    'bytes_upgraded': 0.135,
+    'bytes_series': 0.17,
+    'bytes_ranges': 1.1,
+    'bytes_cuts': 1.02,
+    'memory_mib': 128,
 }
 MEANINGS = {
     'bytes_first': 'bytes over the link / bytes that are not zero, a first '
@@ -28,7 +35,14 @@ MEANINGS = {
     'goodput_bbr': 'the same under BBR',
     'crowd_origin': 'bytes that the origin sends to a crowd / to one site',
     'crowd_time': 'time until the last of a crowd has it / one site alone',
+    'crowd_killed': 'the worse of these two with one killed / without',
     'first_byte_rtts': 'round trips until the first byte, less 200 ms',
+    'bytes_rebuilt': 'bytes / those not zero, a cloud image built again',
+    'bytes_upgraded': 'the same of that image upgraded in place',
+    'bytes_series': 'the same of eight images, one after the other',
+    'bytes_ranges': "bytes for a boot's ranges / stored bytes of their chunks",
+    'bytes_cuts': 'bytes with ten cuts of a second / without',
+    'memory_mib': 'MiB that an agent takes above idle for an enormous image',
 }
 _ALLOWED_SECONDS = 0.2
 
@@ -75,24 +89,55 @@ def _figures(results: dict[str, Any]) -> dict[str, tuple[float | None, bool]]:
             ),
             min,
         )
-    crowd = results['crowd']
-    for name, value in (
-        ('crowd_origin', 'origin_sent'),
-        ('crowd_time', 'seconds'),
-    ):
-        figures[name] = (
-            (
-                round(crowd['crowd'][value] / crowd['alone'][value], 3),
-                value == 'seconds'
-                and (crowd['crowd']['void'] or crowd['alone']['void']),
-            )
-            if crowd
-            and not (crowd['crowd']['failures'] or crowd['alone']['failures'])
-            else (None, False)
-        )
     figures['first_byte_rtts'] = worst(
         (round(_round_trips(row), 2), row['void'])
         for row in calm
         if row['image'] in IMAGES and row['delay']
     )
-    return figures
+    figures.update(_of_crowd(results.get('crowd', {})))
+    figures.update(
+        (name, (round(figure, 4), False))
+        for name, figure in _of_trials(results)
+    )
+    return {name: figures.get(name, (None, False)) for name in GOALS}
+
+
+def _of_crowd(
+    crowd: dict[str, Any],
+) -> Iterator[tuple[str, tuple[float, bool]]]:
+    def ratio(what: str, to: str, value: str) -> tuple[float, bool]:
+        one, other = crowd[what], crowd[to]
+        return (
+            round(one[value] / other[value], 3),
+            value == 'seconds' and (one['void'] or other['void']),
+        )
+
+    if crowd:
+        yield 'crowd_origin', ratio('crowd', 'alone', 'origin_sent')
+        yield 'crowd_time', ratio('crowd', 'alone', 'seconds')
+    if 'killed' in crowd:
+        yield (
+            'crowd_killed',
+            max(
+                ratio('killed', 'crowd', value)
+                for value in ('origin_sent', 'seconds')
+            ),
+        )
+
+
+def _of_trials(results: dict[str, Any]) -> Iterator[tuple[str, float]]:
+    series = results.get('series', {})
+    for figure, names in (
+        ('bytes_rebuilt', [REBUILT]),
+        ('bytes_upgraded', [UPGRADED]),
+        ('bytes_series', SERIES),
+    ):
+        if series.keys() >= {*names}:
+            moved = sum(series[name]['bytes'] for name in names)
+            yield figure, moved / sum(series[n]['not_zero'] for n in names)
+    if ranges := results.get('ranges'):
+        yield 'bytes_ranges', ranges['bytes'] / ranges['stored']
+    if cuts := results.get('cuts'):
+        yield 'bytes_cuts', cuts['cut']['bytes'] / cuts['whole']['bytes']
+    if memory := results.get('memory'):
+        yield 'memory_mib', max(memory['above_idle'].values()) / (1 << 20)

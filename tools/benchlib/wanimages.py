@@ -3,6 +3,7 @@
 update, and a third like it; and one that nothing makes smaller."""
 
 import dataclasses
+import os
 import random
 import shutil
 from pathlib import Path
@@ -11,6 +12,12 @@ from benchlib import storeinputs
 
 IMAGES = ('first', 'updated', 'third')
 LONG = 'long'
+REBUILT, UPGRADED = 'bookworm-rebuilt', 'bookworm-upgraded'
+SERIES = (
+    *('bullseye', 'bookworm', 'trixie', 'bookworm-python'),
+    *('bookworm-database', 'bookworm-cloud', REBUILT, UPGRADED),
+)
+"""Images of ``tools/make-images``, in the order in which a site gets them."""
 _BLOCK = 1 << 20
 # One file in so many has a newer version after an update, as in a Debian image
 # after some months; one in so many of an image is not in the next like it.
@@ -111,3 +118,15 @@ class Disguised:
 
     def close(self) -> None:
         self._file.close()
+
+
+class Noise:
+    """Reads so many random bytes, which no disk has to hold."""
+
+    def __init__(self, size: int):
+        self._left = size
+
+    def read(self, size: int = -1) -> bytes:
+        size = self._left if size < 0 else min(size, self._left)
+        self._left -= size
+        return os.urandom(size)

@@ -57,8 +57,33 @@ def _crowd(crowd: dict[str, Any]) -> list[str]:
             f'{"*" if crowd[what]["void"] else " "}s; the origin sent '
             f'{crowd[what]["origin_sent"] / _MIB:.2f} of '
             f'{crowd[what]["bytes"] / _MIB:.2f} MiB'
-            for what in ('alone', 'crowd')
+            for what in ('alone', 'crowd', 'killed')
+            if what in crowd
         ),
+        '',
+    ]
+
+
+def _series(series: dict[str, Any]) -> list[str]:
+    return [
+        'One image after the other: seconds, MiB, and of what is not zero',
+        *(
+            f'{name:20}{_cell({**its, "whole": True})}'
+            f'{its["bytes"] / its["not_zero"]:8.3f}'
+            for name, its in series.items()
+        ),
+        '',
+    ]
+
+
+def _memory(memory: dict[str, Any]) -> list[str]:
+    agents = ', '.join(
+        f'{name} {size / _MIB:.0f} MiB'
+        for name, size in sorted(memory['above_idle'].items())
+    )
+    return [
+        f'{memory["size"] / 1e9:g} GB came in {memory["seconds"]:.0f} s. '
+        f'Memory above idle: {agents}.',
         '',
     ]
 
@@ -66,8 +91,13 @@ def _crowd(crowd: dict[str, Any]) -> list[str]:
 def table(results: dict[str, Any]) -> str:
     """Return the results as text."""
     lines = _readings(results['rows']) if results['rows'] else []
-    if results['crowd']:
-        lines += _crowd(results['crowd'])
+    for name, text in (
+        ('crowd', _crowd),
+        ('series', _series),
+        ('memory', _memory),
+    ):
+        if name in results:
+            lines += text(results[name])
     lines.append(f'{"":17}{"figure":>8}{"goal":>6}')
     busy = void(results)
     for name, value in summary(results).items():
@@ -80,16 +110,9 @@ def table(results: dict[str, Any]) -> str:
 
 
 def _failures(results: dict[str, Any]) -> list[str]:
-    crowd = results['crowd']
     return [
         *results['failures'],
         *(row['failure'] for row in results['rows'] if row.get('failure')),
-        *(
-            failure
-            for what in ('alone', 'crowd')
-            if crowd
-            for failure in crowd[what]['failures']
-        ),
     ]
 
 

@@ -5,19 +5,24 @@ Each is a process of its own with the real reader, which asks the site's agent
 for what is missing; so it can be left, as a client that goes away.
 """
 
+import contextlib
 import multiprocessing
+import shutil
 import time
 import uuid
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from geolab.processes import LabError
+from geolab.lab import Lab
+from geolab.processes import LabError, wait_for
 
-from benchlib.wanimages import Disguised
+from benchlib.wanimages import Disguised, Noise
 from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.db import api
 from glance_geo.replication.peers.local import LocalAgent
+from glance_geo.replication.transfer.tables import TableCache, Tables
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader
 from glance_geo.store.upload import upload
@@ -26,6 +31,12 @@ from glance_geo.store.upload import upload
 _FORK = multiprocessing.get_context('fork')
 _SECONDS = 120.0
 _NONCE = '0' * 16
+# As operators have it: with the lab's own, ten idle agents take a quarter of a
+# processor.
+_SYNC_INTERVAL = 10.0
+
+Image = tuple[str, str]
+"""Its id, and the name of its manifest."""
 
 
 class _Caller:
@@ -48,13 +59,18 @@ class _Node:
             f'sqlite:///{folder}/metadata.db', site, node_agent=self.agent
         )
 
-    def put(self, path: Path, seed: str) -> tuple[str, str]:
-        """Store an image; return its id and its manifest's name."""
+    def put(self, path: Path, seed: str) -> Image:
+        """Store a file as an image, in some disguise."""
+        with contextlib.closing(Disguised(path, seed)) as source:
+            return self._put(path.name, source, path.stat().st_size)
+
+    def put_noise(self, size: int) -> Image:
+        """Store an image of so many random bytes."""
+        return self._put('noise', Noise(size), size)
+
+    def _put(self, name: str, source: Any, size: int) -> Image:
         image = str(uuid.uuid4())
-        source = Disguised(path, seed)
-        size = path.stat().st_size
         stored = upload(self.store, image, _NONCE, source, size, 'sha512')
-        source.close()
         uri = location.issue(
             'geo', image, stored.manifest, _NONCE, 'k1', b'k' * 32
         ).uri
@@ -62,7 +78,7 @@ class _Node:
             _Caller(),
             {
                 'id': image,
-                'name': path.name,
+                'name': name,
                 'status': 'active',
                 'visibility': 'public',
                 'disk_format': 'raw',
@@ -89,19 +105,49 @@ class _Node:
 
     def wait(self, image: str) -> None:
         """Return when the site knows an image."""
-        deadline = time.monotonic() + _SECONDS
-        while self.data.records.get('image', image) is None:
-            if time.monotonic() > deadline:
-                raise LabError(f'{image} is not known in time')
-            time.sleep(0.05)
+        wait_for(
+            lambda: self.data.records.get('image', image) is not None,
+            f'{image} is not known',
+            _SECONDS,
+        )
 
-    def read(self, image: str, manifest: str) -> tuple[float, float]:
-        """Read an image; return the seconds until its first byte, and all."""
+    def wait_whole(self, image: str, manifest: str) -> None:
+        """Return when the site lists an image as held: only then are others
+        told by their difference from it."""
+        wait_for(
+            lambda: self.store.counted(image, bytes.fromhex(manifest)),
+            f'{image} does not count as whole',
+            _SECONDS,
+        )
+
+    def stored_under(
+        self, image: str, manifest: str, ranges: Sequence[tuple[int, int]]
+    ) -> int:
+        """Return the stored bytes of the chunks under some (start, length)."""
+        view = self.store.view([image], bytes.fromhex(manifest))
+        tables = Tables(lambda: view, TableCache())
+        names = {
+            name
+            for start, length in ranges
+            for _, _, name in tables.window(start, start + length)
+        }
+        return sum(place.stored for place in view.places(names).values())
+
+    def read(
+        self,
+        image: str,
+        manifest: str,
+        start: int = 0,
+        length: int | None = None,
+    ) -> tuple[float, float]:
+        """Read an image, or a range of it; return the seconds until the first
+        byte, and until the last."""
         began = time.monotonic()
         reader = ImageReader(
             self.store, image, bytes.fromhex(manifest), self.agent
         )
-        pieces, size = reader.read()
+        pieces, size = reader.read(start, length)
+        size = size if length is None else length
         got = len(next(pieces))
         first = time.monotonic() - began
         got += sum(map(len, pieces))
@@ -177,3 +223,42 @@ class Site:
         self.lab.kill(self.name, 'agent')
         self.lab.start(self.name, 'agent')
         self._begin()
+
+
+def new_lab(folder: Path) -> Lab:
+    """Return a lab, not up yet, whose agents sync as often as by default."""
+    lab = Lab(folder)
+    lab.sync_interval = _SYNC_INTERVAL
+    return lab
+
+
+def publish(sites: Sequence[Site], path: Path, seed: str) -> Image:
+    """Store an image at the first site; return when the others know it."""
+    image: Image = sites[0].ask('put', path, seed)
+    for site in sites[1:]:
+        site.ask('wait', image[0])
+    return image
+
+
+@contextlib.contextmanager
+def connected(
+    folder: Path, names: Sequence[str], wan: str
+) -> Iterator[tuple[Lab, list[Site]]]:
+    """Yield a new lab and its sites, each with an open connection to the
+    first one. Nothing is left of it in the end.
+
+    :param wan: the shape of all links
+    """
+    lab, sites = new_lab(folder), []
+    try:
+        lab.up(names, wan=wan, apis=())
+        sites += [Site(lab, name) for name in names]
+        opening = publish(sites, Path(__file__), '')
+        for site in sites[1:]:
+            site.ask('first_read', *opening)
+        yield lab, sites
+    finally:
+        for site in sites:
+            site.close()
+        lab.down()
+    shutil.rmtree(folder)

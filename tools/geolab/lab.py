@@ -40,11 +40,13 @@ class Lab:
         runs (``pip install --target``), or a virtual environment with another
         Glance; sites that are not named run this one
     :ivar workers: processes of each glance-api
+    :ivar sync_interval: of each agent, in seconds
     """
 
     def __init__(self, folder):
         self.code = {}
         self.workers = 2
+        self.sync_interval = layout.SYNC_INTERVAL
         self.folder = Path(folder).absolute()
         self._state_file = self.folder / 'lab.json'
         self._started = {}
@@ -138,6 +140,7 @@ class Lab:
                     extra,
                     code=self.code.get(name),
                     stock=stock,
+                    sync_interval=self.sync_interval,
                 )
             if status_page:
                 monitoring.switch_on(self.folder, plan['sites'])

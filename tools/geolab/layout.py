@@ -33,6 +33,8 @@ lock_path = {folder}/run
 flavor = lab
 config_file = {folder}/etc/glance-api-paste.ini
 """
+SYNC_INTERVAL = 2.0
+"""Seconds; less than the default, so that a healed link shows soon."""
 _SOURCE = """\
 # These two lines, and the section they name, are all that makes a stock
 # Glance a geo-distributed one.
@@ -50,7 +52,7 @@ ca_file = {folder}/etc/keys/ca.crt
 cert_file = {folder}/etc/keys/site.crt
 key_file = {folder}/etc/keys/site.key
 location_keys_file = {folder}/etc/keys/location.keys
-sync_interval = 2
+sync_interval = {sync_interval:g}
 peer_timeout = 5
 
 """
@@ -177,6 +179,7 @@ def write_site(
     extra,
     code=None,
     stock=False,
+    sync_interval=SYNC_INTERVAL,
 ):
     """Write a site's configuration.
 
@@ -209,6 +212,7 @@ def write_site(
                 else ''
             ),
             extra='\n'.join(extra),
+            sync_interval=sync_interval,
             backends=stores.backends,
             default=stores.default or stores.names[0],
             stores=stores.sections(folder=folder, site=site, ipfs_api=ipfs_api)
