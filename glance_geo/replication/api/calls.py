@@ -72,7 +72,7 @@ class Answer:
         self.is_whole = False
         self._items = application(called_with, self._start)
         self.is_live = isinstance(self._items, Live)
-        # Whether it is of a protocol takes longer to find than a slice to send.
+        # Checking for a protocol takes longer than sending a slice does.
         self._paced = self._items if isinstance(self._items, Paced) else None
         self._pieces: Iterator[bytes] = iter(self._items)
         try:
