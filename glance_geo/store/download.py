@@ -173,6 +173,8 @@ class ImageReader:
                     reading=self._reading(start, 0),
                     **self._reads,
                 )
+            # An agent that is slow to answer must not be told at each window.
+            self._told = time.monotonic()
 
     def _not_passed(
         self, names: Sequence[bytes], found: dict[bytes, bytes]

@@ -9,8 +9,10 @@ import time
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.transfer import hedges
+from glance_geo.core.interfaces.sources import Reading
+from glance_geo.core.transfer import hedges, schedule
 from glance_geo.replication.peers import wire
+from glance_geo.store.chunks.view import ChunkView
 from glance_geo.store.download import ImageReader
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, read, wait, whole
@@ -160,6 +162,42 @@ def test_p5_two_readers_at_different_places_share_one_transfer(
     total = paris.store.view([IMAGE], manifest).held()[1]
     assert rennes.agent.transfers.fetcher.chunks_received == total
     assert paris.agent.peer_server.chunks_sent <= 1.02 * total
+
+
+def test_what_is_here_ahead_of_a_slow_reader_is_not_looked_for_again(
+    sites, monkeypatch
+):
+    """On a fast link that is 32,768 chunks, four times a second: the reader
+    waited for it, and a read of 20 GB fell to 3 MB a second."""
+    for name in ('_AHEAD', '_AHEAD_MOST'):
+        monkeypatch.setattr(schedule, name, 16)
+    paris, rennes, _ = sites
+    manifest = paris.create(data_of(12_000_000))
+    known(manifest, rennes)
+    read(rennes, manifest, length=4_000_000)
+    fetcher, looks, missing = (
+        rennes.agent.transfers.fetcher,
+        [],
+        ChunkView.missing,
+    )
+
+    def counted(view, names):
+        if names and threading.current_thread() is threading.main_thread():
+            looks.append(names)
+        return missing(view, names)
+
+    def reader_is_at(start):
+        reading = Reading('slow', start, 12_000_000, 0, True)
+        fetcher.ensure(IMAGE, manifest, [], reading=reading)
+
+    reader_is_at(0)
+    monkeypatch.setattr(ChunkView, 'missing', counted)
+    for start in range(50):
+        reader_is_at(start)
+    assert not looks
+    before = fetcher.chunks_received
+    reader_is_at(3_900_000)
+    wait(lambda: fetcher.chunks_received > before)
 
 
 def test_p5_the_first_bytes_come_with_the_first_answer(sites, monkeypatch):

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Who is asked for the chunks of an image on its way."""
 
+import math
 import pickle
 import random
 import threading
@@ -117,7 +118,7 @@ def test_readers_that_have_gone_take_no_room():
     made.look()
     before = len(pickle.dumps([vars(made.schedule.wants), made._read]))
     for number in range(2000):
-        made.read(str(number), {0: PLACE}, is_all=True)
+        made.read(str(number), {0: PLACE}, until=math.inf)
         made.came([0])
         made._stored.clear()  # as if it had been long ago
     after = len(pickle.dumps([vars(made.schedule.wants), made._read]))

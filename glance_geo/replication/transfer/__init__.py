@@ -5,6 +5,7 @@
   images; ``transfer``: one image on its way; ``waiting``: who waits for it;
   ``streams``: asks others for what is to come from them; ``causes``: why it
   does not; ``arrivals``: stores what comes
+- ``ahead``: what is fetched before a reader waits for it
 - ``bases``: what is here and like an image that comes
 - ``opening``: the first answer of a read; ``tables``: which chunks are where
   in a manifest

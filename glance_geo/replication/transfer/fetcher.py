@@ -6,15 +6,15 @@ that it is here: a transfer cut off goes on from the last verified chunk. All
 who want something of one image share one transfer.
 """
 
-import itertools
 import random
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.chunks import ChunkView, ChunkWriter
 from glance_geo.core.interfaces.sources import Candidate, Reading
 from glance_geo.core.transfer.purpose import Purpose
+from glance_geo.replication.transfer.ahead import look_ahead
 from glance_geo.replication.transfer.arrivals import Arrival, Arrivals
 from glance_geo.replication.transfer.bases import Bases, Likenesses
 from glance_geo.replication.transfer.ledgers import Ledgers
@@ -29,8 +29,6 @@ _ATTEMPTS = 3
 # Who may be asked changes while one waits.
 _LOOK_SECONDS = 0.25
 _KEPT_SECONDS = 60.0
-# How much further than usual is looked for what to fetch ahead.
-_FURTHER = 4
 
 Find = Callable[[str, bytes], Sequence[Candidate]]
 """Returns who may have an image's bits, best first."""
@@ -310,38 +308,17 @@ class Fetcher:
     ) -> None:
         """Have fetched what a reader needs after what it waits for."""
         with self._streams.lock:
-            ahead = transfer.lacks_ahead(reading.reader)
+            ahead = transfer.lacks_ahead(reading.reader, reading.start)
         if not ahead:
             return
-        places: dict[bytes, tuple[int, int]] = {}
-        absent: list[bytes] = []
-        window = transfer.tables.window(reading.start, reading.stop)
-        is_all = is_over = False
-        # One slow connection may hold up the reader, and not the link: then
-        # most of what comes next is here, and what follows is fetched.
-        for _ in range(_FURTHER):
-            if is_over or 2 * len(absent) > ahead:
-                break
-            some: dict[bytes, tuple[int, int]] = {}
-            seen = 0
-            try:
-                for part, bit, name in itertools.islice(window, ahead):
-                    some.setdefault(name, (part, bit))
-                    seen += 1
-                is_all = is_over = seen < ahead
-            except errors.ChunkMissing:
-                is_over = True  # the next segment is not here: it comes first
-            missing = view.missing(some.keys() - places.keys())
-            places.update(some)
-            absent += self._absent(transfer, missing) if missing else []
-        absent.sort(key=places.__getitem__)
+
+        def absent(names: Collection[bytes]) -> Collection[bytes]:
+            missing = view.missing(names)
+            return self._absent(transfer, missing) if missing else ()
+
+        places, until = look_ahead(transfer.tables, reading, ahead, absent)
         with self._streams.lock:
-            transfer.read(
-                reading.reader,
-                {name: places[name] for name in absent},
-                purpose,
-                is_all,
-            )
+            transfer.read(reading.reader, places, purpose, until)
             self._streams.staff()
 
     # -- what comes -------------------------------------------------------

@@ -85,8 +85,9 @@ class Transfer:
         self._storing: set[bytes] = set()
         self._stored: set[bytes] = set()
         self._waiters: dict[Waiter, None] = {}
-        # Readers for whom all that they need is on its way.
-        self._read: set[str] = set()
+        # Reader -> before which place of the image nothing more is to be
+        # fetched ahead of it.
+        self._read: dict[str, float] = {}
         self._causes: dict[str, Exception | None] = {}
         self._failure: Exception | None = None
 
@@ -186,29 +187,34 @@ class Transfer:
             self.schedule.providers.hope()
             self._causes.clear()
 
-    def lacks_ahead(self, reader: str) -> int:
+    def lacks_ahead(self, reader: str, start: int) -> int:
         """Return how many chunks from where a reader is should be on their way
-        to it; 0: enough of them are."""
+        to it; 0: enough of them are.
+
+        :param start: where in the image it is
+        """
+        if start < self._read.get(reader, 0):
+            return 0
         ahead = self.schedule.ahead()
         wanted = self.schedule.wants.count(reader)
-        return 0 if reader in self._read or 2 * wanted > ahead else ahead
+        return 0 if 2 * wanted > ahead else ahead
 
     def read(
         self,
         reader: str,
         places: Places,
         purpose: Purpose = Purpose.READ,
-        is_all: bool = False,
+        until: float = 0,
     ) -> None:
         """Have brought what a reader needs next, in order.
 
-        :param is_all: it needs no more
+        :param until: it needs no more before it is at this place of the image
         """
         self.used = self._clock()
-        if is_all:
+        if until:
             if len(self._read) >= _READERS:
                 self._read.clear()
-            self._read.add(reader)
+            self._read[reader] = until
         # What came while its places were looked for is here.
         self.schedule.wants.read(
             reader, self._enter(places, self._storing | self._stored), purpose
