@@ -21,7 +21,7 @@ from tests.faults.transfer_sites import Sites
 from tests.support.servers import until
 from tests.support.tiers import variants
 
-_ROUNDS = pytest.mark.parametrize('rounds', variants((1, 10), (1,)))
+_ROUNDS = pytest.mark.parametrize('rounds', variants((2, 10), (2,)))
 
 
 @pytest.fixture(scope='module')
