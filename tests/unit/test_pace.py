@@ -53,6 +53,12 @@ def test_those_that_brought_nothing_do_not_stay():
     assert counts.count(2 * FIRST) > 600
 
 
+def test_a_fast_link_gets_few_however_its_rate_varies():
+    """They would take the agent's memory, and bring nothing."""
+    counts = run(Pace(), lambda connections: 20 * lossy(connections), 300)
+    assert max(counts) == 2 * FIRST
+
+
 def test_no_more_than_the_provider_takes():
     pace = Pace()
     pace.refused(FIRST)

@@ -18,6 +18,10 @@ _STEP = 4
 
 _CONNECTIONS = 8
 _CONNECTIONS_MOST = 48
+# From so many bytes a second on it is the agent that is slow, and what seems a
+# gain is chance; but each connection takes three megabytes at both ends.
+_FAST = 20e6
+_CONNECTIONS_FAST = 16
 # How long their number is tried, and how long it then stays.
 _TRIED_SECONDS = 3.0
 _KEPT_SECONDS = 60.0
@@ -98,11 +102,14 @@ class Pace:
 
     def _decide(self, rate: float, now: float) -> None:
         count, before = self._before or (0, 0.0)
+        most = (
+            min(self._most, _CONNECTIONS_FAST) if rate > _FAST else self._most
+        )
         if count and rate < before * _GAIN ** (self.connections / count - 1):
             self._paying = count
-        elif self.connections < self._most:
+        elif self.connections < most:
             self._before = self.connections, rate
-            self.connections = min(self._most, 2 * self.connections)
+            self.connections = min(most, 2 * self.connections)
             self._paying = self.connections
             if self._speed is not None:
                 self._speed /= 2  # on a link that is full, each has half now

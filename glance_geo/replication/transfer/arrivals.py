@@ -16,7 +16,7 @@ from glance_geo.core.interfaces.chunks import ChunkSession, ChunkWriter
 
 # Chunks that are made durable at a time, and bytes that may wait for that.
 BATCH = 512
-_WAITING_MAXIMUM = 16 * 1024 * 1024
+_WAITING_MAXIMUM = 8 * 1024 * 1024
 _IDLE_SECONDS = 5.0
 _SESSION_SECONDS = 60.0
 
