@@ -156,6 +156,13 @@ def test_p5_no_budget_leaves_a_reader_to_a_source_that_drips():
     assert not schedule.wants
 
 
+def test_p6_a_source_that_was_fast_once_is_not_waited_for():
+    schedule, first = _slow_and_fast(12)
+    schedule.providers['slow'].speed = 1000.0
+    schedule.arrived(first, 1, 1, 6.0)
+    assert schedule.next('fast', 50, 6.0)
+
+
 def test_p5_what_a_member_is_bringing_is_not_asked_of_the_origin_too():
     """One short answer of it says little of how fast it is."""
     schedule = Schedule(random.Random(1))

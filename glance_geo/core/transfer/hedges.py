@@ -102,7 +102,13 @@ class Hedges:
         gains: dict[Request, float] = {}
         for request in requests:
             usual = self._providers[request.provider].speed
-            if request.is_held_back or not usual or not its.speed:
+            if request.is_held_back or not its.speed:
+                continue
+            if is_overdue(request, its.speed, now):
+                # However fast its provider was, or if that is not known.
+                gains[request] = now - request.began
+                continue
+            if not usual:
                 continue
             left = min(count(request.left), request.most - request.came)
             gain = (
