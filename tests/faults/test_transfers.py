@@ -18,7 +18,7 @@ from tests.faults.transfer_faults import (
 )
 from tests.faults.transfer_rounds import Round
 from tests.faults.transfer_sites import Sites
-from tests.support.servers import until
+from tests.support.polling import poll
 from tests.support.tiers import variants
 
 _ROUNDS = pytest.mark.parametrize('rounds', variants((2, 10), (2,)))
@@ -74,4 +74,9 @@ def test_p8_nothing_is_left_of_images_that_are_deleted(kept, rng):
         )
 
     for site in kept.get():
-        until(lambda its=site: is_empty(its), 60, f'empty at {site.name}')
+        assert poll(lambda its=site: is_empty(its), 60, 0.02), (
+            site.name,
+            site.store.refs.all(),
+            site.store.index.totals(),
+            site.store.pack_files(),
+        )

@@ -19,7 +19,7 @@ from glance_geo.core.transfer.provider import Standing
 from glance_geo.db.engines.sqlite import engine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
-from glance_geo.replication.holding import releasing
+from glance_geo.replication.holding import releasing, telling
 from glance_geo.replication.holding.chunks import ChunkHolder, HoldingRules
 from glance_geo.replication.holding.follower import ImageFollower
 from glance_geo.replication.sync import audit, tombstones
@@ -580,6 +580,7 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
     tmp_path, monkeypatch, rng
 ):
     monkeypatch.setattr(arrivals, 'BATCH', 4)
+    monkeypatch.setattr(telling, '_STEP_SECONDS', 0.0)
     monkeypatch.setattr(pace, '_CONNECTIONS', 1)
     monkeypatch.setattr(pace, '_CONNECTIONS_MOST', 1)
     (tmp_path / 'a').mkdir()
