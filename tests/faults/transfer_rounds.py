@@ -208,8 +208,10 @@ class Round:
             {self._first.name, self._second.name} - self.short_of_room
         )
         self._look_at_disks()
-        for image in (self.image, self.kept, *uploads.images):
-            delete(sites[ORIGIN], image.id)
+        # Also those of which a client got an error, and that are there.
+        for record in list(self._first.records.list('image')):
+            if 'deletion' not in record.fields:
+                delete(sites[ORIGIN], record.id)
         sites.is_sound = True
 
     def _make_images(self):
