@@ -7,6 +7,8 @@ import os
 import signal
 import time
 
+from geolab import processes
+
 from glance_geo.core import errors
 from glance_geo.replication.keys import identity
 from tests.support import nodes, preloaded
@@ -87,13 +89,10 @@ class Node(nodes.RunningNode):
     @property
     def memory(self):
         """The most bytes that the agent has had since ``forget_memory``."""
-        with open(f'/proc/{self.process.pid}/status') as lines:
-            (most,) = (its for its in lines if its.startswith('VmHWM'))
-        return 1024 * int(most.split()[1])
+        return processes.memory(self.process.pid, 'VmHWM')
 
     def forget_memory(self):
-        with open(f'/proc/{self.process.pid}/clear_refs', 'w') as file:
-            file.write('5')
+        processes.forget_peak_memory(self.process.pid)
 
 
 class Cloud:

@@ -151,13 +151,6 @@ def series(work: Path, paths: Sequence[Path], seed: int) -> dict[str, Any]:
     return found
 
 
-def _status(pid: int, name: str) -> int:
-    """Return bytes of a process's memory, by their name in /proc."""
-    lines = Path(f'/proc/{pid}/status').read_text().splitlines()
-    (line,) = (its for its in lines if its.startswith(f'{name}:'))
-    return 1024 * int(line.split()[1])
-
-
 def memory(work: Path, size: int) -> dict[str, Any]:
     """Read an image of so many random bytes; see what the agents take more
     than when they were idle."""
@@ -172,16 +165,19 @@ def memory(work: Path, size: int) -> dict[str, Any]:
             for pid, role in processes.running(lab.folder).items()
             if role.endswith('/agent')
         }
-        idle = {name: _status(pid, 'VmRSS') for name, pid in agents.items()}
+        idle = {
+            name: processes.memory(pid, 'VmRSS')
+            for name, pid in agents.items()
+        }
         for pid in agents.values():
-            Path(f'/proc/{pid}/clear_refs').write_text('5')  # forgets the peak
+            processes.forget_peak_memory(pid)
         image = sites[0].ask('put_noise', size)
         sites[1].ask('wait', image[0])
         return {
             **_read(lab, sites[1:], image),
             'size': size,
             'above_idle': {
-                name: _status(pid, 'VmHWM') - idle[name]
+                name: processes.memory(pid, 'VmHWM') - idle[name]
                 for name, pid in agents.items()
             },
         }

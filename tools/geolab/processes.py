@@ -133,6 +133,18 @@ def running(folder):
     return found
 
 
+def memory(pid, name):
+    """Return bytes of a process's memory: ``VmRSS`` now, ``VmHWM`` at most."""
+    lines = Path(f'/proc/{pid}/status').read_text().splitlines()
+    (line,) = (its for its in lines if its.startswith(f'{name}:'))
+    return 1024 * int(line.split()[1])
+
+
+def forget_peak_memory(pid):
+    """Let a process's ``VmHWM`` begin anew."""
+    Path(f'/proc/{pid}/clear_refs').write_text('5')
+
+
 def end(folder, role=None, number=signal.SIGTERM, grace=10.0):
     """End the lab's processes (of one role); by force after the grace.
 
