@@ -163,6 +163,30 @@ def test_p6_a_source_that_was_fast_once_is_not_waited_for():
     assert schedule.next('fast', 50, 6.0)
 
 
+def test_p6_a_straggler_does_not_hedge_itself_before_a_faster_one():
+    """It seems as fast as it was, since none of its requests has ended."""
+    schedule = Schedule(random.Random(1))
+    for name in ('slow', 'fast'):
+        schedule.providers.meet(name, Standing.WHOLE)
+        schedule.providers[name].throughput.came(100, 0.0)
+        schedule.providers[name].gave(100, -1.0, 0.0)
+    schedule.wants.read('a reader', {1: 0xFF})
+    first = schedule.next('slow', 20, 0.0)
+    schedule.arrived(first, 1, 1, 4.0)
+    assert schedule.next('slow', 20, 6.0) is None
+    second = schedule.next('fast', 20, 6.0)
+    assert second.parts == {1: 0xFE}
+    # The straggler is left when it brings what is here.
+    assert not schedule.arrived(second, 1, 2, 6.1)
+    assert schedule.arrived(first, 1, 2, 6.2)
+
+
+def test_p5_what_has_come_is_not_hedged():
+    schedule, first = _slow_and_fast(12)
+    schedule.wants.settle(1, 0xF00)
+    assert schedule.next('fast', 50, 2.0).parts == {1: 0xFF}
+
+
 def test_p5_what_a_member_is_bringing_is_not_asked_of_the_origin_too():
     """One short answer of it says little of how fast it is."""
     schedule = Schedule(random.Random(1))
@@ -220,8 +244,9 @@ def test_p5_one_connection_that_hangs_does_not_make_a_provider_silent():
     schedule.wants.read('another', {2: 0xFF})
     sound = schedule.next('paris', 20, 0.0)
     schedule.arrived(sound, 2, 1, 59.0)
-    assert schedule.next('nantes', 20, 60.0) is None
-    assert schedule.next('nantes', 20, 120.0)
+    for now, is_silent in ((60.0, False), (120.0, True)):
+        schedule.next('nantes', 20, now)
+        assert schedule.providers['paris'].silent is is_silent
 
 
 def test_p5_what_others_brought_during_a_silence_is_not_waited_for():

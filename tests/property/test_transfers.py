@@ -73,6 +73,44 @@ def test_p5_a_source_that_slows_or_stalls_is_replaced(bad):
     assert crowd.came[reader.name] <= 1.05 * 1000
 
 
+@st.composite
+def narrowing(draw):
+    """Sources of which one stays as fast as it is, and the others come to
+    drip. Each seems fast then: its requests do not end."""
+    chunks = draw(st.sampled_from([200, 1000, 2500]))
+    delay = draw(st.sampled_from([0.001, DELAY, 0.15]))
+    crowd = Readers(chunks, delay, draw(st.integers(0, 99)))
+    sound = crowd.origin('paris', draw(st.sampled_from([20, 100, 400])))
+    origins = [sound]
+    for number in range(draw(st.integers(1, 3))):
+        its = crowd.origin(f'slow{number}', draw(st.sampled_from([100, 1000])))
+        when = draw(st.sampled_from([0, 0.1, 0.5, 2]))
+        rate = draw(st.sampled_from([0.2, 1, 3]))
+        crowd.clock.at(when, setattr, its, 'up', rate)
+        origins.append(its)
+    # They are asked in this order.
+    crowd.nodes = {its.name: its for its in draw(st.permutations(origins))}
+    return crowd, origins, chunks / sound.up
+
+
+@given(narrowing())
+def test_p6_links_that_become_narrow_hold_up_no_read(world):
+    crowd, origins, by_the_sound_one = world
+    reader = crowd.add('metz', 10_000)
+    assert crowd.run(origins, [reader]) <= by_the_sound_one + 30
+    assert crowd.came[reader.name] <= 1.1 * crowd.tables.chunks + 50
+
+
+@pytest.mark.parametrize('rate', [1, 3, 10])
+def test_p5_the_only_link_that_becomes_narrow_carries_nothing_twice(rate):
+    crowd = Readers(1000, DELAY)
+    paris = crowd.origin('paris', 400)
+    crowd.clock.at(1.0, setattr, paris, 'up', rate)
+    reader = crowd.add('metz', 10_000)
+    crowd.run([paris], [reader])
+    assert crowd.came[reader.name] <= 1.06 * 1000
+
+
 # -- whatever they do ---------------------------------------------------------
 @st.composite
 def worlds(draw):

@@ -158,6 +158,11 @@ class Node:
         clock = self.crowd.clock
         if self.stalls:
             return  # until somebody loses patience
+        # Nothing is sent over a connection that was closed.
+        while self.answers and (
+            self.answers[0][1] not in self.answers[0][0].running
+        ):
+            self.answers.popleft()
         if not self.answers:
             self.is_sending = False
             return
@@ -170,15 +175,12 @@ class Node:
                 continue
             seconds = 1 / self.up
             self.sent[name] += 1
-            reader.free = max(reader.free, later + seconds) + 1 / reader.down
-            clock.at(reader.free, reader.came, request, place, name)
+            clock.at(later + seconds, reader.receive, request, place, name)
             break
         if frames:
             self.answers.append((reader, request, frames, told))
         else:
-            clock.at(
-                max(later + seconds, reader.free), reader.over, request, told
-            )
+            clock.at(later + seconds, reader.receive_end, request, told)
         clock.after(seconds, self.send)
 
     # -- fetching ---------------------------------------------------------
@@ -261,6 +263,15 @@ class Node:
             else:
                 self.over(request, None, errors.Unreachable('it is silent'))
 
+    def receive(self, *chunk):
+        """A chunk has reached this one's link, which all who send share."""
+        self.free = max(self.free, self.crowd.clock()) + 1 / self.down
+        self.crowd.clock.at(self.free, self.came, *chunk)
+
+    def receive_end(self, *end):
+        clock = self.crowd.clock
+        clock.at(max(self.free, clock()), self.over, *end)
+
     def came(self, request, place, name):
         now = self.crowd.clock()
         if request not in self.running:
@@ -270,10 +281,12 @@ class Node:
             return
         self.crowd.came[self.name] += 1
         self.paces[request.provider].came(1, self.busy[request.provider], now)
-        self.transfer.schedule.arrived(request, *place, now)
+        is_over = self.transfer.schedule.arrived(request, *place, now)
         self.has.add(name)
         self.ledger.got(*place)
         self.transfer.came([name])
+        if is_over:
+            self.over(request, None)
         if self.waiter.over.is_set():
             self.go_on()
 

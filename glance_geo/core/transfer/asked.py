@@ -120,6 +120,7 @@ class Request:
         connection
     :ivar was_silent: for a while nothing was expected of it, and others were
         asked for the same
+    :ivar is_overtaken: a much faster provider was asked for some of it
     :ivar is_held_back: it is slow by this node's own budget, and ends by
         itself once it has brought its turn's worth
     """
@@ -136,6 +137,7 @@ class Request:
     came: int = 0
     hedged: Parts = dataclasses.field(default_factory=dict)
     was_silent: bool = False
+    is_overtaken: bool = False
     is_held_back: bool = False
 
     def hold_back(self) -> None:

@@ -13,7 +13,8 @@ from collections.abc import Callable, Collection, Iterable
 
 from glance_geo.core.transfer.asked import Request
 from glance_geo.core.transfer.parts import Parts, add, count, last_of
-from glance_geo.core.transfer.provider import Provider, Providers
+from glance_geo.core.transfer.provider import Providers
+from glance_geo.core.transfer.stragglers import is_overdue
 
 # So many chunks may be asked for twice, and this share of those that came.
 ALLOWED = 8
@@ -21,22 +22,6 @@ ALLOWED_SHARE = 0.05
 # What a hedge has to gain, even if it takes so many times as long as usual.
 _GAIN_SECONDS = 1.0
 _CAUTION = 2.0
-# A request is overdue if, in so long, it brought this share of what another
-# connection would have.
-_OVERDUE_SECONDS = 5.0
-_OVERDUE_SHARE = 0.25
-
-
-def is_overdue(request: Request, speed: float, now: float) -> bool:
-    """Say whether a request has been seen to be slow.
-
-    :param speed: chunks a second that another connection would bring
-    """
-    took = now - request.began
-    return (
-        took > _OVERDUE_SECONDS
-        and request.came < _OVERDUE_SHARE * speed * took
-    )
 
 
 class Hedges:
@@ -52,7 +37,7 @@ class Hedges:
 
     def choose(
         self,
-        its: Provider,
+        speed: float,
         requests: Collection[Request],
         most: int,
         gives: Callable[[int], int],
@@ -65,6 +50,7 @@ class Hedges:
         meanwhile, and is left where they meet (work stealing, Blumofe and
         Leiserson, 1999).
 
+        :param speed: chunks a second that are expected of that one
         :param most: how many chunks
         :param gives: returns what that one can be asked for of a part
         """
@@ -73,8 +59,8 @@ class Hedges:
             for each in requests
             if not self._providers[each.provider].silent
         )
-        for request in self._late(its, requests, most, now):
-            is_free = is_overdue(request, its.speed, now)
+        for request in self._late(speed, requests, most, now):
+            is_free = is_overdue(request, speed, now)
             found = last_of(
                 (
                     (
@@ -95,16 +81,16 @@ class Hedges:
         return {}
 
     def _late(
-        self, its: Provider, requests: Iterable[Request], most: int, now: float
+        self, speed: float, requests: Iterable[Request], most: int, now: float
     ) -> list[Request]:
         """Return the requests that would end earlier if somebody brought some
         of their chunks; the latest first."""
         gains: dict[Request, float] = {}
         for request in requests:
             usual = self._providers[request.provider].speed
-            if request.is_held_back or not its.speed:
+            if request.is_held_back or not speed:
                 continue
-            if is_overdue(request, its.speed, now):
+            if is_overdue(request, speed, now):
                 # However fast its provider was, or if that is not known.
                 gains[request] = now - request.began
                 continue
@@ -113,7 +99,7 @@ class Hedges:
             left = min(count(request.left), request.most - request.came)
             gain = (
                 left / request.speed(usual, now)
-                - _CAUTION * min(left, most) / its.speed
+                - _CAUTION * min(left, most) / speed
             )
             if gain > _GAIN_SECONDS:
                 gains[request] = gain

@@ -14,6 +14,7 @@ from glance_geo.core.transfer.parts import (
     first_of,
     remove,
 )
+from glance_geo.core.transfer.throughput import Throughput
 
 # What a node has not that seemed to have all does not come to it soon.
 _LACKS_SECONDS = 30.0
@@ -50,6 +51,7 @@ class Provider:
     :ivar held: what it is said to have, if that is not all
     :ivar vain: what it was said to have, and did not give
     :ivar speed: chunks a second over one connection
+    :ivar throughput: over all of them
     :ivar since: when it was heard first that it has something
     :ivar at: the part that it was asked for last
     :ivar asked: when that was
@@ -67,6 +69,7 @@ class Provider:
         self.vain: Parts = {}
         self._said: Parts = {}
         self.speed = 0.0
+        self.throughput = Throughput()
         self.at = -1
         self.failed = self.doubted = self.silent = False
         self.again = self.since = self.asked = self.heard = 0.0
@@ -171,6 +174,7 @@ class Provider:
 
     def gave(self, chunks: int, began: float, now: float) -> None:
         """It gave some chunks, or none, over one connection."""
+        self.throughput.ended(began, now)
         if chunks:
             speed = chunks / max(now - began, 1e-3)
             self.speed = (self.speed + speed) / 2 if self.speed else speed

@@ -15,10 +15,10 @@ import functools
 import math
 import operator
 import random
-from collections.abc import Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from glance_geo.core.transfer.asked import MOST, Request
-from glance_geo.core.transfer.hedges import Hedges, is_overdue
+from glance_geo.core.transfer.hedges import Hedges
 from glance_geo.core.transfer.parts import (
     PART,
     Parts,
@@ -33,6 +33,7 @@ from glance_geo.core.transfer.provider import (
     Standing,
     overdue,
 )
+from glance_geo.core.transfer.stragglers import Stragglers, is_overdue
 from glance_geo.core.transfer.wants import Wants
 
 # What would come later than the rest by so much is asked of another one too.
@@ -122,25 +123,38 @@ class Schedule:
         if self.providers.shared and its.standing is Standing.WHOLE:
             offered = min(_OFFERED * most, MOST)
         without = {each.name for each in self.providers if not each.answers}
+        stragglers = Stragglers(self.providers, self._under_way(), now)
+        behind = stragglers.behind(its)
+        flying = self._flying_but(behind)
+
+        def gives(part: int) -> int:
+            mask = self.providers.gives(its, part, now)
+            return mask & ~stragglers.left_to_others(its, part)
+
         for reader, wants in self.wants.in_order():
+            left = {
+                part: mask & ~flying.get(part, 0)
+                for part, mask in wants.items()
+            }
+            portion = max(round(its.speed), self._share(left))
             parts = self._pick(
-                its,
-                wants,
-                reader is None,
-                min(offered, self._portion(its, wants)),
-                now,
+                its, left, gives, reader is None, min(offered, portion)
             )
             if parts:
                 if reader is not None:
                     self.wants.had_turn(reader)
                 break
         else:
-            parts = self._hedge(its, most, now)
+            parts = self._hedge(stragglers.speed(its), most, gives, now)
             if not parts:
                 parts = self._late(its, most, without, now)
         if not self._is_worth_it(its, parts, now):
             return None
         its.asked = now
+        for each in behind:
+            each.is_overtaken |= any(
+                mask & each.left.get(part, 0) for part, mask in parts.items()
+            )
         for part, mask in parts.items():
             add(self._flying, part, mask)
             without.update(
@@ -159,12 +173,16 @@ class Schedule:
         self._requests[request] = None
         return request
 
-    def _portion(self, its: Provider, wants: Parts) -> int:
-        left = {
-            part: mask & ~self._flying.get(part, 0)
-            for part, mask in wants.items()
-        }
-        return max(round(its.speed), self._share(left))
+    def _flying_but(self, these: Collection[Request]) -> Parts:
+        """Return what is on its way by other requests than these."""
+        if not these:
+            return self._flying
+        flying: Parts = {}
+        for each in self._under_way():
+            if each not in these:
+                for place in each.left.items():
+                    add(flying, *place)
+        return flying
 
     def _share(self, left: Parts) -> int:
         """Return how many chunks one connection is to bring, so that all end
@@ -187,16 +205,15 @@ class Schedule:
     def _pick(
         self,
         its: Provider,
-        wants: Parts,
+        left: Parts,
+        gives: Callable[[int], int],
         is_planned: bool,
         most: int,
-        now: float,
     ) -> Parts:
         free = [
             (part, mask)
-            for part, wanted in wants.items()
-            if (mask := wanted & ~self._flying.get(part, 0))
-            and (mask := mask & self.providers.gives(its, part, now))
+            for part, wanted in left.items()
+            if wanted and (mask := wanted & gives(part))
         ]
         if not free:
             return {}
@@ -267,14 +284,17 @@ class Schedule:
             for each in requests:
                 add(self._flying, part, each.left.get(part, 0))
 
-    def _hedge(self, its: Provider, most: int, now: float) -> Parts:
+    def _hedge(
+        self, speed: float, most: int, gives: Callable[[int], int], now: float
+    ) -> Parts:
         # All is on its way: what comes late is divided among those that are
         # free, as the rest was.
+        wanted = self.wants.all()
         return self._hedges.choose(
-            its,
+            speed,
             self._requests,
-            min(most, self._share(self.wants.all())),
-            lambda part: self.providers.gives(its, part, now),
+            min(most, self._share(wanted)),
+            lambda part: gives(part) & wanted.get(part, 0),
             now,
         )
 
@@ -314,12 +334,15 @@ class Schedule:
     ) -> bool:
         """Some chunks came of a request.
 
-        :returns: whether the rest has come from others
+        :returns: whether to leave it: others have come before it
         """
         request.came += mask.bit_count()
+        self.providers[request.provider].throughput.came(mask.bit_count(), now)
         self._heard(request, part, mask, now)
         if self.wants.has(part, mask):
             self._hedges.came(mask.bit_count())
+        elif request.is_overtaken and request.left:
+            return True
         self.wants.settle(part, mask)
         if not (request.left and (request.hedged or request.was_silent)):
             return False
