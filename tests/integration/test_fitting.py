@@ -8,8 +8,10 @@ import pytest
 
 from glance_geo.cmd import store as commands
 from glance_geo.core import errors
+from glance_geo.core.images.manifest import name_of
 from glance_geo.core.images.progress import State
 from glance_geo.replication.holding import fitting, follower, upkeep
+from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import agents
 from tests.support.agents import wait
 from tests.support.commands import App
@@ -82,6 +84,31 @@ def test_p8_copies_leave_room_for_uploads(sites, rng):
         fetch(rennes, BIG, manifest)
     assert 4 * MB < rennes.store.used_bytes() < 9 * MB
     create(rennes, OTHER, rng.randbytes(4 * MB))
+
+
+@pytest.mark.parametrize('writers', [1, 5])
+@pytest.mark.parametrize('before', [0, 3], ids=['at first', 'meanwhile'])
+def test_p8_copies_leave_even_a_small_reserve(tmp_path, rng, writers, before):
+    """It is small on a disk that something else has filled, perhaps while
+    they come."""
+    store, size = ChunkStore(tmp_path, upload_share=0.4), 20_000
+    sessions = [store.session(f'project{n}', True) for n in range(writers)]
+
+    def put(session):
+        data = rng.randbytes(size)
+        session.put(name_of(data), *store.compress(data), size)
+
+    for session in sessions * before:
+        put(session)
+        session.flush()
+    store.limit = 2 * MB
+    with pytest.raises(errors.StoreFull, match='kept for uploads'):
+        for session in sessions * 200:
+            put(session)
+    for session in sessions:
+        session.commit()
+    assert store.room().copies > -2 * size * writers
+    store.close()
 
 
 def test_what_takes_the_room_meanwhile_stops_a_pull(sites, rng, monkeypatch):

@@ -149,21 +149,22 @@ class OpenStore:
                 f'are kept for deletions'
             )
 
-    def check_room(self, copies: bool = False) -> None:
-        """Return if more may come; for an upload, room is made if need be.
+    def check_room(self, copies: bool = False) -> Room:
+        """Return the room if more may come; for an upload, some is made if
+        need be.
 
         :param copies: from other sites, not by an upload
         :raises StoreFull: only the reserve is left, or the store's limit is
             reached
         """
         try:
-            self._check_room(copies)
+            return self._check_room(copies)
         except errors.StoreFull:
             if copies or not self.ask_room():
                 raise
-            self._check_room(copies)
+            return self._check_room(copies)
 
-    def _check_room(self, copies: bool) -> None:
+    def _check_room(self, copies: bool) -> Room:
         self.check_reserve()
         room = self.room()
         if room.uploads < 0:
@@ -176,6 +177,7 @@ class OpenStore:
                 f'{self.path}: of {room.most >> 20} MiB that the store may '
                 f'take, the last {room.reserve >> 20} are kept for uploads'
             )
+        return room
 
     # -- files ------------------------------------------------------------
     def dead_sessions(self) -> list[str]:

@@ -154,9 +154,13 @@ class PackWriter:
         self.size += HEADER_BYTES + len(stored)
         return entry
 
+    def write_out(self) -> None:
+        """Have all that was appended count in the size of the file."""
+        self._stream.flush()
+
     def sync(self) -> None:
         """Return when all that was appended is on stable storage."""
-        self._stream.flush()
+        self.write_out()
         green.blocking(os.fdatasync, self._stream.fileno())
         if not self.is_whole:
             raise errors.StoreUnusable(

@@ -18,7 +18,10 @@ from glance_geo.store.chunks.folder import disk_errors
 from glance_geo.store.chunks.opened import OpenStore
 from glance_geo.store.chunks.packs import Entry, PackWriter
 
+# After so many bytes a writer looks again whether there is room.
 _LOOK_AGAIN = 2 * 1024 * 1024
+# So many writers of copies may take what room is left, unaware of each other.
+_WRITERS = 16
 _FLUSH_CHUNKS = 16384
 
 
@@ -45,7 +48,7 @@ class WriteSession:
         )
         self._fresh: dict[bytes, Entry] = {}
         self.stored_bytes = 0
-        self._look_at = _LOOK_AGAIN
+        self._look_at = 0 if copies else _LOOK_AGAIN
 
     def unknown(self, names: Sequence[bytes]) -> list[bytes]:
         """Return those of the chunks that must be put; keep the others."""
@@ -82,13 +85,25 @@ class WriteSession:
             )
         self.stored_bytes += len(stored)
         if self.stored_bytes >= self._look_at:
-            self._look_at = self.stored_bytes + _LOOK_AGAIN
-            self._store.check_room(self._copies)
+            self._look_at = self.stored_bytes + self._check_room(self._pack)
         if not last and (
             self._pack.size >= packs.PACK_MAXIMUM
             or len(self._fresh) >= _FLUSH_CHUNKS
         ):
             self.flush()
+
+    def _check_room(self, pack: PackWriter) -> int:
+        """Return after how many bytes to look again. What copies leave to
+        uploads may be very little, so they look often before their end.
+
+        :raises StoreFull: there is no room
+        """
+        with disk_errors(str(self._store.path)):
+            pack.write_out()
+        room = self._store.check_room(self._copies)
+        if self._copies:
+            return min(_LOOK_AGAIN, room.copies // _WRITERS)
+        return _LOOK_AGAIN
 
     def put_blob(self, data: bytes, kind: int = packs.PART) -> bytes:
         """Store a manifest's part like a chunk; return its name."""
@@ -106,6 +121,9 @@ class WriteSession:
             self.epoch, self.domain, self._pack.file, self._fresh.values()
         )
         self._fresh = {}
+        if self._copies:
+            # Something else may take the disk before more of them come.
+            self._look_at = 0
         if self._pack.size >= packs.PACK_MAXIMUM:
             self._pack.close()
             self._pack = None
