@@ -148,6 +148,9 @@ def test_servers_that_do_not_fit_are_refused():
         plugin.check_server('PostgreSQL 15.1, compiled by gcc')
     with pytest.raises(database_errors.ServerUnfit, match='21.2 is too old'):
         plugin.check_server('CockroachDB CCL v21.2.4 (x86_64)')
+    # So a distribution's own build has it.
+    with pytest.raises(database_errors.ServerUnfit, match='19.2 is too old'):
+        plugin.check_server('CockroachDB OSS 19.2.7 (x86_64, built 2020)')
 
 
 def arguments(text):

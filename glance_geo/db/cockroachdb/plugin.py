@@ -57,7 +57,7 @@ def _is_local(host: str) -> bool:
 
 def server_version(text: str) -> tuple[int, int] | None:
     """Return (year, release) of a CockroachDB's version string, or None."""
-    found = re.search(r'CockroachDB.*? v(\d+)\.(\d+)', text)
+    found = re.search(r'CockroachDB.*? v?(\d+)\.(\d+)', text)
     return (int(found[1]), int(found[2])) if found else None
 
 
