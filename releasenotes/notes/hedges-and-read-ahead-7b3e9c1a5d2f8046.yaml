@@ -9,6 +9,12 @@ fixes:
   - |
     On links of 100 Mbit/s, an updated image was at times sent in whole chunks
     instead of their differences.
+  - |
+    A link that became narrow in mid-transfer could hold a read up for minutes,
+    although another site had the image. That site now takes over.
+  - |
+    Copies from other sites could take up to 3 MiB of what is kept for uploads,
+    which is all of it on a disk that is nearly full.
 other:
   - |
     Sites tell each other twice a minute how far a transfer is, and when it

@@ -455,7 +455,8 @@ def test_p9_a_pull_that_failed_half_way_is_told_alike_everywhere(
             'site paris is unreachable; site nantes does not have it',
         )
         assert found.since and found.pause
-        assert at(site, 'paris').progress.state is State.WHOLE
+        # Its agent counts what it holds by its own clock.
+        wait(lambda s=site: at(s, 'paris').progress.state is State.WHOLE)
         assert at(site, 'nantes').progress.state is State.NONE
     status = rennes.agent.status()
     assert status['pulls']['failed'] == 1
