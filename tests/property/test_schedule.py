@@ -181,6 +181,18 @@ def test_p6_a_straggler_does_not_hedge_itself_before_a_faster_one():
     assert schedule.arrived(first, 1, 2, 6.2)
 
 
+def test_p5_a_member_takes_nothing_over_from_an_origin_that_a_crowd_shares():
+    """Its request would be left, with chunks that others were referred to."""
+    schedule = Schedule(random.Random(1))
+    schedule.providers.meet('paris', Standing.WHOLE)
+    schedule.providers.meet('nantes', Standing.PART)
+    schedule.wants.read('a reader', {1: 0xFF})
+    first = schedule.next('paris', 20, 0.0)
+    schedule.arrived(first, 1, 1, 4.0)
+    schedule.providers.has('nantes', 1, 0xFF)
+    assert not schedule.next('nantes', 20, 6.0).parts
+
+
 def test_p5_what_has_come_is_not_hedged():
     schedule, first = _slow_and_fast(12)
     schedule.wants.settle(1, 0xF00)

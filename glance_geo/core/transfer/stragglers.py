@@ -8,6 +8,9 @@ straggler still has to bring is asked of a much faster one as if it were not on
 its way, in the order in which readers need it. Little comes of a straggler, so
 little can come twice (backup tasks: Dean and Ghemawat, MapReduce, 2004).
 
+Those that fetch the image too have no part in this: their rate tells what they
+hold, not how wide their link is. The schedule goes past them by its own rule.
+
 Times are in seconds, and told; a speed is in chunks a second over one
 connection, a rate over all connections to a provider.
 """
@@ -17,7 +20,7 @@ from collections import Counter
 from collections.abc import Collection
 
 from glance_geo.core.transfer.asked import Request
-from glance_geo.core.transfer.provider import Provider, Providers
+from glance_geo.core.transfer.provider import Provider, Providers, Standing
 from glance_geo.core.transfer.throughput import WINDOW_SECONDS
 
 # Who brings this share of what another one would, for a whole window, is slow.
@@ -50,7 +53,9 @@ class Stragglers:
         self._long = Counter(
             each.provider
             for each in requests
-            if now - each.began > WINDOW_SECONDS and not each.is_held_back
+            if now - each.began > WINDOW_SECONDS
+            and not each.is_held_back
+            and providers[each.provider].standing is not Standing.PART
         )
         self._rates = {
             name: providers[name].throughput.recent(now) for name in self._long
@@ -72,6 +77,8 @@ class Stragglers:
 
     def behind(self, its: Provider) -> list[Request]:
         """Return the requests of others that somebody is to take over."""
+        if its.standing is Standing.PART:
+            return []
         rate = self._rate(its)
         if not rate and all(
             each.provider != its.name for each in self._requests
@@ -89,6 +96,10 @@ class Stragglers:
         mask = 0
         if its.name in self._long:
             for other in self._providers:
-                if other.answers and self._lags(its.name, self._rate(other)):
+                if (
+                    other.answers
+                    and other.standing is not Standing.PART
+                    and self._lags(its.name, self._rate(other))
+                ):
                     mask |= self._providers.gives(other, part, self._now)
         return mask
