@@ -161,6 +161,7 @@ class Storage:
         self.departure.worker.stop()
         self.follower.stop()
         self.swarm.stop()
+        self.evictor.stop()
 
     def ensure(
         self,

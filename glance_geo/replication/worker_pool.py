@@ -36,6 +36,7 @@ class WorkerPool:
         self._hanging = _Queue(most // 2)
         self._order = itertools.count()
         self._threads = self._idle = 0
+        self._stopped = False
 
     def worker(
         self, name: str, run_once: Callable[[], float | None]
@@ -62,8 +63,14 @@ class WorkerPool:
             else:
                 self._grow()
 
+    def stop(self) -> None:
+        """Run no more workers. Each thread exits after its current run."""
+        with self._changed:
+            self._stopped = True
+            self._changed.notify_all()
+
     def _grow(self) -> None:
-        if self._threads < self._most:
+        if self._threads < self._most and not self._stopped:
             self._threads += 1
             threading.Thread(
                 target=self._run, name=self._name, daemon=True
@@ -80,7 +87,7 @@ class WorkerPool:
         """Wait for a worker that is due; return None to end the thread."""
         ends = time.monotonic() + _IDLE_SECONDS
         with self._changed:
-            while True:
+            while not self._stopped:
                 now = time.monotonic()
                 at, queue = min(
                     (self._steady.next_at(), self._steady),
@@ -106,6 +113,7 @@ class WorkerPool:
                 self._idle += 1
                 self._changed.wait(min(pauses))
                 self._idle -= 1
+            return None
 
 
 class _Queue:

@@ -48,6 +48,10 @@ class Watchdog:
             time.sleep(_LOOK_SECONDS)
             now = time.monotonic()
             with self._lock:
+                if not self._calls:
+                    # The next call starts a new thread.
+                    self._watches = False
+                    return
                 for call, (deadline, descriptor) in list(self._calls.items()):
                     if now > deadline:
                         del self._calls[call]

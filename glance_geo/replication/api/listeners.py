@@ -290,6 +290,7 @@ class HintListener:
         os.chmod(path, 0o660)
         self._hinted = hinted
         self._told = told
+        self._stopped = False
         threading.Thread(target=self._run, name='hints', daemon=True).start()
 
     def _run(self) -> None:
@@ -298,10 +299,16 @@ class HintListener:
                 datagram = self._socket.recv(16)
             except OSError:
                 return
+            if self._stopped:
+                return
             if not self._told(datagram):
                 self._hinted()
 
     def stop(self) -> None:
+        self._stopped = True
+        # Closing the socket alone does not wake a thread blocked in recv().
+        with contextlib.suppress(OSError):  # already closed
+            self._socket.shutdown(socket.SHUT_RD)
         self._socket.close()
         if os.path.exists(self._path):
             os.unlink(self._path)

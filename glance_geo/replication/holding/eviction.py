@@ -96,6 +96,10 @@ class Evictor:
         self.spread: set[str] = set()
         self.evicted: Callable[[str], None] = lambda image: None
 
+    def stop(self) -> None:
+        """Stop the thread that verifies replicas for lease requests."""
+        self._verifier.stop()
+
     def note_spread(self, bits: ImageBits) -> None:
         """Note whether this site keeps a share of an image: what it has of the
         rest goes first when there is no room."""

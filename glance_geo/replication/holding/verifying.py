@@ -4,7 +4,7 @@
 import threading
 import time
 from collections.abc import Collection
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 from concurrent.futures import TimeoutError as FutureTimeout
 
 from glance_geo.core.images.manifest import all_of
@@ -27,6 +27,7 @@ class Verifier:
         self._store = store
         self._lock = threading.Lock()
         self._reader = ThreadPoolExecutor(1, 'verify')
+        self._stopped = False
         self._reading: dict[_Read, Future[bool]] = {}
         self._read: dict[_Read, float] = {}
 
@@ -37,7 +38,7 @@ class Verifier:
         share: Share | None = None,
     ) -> Future[bool] | None:
         """Begin to read all of an image, if that was not done of late; None:
-        too much is being read.
+        too much is being read, or the verifier was stopped.
 
         :param names: the ids under which it may be kept
         :param share: what is read of it; None: all
@@ -55,12 +56,18 @@ class Verifier:
             ][: max(0, len(self._reading) - _REMEMBERED)]:
                 del self._reading[old]
                 self._read.pop(old, None)
-            if len(self._reading) > _REMEMBERED:
+            if self._stopped or len(self._reading) > _REMEMBERED:
                 return None
             reading = self._reading[key] = self._reader.submit(
                 self._reads_well, names, key
             )
             return reading
+
+    def stop(self) -> None:
+        """Cancel waiting verifications and let the reader thread exit."""
+        with self._lock:
+            self._stopped = True
+        self._reader.shutdown(wait=False, cancel_futures=True)
 
     def _reads_well(self, names: Collection[str], key: _Read) -> bool:
         _, manifest, share = key
@@ -84,5 +91,5 @@ def result(reading: Future[bool] | None, ends: float) -> bool | None:
         return None
     try:
         return reading.result(max(0.0, ends - time.monotonic()))
-    except FutureTimeout:
+    except (FutureTimeout, CancelledError):
         return None

@@ -94,7 +94,8 @@ class PeerSyncs(Mapping[str, PeerSync]):
         self._distances: dict[str, float | None] = {}
         # What partners were chosen by last, and who they are.
         self._chosen: tuple[Any, Collection[str]] = (None, ())
-        self._exchanging = worker or WorkerPool('sync').worker
+        self._pool = WorkerPool('sync')
+        self._exchanging = worker or self._pool.worker
         self._wanted = hints.Asked()
         self._sources: set[PeerSync] = set()
         self._passes_on_at = math.inf
@@ -158,6 +159,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
             self._runs = False
         for sync in self.values():
             sync.stop()
+        self._pool.stop()
 
     def add(self, peer: PeerClient) -> None:
         """Exchange with another site too, which is none of the peers yet. It
