@@ -2,7 +2,7 @@
 """Real nodes of IPFS for tests, in a private network of their own.
 
 Kubo is taken from ``GLANCE_GEO_IPFS``, from ``PATH``, or as ``make kubo``
-built it; without one the tests that need it are skipped. One that is named
+installed it; without one the tests that need it are skipped. One that is named
 and does not work is a failure.
 """
 
@@ -23,9 +23,7 @@ from geolab import ipfs, lab, planning  # noqa: E402
 def needed():
     """Skip the test where there is no Kubo."""
     if ipfs.binary() is None:
-        pytest.skip(
-            'needs Kubo: "make kubo" builds it, or set GLANCE_GEO_IPFS'
-        )
+        pytest.skip('needs Kubo: run "make kubo", or set GLANCE_GEO_IPFS')
 
 
 class Kubo:

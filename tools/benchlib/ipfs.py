@@ -39,9 +39,7 @@ _SITES = ('paris', 'rennes')
 def needed():
     """Raise ``Unavailable`` where there is no Kubo."""
     if kubo.binary() is None:
-        raise Unavailable(
-            'no Kubo: "make kubo" builds it, or set GLANCE_GEO_IPFS'
-        )
+        raise Unavailable('no Kubo: run "make kubo", or set GLANCE_GEO_IPFS')
 
 
 class Site:

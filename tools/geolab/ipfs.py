@@ -11,7 +11,7 @@ from geolab import processes
 from geolab.processes import LabError
 
 ROLE = 'ipfs'
-_BUILT = Path(__file__).resolve().parents[2] / '.cache' / 'kubo' / 'ipfs'
+_INSTALLED = Path(__file__).resolve().parents[2] / '.cache/kubo/bin/ipfs'
 
 
 def binary():
@@ -19,7 +19,9 @@ def binary():
     named = os.environ.get('GLANCE_GEO_IPFS')
     if named:
         return named
-    return shutil.which('ipfs') or (str(_BUILT) if _BUILT.exists() else None)
+    return shutil.which('ipfs') or (
+        str(_INSTALLED) if _INSTALLED.exists() else None
+    )
 
 
 def needed():
@@ -30,8 +32,8 @@ def needed():
     found = binary()
     if found is None:
         raise LabError(
-            '--ipfs needs Kubo: "make kubo" builds it where Go is '
-            'installed; or name one in $GLANCE_GEO_IPFS'
+            '--ipfs needs Kubo: run "make kubo", or set GLANCE_GEO_IPFS to '
+            'the path of the ipfs program'
         )
     return found
 
