@@ -4,6 +4,7 @@ a clear 413; it can always be deleted and made smaller."""
 
 import pytest
 import webob.exc
+from glance.common import exception
 
 from glance_geo.core.records import codec, limits
 from glance_geo.db import api
@@ -148,3 +149,16 @@ def test_what_nothing_can_hold_is_refused_with_400(engine, values, tmp_path):
     assert image['properties'] == [] and image['virtual_size'] is None
     assert data_api.image_tag_get_all(ADMIN, ID) == []
     data_api.close()
+
+
+@pytest.mark.parametrize('value', [BIG, '\ud800'], ids=['large', 'surrogate'])
+@pytest.mark.parametrize('deleted', [False, True])
+def test_a_duplicate_id_is_reported_before_a_value_that_cannot_be_stored(
+    data_api, value, deleted
+):
+    if deleted:
+        data_api.image_destroy(ADMIN, ID)
+    with pytest.raises(exception.Duplicate):
+        data_api.image_create(
+            ADMIN, {'id': ID, 'status': 'queued', 'properties': {'p': value}}
+        )

@@ -131,7 +131,8 @@ class RecordStore(RecordUpkeep):
         blind = create is not None and self.numbered
         with self._writer.writing(key):
             for attempt in range(_ATTEMPTS):
-                if entry is None and not (blind and attempt == 0):
+                assumes_new_key = blind and attempt == 0
+                if entry is None and not assumes_new_key:
                     entry = self.engine.get(key)
                 present = self._writer.seen(
                     key, None if entry is None else self.read(key, entry)
@@ -155,8 +156,15 @@ class RecordStore(RecordUpkeep):
                     name,
                 )
                 after.extra = join_extra(after.extra, extra)
-                if kind not in OF_AGENTS:
-                    self._bounds.check(present, after, changes, entry)
+                try:
+                    if kind not in OF_AGENTS:
+                        self._bounds.check(present, after, changes, entry)
+                except (errors.GeoError, ValueError, OverflowError):
+                    if not assumes_new_key:
+                        raise
+                    # Read the key before rejecting the content: a duplicate
+                    # id is reported first, as Glance's SQL backend does.
+                    continue
                 self._note_moved(after)
                 try:
                     stored = self._writer.put(after, entry, name)
