@@ -46,10 +46,8 @@ def v2_api(run):
     names = ' '.join(failed).replace(_OURS, '')
     stock = _failed(run(f'GLANCE_GEO_TEST_STOCK=1 {_PYTEST} {names}'))
     print('Also on stock Glance:', *sorted(stock))
-    if ours := [its for its in failed if its.replace(_OURS, '') not in stock]:
-        # Some of them wait for one second, which a busy machine may need.
-        print('Once more:', *sorted(ours))
-        _passes(run, f'{_PYTEST} {" ".join(ours)}')
+    ours = [its for its in failed if its.replace(_OURS, '') not in stock]
+    assert not ours, done.stdout[-8000:]
 
 
 def servers(run):
