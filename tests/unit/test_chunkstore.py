@@ -12,7 +12,7 @@ from glance_geo.core.images import chunker
 from glance_geo.core.images.manifest import name_of
 from glance_geo.store import download
 from glance_geo.store.body import SizeMismatch
-from glance_geo.store.chunks import compression, packs
+from glance_geo.store.chunks import agreement, compression, packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.upload import upload
 from tests.support import chunks
@@ -174,6 +174,30 @@ def test_p8_an_upload_may_rely_on_a_chunk_while_it_is_collected(store):
     store.collect()
     store.collect()
     assert get(store, first) == data
+
+
+def test_p8_an_image_deleted_during_a_scan_is_not_taken_for_lost(
+    store, monkeypatch
+):
+    """An image is uploaded and deleted between the queries of the scan."""
+
+    def upload_and_delete():
+        stored = put(store, data_of(1000), IMAGE, 'a' * 16)
+        yield
+        store.refs.drop(IMAGE, stored.manifest, 'a' * 16)
+        yield
+
+    steps, query = upload_and_delete(), store.index.query
+
+    def query_then_step(*arguments):
+        rows = query(*arguments)
+        with monkeypatch.context() as patch:
+            patch.setattr(store.index, 'query', query)
+            next(steps, None)
+        return rows
+
+    monkeypatch.setattr(store.index, 'query', query_then_step)
+    assert agreement.lost_references(store) == {}
 
 
 def test_p8_uploads_reads_and_collections_at_once(store, rng):

@@ -248,15 +248,15 @@ def _ask_entries(store: OpenStore) -> bool:
 def lost_references(store: OpenStore) -> dict[bytes, tuple[Key, int]]:
     """Return references that the index lost: entry -> (key, domain)."""
     shortest = len(references.blob('', b'', '', ''))
-    blobs = {name for (name,) in store.index.query('SELECT blob FROM refs')}
     lost: dict[bytes, tuple[Key, int]] = {}
+    # One query reads both tables in one snapshot. With two, an image that is
+    # uploaded between them and then deleted would look like a lost reference.
     for name, domain, pack, offset in store.index.query(
         'SELECT name, scope, pack, offset FROM chunks WHERE raw BETWEEN '
-        '? AND ? AND epoch >= 0 ORDER BY pack, offset',
+        '? AND ? AND epoch >= 0 AND name NOT IN '
+        '(SELECT blob FROM refs WHERE blob IS NOT NULL) ORDER BY pack, offset',
         (shortest, shortest + references.PROJECT_MAXIMUM),
     ):
-        if name in blobs:
-            continue
         path = store.folder.packs / f'{store.index.pack_file(pack)}.pack'
         if not path.exists():
             continue
