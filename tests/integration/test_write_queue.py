@@ -5,6 +5,7 @@ import errno
 import fcntl
 import multiprocessing
 import os
+import re
 import signal
 import threading
 import time
@@ -60,6 +61,13 @@ def test_every_process_writes_its_share(tmp_path):
 
 def _waiting(queue):
     return len(queue._lines.get()._waiting)
+
+
+def _is_blocked_on_lock(path):
+    """Return whether this process has opened the file and waits to lock it."""
+    request = rf'-> FLOCK .* {os.getpid()} \S+:{os.stat(path).st_ino} '
+    with open('/proc/locks') as locks:
+        return bool(re.search(request, locks.read()))
 
 
 def test_threads_write_in_the_order_in_which_they_came(path):
@@ -151,6 +159,7 @@ def test_a_folder_that_goes_away_ends_the_waiting(path, holder):
     for number, waiter in enumerate(waiters):
         waiter.start()
         until(lambda: _waiting(queue) == number + 1)  # noqa: B023
+    until(lambda: _is_blocked_on_lock(path))
     os.rename(os.path.dirname(path), f'{os.path.dirname(path)}.away')
     holder.kill()  # whose lock the first has waited for
     for waiter in waiters:
