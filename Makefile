@@ -1,22 +1,26 @@
 # SPDX-License-Identifier: Apache-2.0
 # make demo [IMAGE=path]   three sites on this machine, the main job
-# make test                every test; about 45 minutes on two cores
-# make long                what takes longer, and generated tests with new seeds;
-#                          hours
+# make test                lint, types and the fast tests; needs no root
+# make test-system         the manual, and the slower tests with real processes
+# make test-long SHARD=x   one shard of the long suite; lists them without SHARD
 # make bench [QUICK=1]     metadata against Glance's SQL, the geo store against
 #                          its file store; results in .cache/bench
 # make evaluation          engines beside stock Glance over a WAN, as root; twenty
 #                          minutes; a report in .cache/evaluation
-# make kubo                an IPFS node for the tests and the lab, in
-#                          .cache/kubo; needs Go
+# make kubo                install Kubo (IPFS) from conda-forge in .cache/kubo,
+#                          for the tests and the lab
 # make venv                the environment that the demo uses, in .venv-lab
 
 PYTHON ?= python3
 # Not .venv: tox writes a file of that name.
 VENV := .venv-lab
 STAMP := $(VENV)/.installed
+TOX := .venv-tox/bin/tox
+KUBO_VERSION := 0.40
+CONDA ?= $(firstword $(foreach program,micromamba mamba conda,$(shell command -v $(program))))
 
-.PHONY: needs demo test long bench evaluation venv images config kubo clean
+.PHONY: needs demo bench evaluation venv images config kubo clean
+.PHONY: test test-system test-long test-env lint
 
 # Names at once all that is missing, before minutes go into installing.
 needs:
@@ -27,10 +31,13 @@ needs:
 	  lacks="$$lacks e2fsprogs"; \
 	[ -z "$$lacks" ] || { echo "make: this needs Python 3.11 or later, and: apt-get install$$lacks"; exit 1; }
 
+# setuptools prints a notice about every editable installation, which has no
+# remedy. The filter hides that one notice, and no other build warning.
 $(STAMP): setup.cfg requirements.txt tools/requirements.txt client/pyproject.toml | needs
 	$(PYTHON) -m venv $(VENV)
 	$(VENV)/bin/pip install -q --upgrade pip
-	$(VENV)/bin/pip install -q -r tools/requirements.txt -e . -e ./client
+	PYTHONWARNINGS='ignore:Editable installation' \
+	  $(VENV)/bin/pip install -q -r tools/requirements.txt -e . -e ./client
 	@touch $@
 
 venv: $(STAMP)
@@ -39,20 +46,47 @@ demo: NEEDS_MKE2FS = $(if $(IMAGE),,yes)
 demo: $(STAMP)
 	$(VENV)/bin/python tools/demo $(if $(IMAGE),--image '$(IMAGE)')
 
-kubo:
-	tools/kubo/build
+kubo: .cache/kubo/bin/ipfs
 
-test:
-	@tools/kubo/build || command -v ipfs >/dev/null || [ -n "$$GLANCE_GEO_IPFS" ] || \
-	  echo "make: no Kubo: the IPFS tests will be skipped"
+.cache/kubo/bin/ipfs:
+	@[ -n '$(CONDA)' ] || { echo 'Error: "make kubo" needs micromamba, mamba or conda. Or install Kubo from https://docs.ipfs.tech/install/ and put ipfs on PATH.'; exit 1; }
+	rm -rf .cache/kubo
+	$(CONDA) create --yes --quiet --prefix $(CURDIR)/.cache/kubo \
+	  --override-channels --channel conda-forge 'kubo=$(KUBO_VERSION)'
+
+$(TOX): | needs
 	$(PYTHON) -m venv .venv-tox
 	.venv-tox/bin/pip install -q 'tox>=4'
-	.venv-tox/bin/tox
 
-long:
-	$(PYTHON) -m venv .venv-tox
-	.venv-tox/bin/pip install -q 'tox>=4'
-	.venv-tox/bin/tox -e long
+# Without Kubo, the IPFS tests are skipped and the summary says so.
+HAS_KUBO = $(GLANCE_GEO_IPFS)$(shell command -v ipfs)
+test-env: $(TOX) $(if $(HAS_KUBO),,$(if $(CONDA),kubo))
+	$(TOX) run -q -e py3 --notest
+
+lint: $(TOX)
+	$(TOX) run -q -e lint,types
+
+PYTEST = $(TOX) run -q -e py3 --skip-pkg-install --
+# Tests wait for timers and processes about half of the time, so four workers
+# fill two cores. Each file runs in one worker, which sets its fixtures up once.
+PARALLEL = -q -n 4 --dist loadfile --no-loadscope-reorder
+
+# pip uses one core, so the linters run on the other during the installation.
+test: $(TOX)
+	@$(MAKE) --no-print-directory --jobs 2 --output-sync test-env lint
+	$(PYTEST) --suite fast $(PARALLEL)
+
+test-system: test-env
+	$(TOX) run -q -e docs
+	$(PYTEST) --suite system $(PARALLEL)
+
+# One process, so that a test's threads really run in parallel, with new seeds.
+test-long:
+	@$(PYTHON) tests/support/shards.py '$(SHARD)'
+	@$(MAKE) --no-print-directory test-env
+	GLANCE_GEO_TEST_SEED=$${GLANCE_GEO_TEST_SEED:-fresh} \
+	  PYTHONHASHSEED=$${PYTHONHASHSEED:-$$(shuf -i 1-4294967295 -n 1)} \
+	  $(PYTEST) --shard $(SHARD)
 
 bench: $(STAMP)
 	$(VENV)/bin/pip install -q -r tools/bench-requirements.txt

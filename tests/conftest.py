@@ -8,6 +8,7 @@ from pathlib import Path
 import glance
 import hypothesis
 import pytest
+import tqdm
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / 'tools'))
 
@@ -15,6 +16,8 @@ from geolab import apart, layout, planning, processes  # noqa: E402
 
 from glance_geo.db.records import fence  # noqa: E402
 from tests.support import kubo, preloaded, seeds  # noqa: E402
+
+pytest_plugins = ['tests.support.leaks', 'tests.support.suites']
 
 # The machine may serve a site of its own.
 apart.become_apart()
@@ -25,13 +28,16 @@ if worker := os.environ.get('PYTEST_XDIST_WORKER'):
     share = len(planning.PORTS) // workers
     mine = planning.PORTS[number * share :][:share]
     os.environ[planning.PORTS_VARIABLE] = f'{mine[0]}-{mine[-1]}'
-    # Cores of its own, too: the dozen processes of one test would starve the
-    # other worker's, and threads that pass the interpreter's lock from one
-    # busy core to another take twice as long.
+    # Each worker is pinned to its share of the cores, or to one core if there
+    # are more workers than cores. Otherwise the dozen processes of one test
+    # starve all other workers, and threads that pass the interpreter lock
+    # between two busy cores take twice as long.
     cores = sorted(os.sched_getaffinity(0))
-    os.sched_setaffinity(0, cores[number::workers] or cores)
+    os.sched_setaffinity(0, cores[number % len(cores) :: workers])
 
 processes.popen = preloaded.start
+# Otherwise the first progress bar starts a thread that never exits.
+tqdm.tqdm.monitor_interval = 0
 
 hypothesis.settings.register_profile(
     'glance-geo',
@@ -51,15 +57,6 @@ def pytest_report_header():
         f'{name}={os.environ.get(name, "")}'
         for name in (seeds.VARIABLE, 'PYTHONHASHSEED')
     ]
-
-
-@pytest.hookimpl(tryfirst=True)  # before tests are chosen by their marks
-def pytest_collection_modifyitems(items):
-    for item in items:
-        if 'rng' in item.fixturenames or getattr(
-            item.obj, 'is_hypothesis_test', False
-        ):
-            item.add_marker('generated')
 
 
 @pytest.fixture(scope='session', autouse=True)

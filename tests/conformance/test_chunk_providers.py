@@ -78,8 +78,7 @@ def case(request, tmp_path):
 
         yield Case(provider, paris, manifest, away)
     for site in (paris, rennes):
-        site.serving.stop()
-        site.store.close()
+        site.stop()
 
 
 def test_it_says_who_it_is(case):

@@ -38,7 +38,7 @@ def test_p1_opened_before_a_fork_used_by_both_sides_the_parent_ends(
     durable = Trait.DURABLE in with_open.traits
     with_open.close()
     if not durable:
-        pytest.skip('no durable')
+        pytest.skip('does not apply: the backend is not durable')
     done = subprocess.run(
         [
             sys.executable,

@@ -78,7 +78,7 @@ def test_p4_an_index_check_finds_nothing_after_any_writes(store, request):
 
 def test_p4_an_index_check_finds_nothing_beside_writers(store, request):
     if Trait.COMPARE_AND_SET not in store.engine.traits:
-        pytest.skip('what changes at the last moment is mended in vain')
+        pytest.skip('does not apply: the backend has no compare-and-set')
     rng = random.Random(seed_of(request.node.name))
     with futures.ThreadPoolExecutor(1) as pool:
         writing = pool.submit(

@@ -23,7 +23,7 @@ def engine(request, tmp_path):
 
 def needs(engine, trait):
     if trait not in engine.traits:
-        pytest.skip(f'no {trait.value}')
+        pytest.skip(f'does not apply: the backend has no {trait.value}')
 
 
 def test_a_missing_key_is_none(engine):

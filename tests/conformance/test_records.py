@@ -144,7 +144,7 @@ def _elsewhere():
 
 def test_p1_nothing_of_an_image_is_removed_from_other_tables(log):
     if not isinstance(log, SQLRecords):
-        pytest.skip('of images in Glance')
+        pytest.skip("does not apply: the backend is not Glance's SQL database")
     for call in (
         lambda: log.drop(f'image/{IMAGE}'),
         lambda: log.forget(f'image/{IMAGE}', None),

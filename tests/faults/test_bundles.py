@@ -37,6 +37,8 @@ from tests.support.bundles import (
 from tests.support.moving import command, killed
 from tests.support.packs import flip_data
 
+pytestmark = pytest.mark.system
+
 authority, sites = bundles.authority, bundles.sites  # fixtures
 
 

@@ -22,6 +22,8 @@ from tests.support.callers import ADMIN
 from tests.support.engine_images import image
 from tests.support.servers import until
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture
 def server():

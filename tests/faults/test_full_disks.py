@@ -22,6 +22,8 @@ from tests.support.fitting import BIG, MB, OTHER, SMALL, create, fetch
 from tests.support.marked_pages import Marked
 from tests.support.stretches import Counting
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # fixtures
 disk = disks.disk
 

@@ -14,6 +14,8 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.holding.gatherer import Gatherer
 from tests.support.tiers import variants
 
+pytestmark = pytest.mark.system
+
 NODE = 'paris/paris'
 IMAGES = [f'{number:08x}-2222-3333-4444-555555555555' for number in range(40)]
 

@@ -11,6 +11,8 @@ import pytest
 
 from tests.support.labs import Client, Lab, collect, figures, wait
 
+pytestmark = pytest.mark.system
+
 SITES = ('paris', 'rennes')
 
 

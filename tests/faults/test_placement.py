@@ -14,6 +14,8 @@ from tests.faults.placement_rounds import Round, Sites
 from tests.faults.real_sites import KeptSites
 from tests.support.tiers import variants
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope='module')
 def kept(tmp_path_factory):

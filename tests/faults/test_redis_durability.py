@@ -20,6 +20,8 @@ from tests.support.engine_images import image
 from tests.support.redis_states import FORMS, running
 from tests.support.servers import until
 
+pytestmark = pytest.mark.system
+
 WRONG = (
     ('maxmemory-policy', 'allkeys-lru'),
     ('maxmemory-policy', 'volatile-ttl'),

@@ -9,6 +9,8 @@ import pytest
 from tests.riak import histories
 from tests.support import engines
 
+pytestmark = pytest.mark.system
+
 STEPS = 60
 
 

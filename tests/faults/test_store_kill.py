@@ -5,6 +5,7 @@ reads back with its hash, and one collection leaves nothing."""
 
 import hashlib
 import multiprocessing
+import multiprocessing.resource_sharer
 import os
 import shutil
 import subprocess
@@ -17,6 +18,8 @@ from glance_geo.store.chunks import check
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader, NoSource
 from tests.faults import storeworkers
+
+pytestmark = pytest.mark.system
 
 _FORK = multiprocessing.get_context('forkserver')
 _FORK.set_forkserver_preload(['tests.faults.storeworkers'])
@@ -79,6 +82,8 @@ class Workers:
             process.kill()
             process.join()
         os.close(self._in)
+        # Closes the copies of the pipe that killed workers never picked up.
+        multiprocessing.resource_sharer.stop()
 
     def expected(self):
         # A copy: another thread adds to it.

@@ -21,6 +21,8 @@ from tests.faults.transfer_sites import Sites
 from tests.support.polling import poll
 from tests.support.tiers import variants
 
+pytestmark = pytest.mark.system
+
 _ROUNDS = pytest.mark.parametrize('rounds', variants((2, 10), (2,)))
 
 

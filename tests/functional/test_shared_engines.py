@@ -88,7 +88,7 @@ def test_agents_do_not_send_records(lab):
 def test_a_database_that_takes_no_writes_is_503(lab):
     """A lock that nobody gives back is what a lost quorum looks like."""
     if lab.engine != 'sql':
-        pytest.skip("of Glance's own SQL")
+        pytest.skip("does not apply: the backend is not Glance's SQL database")
     paris, rennes = (Client(lab, site) for site in lab.sites)
     image = paris.create(data=b'kept' * 1000)
     change = {'op': 'replace', 'path': '/name', 'value': 'new'}

@@ -58,7 +58,7 @@ def lab(tmp_path_factory, store):
 @pytest.fixture
 def geo_only(store):
     if store != 'geo':
-        pytest.skip('of chunks')
+        pytest.skip('does not apply: the store is not the chunk store')
 
 
 def kept(lab, site, store):

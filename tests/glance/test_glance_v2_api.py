@@ -24,11 +24,17 @@ from importlib import metadata
 
 import glance.tests.functional.v2 as v2
 import pytest
+from glance import async_
+from glance.api import common as api_common
 from glance.tests import functional
+from glance.tests.functional import ft_utils
 from oslo_db import options as db_options
 
 from tests.support import engines
 from tests.support.glance_tests import CONF, OnGeo
+from tests.support.servers import until
+
+pytestmark = pytest.mark.system
 
 _LOOKS_INTO_FILES = (
     'looks for the image in the folder of a file store, or '
@@ -87,6 +93,61 @@ def with_fresh_samples(request, monkeypatch):
             for name, value in vars(module).items():
                 if name.isupper() and isinstance(value, dict):
                     monkeypatch.setattr(module, name, copy.deepcopy(value))
+
+
+@pytest.fixture(autouse=True)
+def stop_http_servers(monkeypatch):
+    """Stop the HTTP servers that Glance's tests start and leave running."""
+    # Up to Glance 32, importing Glance's tests applies eventlet's patches. A
+    # server whose module was imported earlier would block every green thread.
+    from http.server import HTTPServer
+
+    servers = []
+    serve_forever = HTTPServer.serve_forever
+
+    def serve(server):
+        servers.append(server)
+        serve_forever(server, poll_interval=0.02)
+
+    monkeypatch.setattr(HTTPServer, 'serve_forever', serve)
+    yield
+    for server in servers:
+        server.shutdown()
+        server.server_close()
+
+
+@pytest.fixture(scope='module', autouse=True)
+def release_thread_pools(no_leaks):
+    """Drop the thread pools that Glance keeps for the life of a process."""
+    yield
+    api_common._CACHED_THREAD_POOL.clear()
+
+
+@pytest.fixture(autouse=True)
+def wait_for_import_tasks(monkeypatch):
+    """Make Glance's waits for an active image also wait for the import task.
+
+    The task activates the image before it releases the import lock. Glance's
+    tests start the next import as soon as they see the status, and receive
+    HTTP 409 if the task has not finished by then.
+    """
+    tasks = []
+    spawn = async_.ThreadPoolModel.spawn
+
+    def spawn_and_record(*arguments, **options):
+        tasks.append(spawn(*arguments, **options))
+        return tasks[-1]
+
+    def also_wait_for_tasks(wait, *arguments, **options):
+        result = wait(*arguments, **options)
+        if options.get('status') == 'active':
+            until(lambda: all(task.done() for task in tasks), what='import')
+        return result
+
+    monkeypatch.setattr(async_.ThreadPoolModel, 'spawn', spawn_and_record)
+    for name in ('wait_for_status', 'wait_for_image_checksum_and_status'):
+        wait = functools.partial(also_wait_for_tasks, getattr(ft_utils, name))
+        monkeypatch.setattr(ft_utils, name, wait)
 
 
 def _classes():

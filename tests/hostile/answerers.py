@@ -4,6 +4,7 @@
 import contextlib
 import functools
 import itertools
+import select
 import socket
 import ssl
 import threading
@@ -108,7 +109,9 @@ def empty_frames(connected):
 
 def takes_no_request(connected):
     """It never reads; a request that is long never ends."""
-    time.sleep(3600)
+    until_closed = select.poll()
+    until_closed.register(connected, select.POLLRDHUP)
+    until_closed.poll()
     yield b''
 
 
@@ -163,6 +166,9 @@ class Node:
             connected.recv(1)
 
     def stop(self):
+        # Closing the socket alone does not wake a thread blocked in accept().
+        with contextlib.suppress(OSError):
+            self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
         for connected in self._connections:
             with contextlib.suppress(OSError):

@@ -10,18 +10,6 @@ class Site(agents.Site):
     """A site whose agent serves within given limits."""
 
     limits = Limits()
-    agent = None
-    runs = False
-
-    def run(self):
-        self.runs = True
-        super().run()
-
-    def stop(self):
-        if self.runs:
-            super().stop()
-        elif self.serving:
-            self.serving.stop()
 
     def connect(self, peers):
         super().connect(peers)

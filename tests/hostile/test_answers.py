@@ -15,6 +15,8 @@ from glance_geo.replication.peers.patience import Pace
 from tests.hostile import answerers
 from tests.support.agents import IMAGE, wait
 
+pytestmark = pytest.mark.system
+
 NAME = bytes(32)
 # Such that what is slow or endless is given up while one looks.
 SHORT = Pace(grace=0.3, least_rate=5000, limit=1.5)

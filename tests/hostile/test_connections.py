@@ -14,6 +14,8 @@ from glance_geo.replication.peers.patience import Pace
 from tests.hostile import speakers
 from tests.support.agents import IMAGE, data_of, read, wait
 
+pytestmark = pytest.mark.system
+
 # So short that whoever holds a connection up is cut off while one looks.
 SHORT = Limits(
     handshake_timeout=0.3,

@@ -11,6 +11,8 @@ from tests.support.agents import wait
 from tests.support.tiers import variants
 from tests.support.updates import UPDATED, Update, holders
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # fixtures
 sites = agents.sites
 

@@ -8,6 +8,8 @@ from glance_geo.replication.peers import wire
 from tests.hostile import ordinary
 from tests.hostile.members import exchange, is_well
 
+pytestmark = pytest.mark.system
+
 _LAST = (1 << 40) - 1
 ALL = ['nantes', 'paris', 'rennes']
 

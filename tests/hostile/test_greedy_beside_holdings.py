@@ -14,6 +14,8 @@ from tests.hostile import greedy, members
 from tests.support.agents import wait
 from tests.support.callers import caller
 
+pytestmark = pytest.mark.system
+
 HELD = [f'{number:08x}-2222-3333-4444-555555555555' for number in range(8000)]
 
 

@@ -13,6 +13,8 @@ from glance_geo.replication.peers import wire
 from tests.hostile.members import exchange, is_well
 from tests.support.hearsay import tells
 
+pytestmark = pytest.mark.system
+
 
 def made_up(count, site='x{}', number=1):
     return {f'{site.format(n)}.{n:012x}': number for n in range(count)}

@@ -14,6 +14,8 @@ from glance_geo.core.transfer.provider import Standing
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # fixtures
 sites = agents.sites
 

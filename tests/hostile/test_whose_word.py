@@ -15,6 +15,8 @@ from tests.hostile import members, ordinary
 from tests.hostile.members import OWN, exchange, is_well
 from tests.support.hearsay import tells, written
 
+pytestmark = pytest.mark.system
+
 
 def named(site, key):
     """Return why a site set something aside that came from the liar."""

@@ -28,6 +28,8 @@ from tests.hostile import members, mutations, ordinary
 from tests.hostile.members import OWN, exchange, is_well
 from tests.support.agents import IMAGE, data_of, read
 
+pytestmark = pytest.mark.system
+
 LOG = logging.getLogger(__name__)
 SOME = pytest.param(0.01, id='some')
 ALL = pytest.param(1, id='all', marks=pytest.mark.long)

@@ -18,6 +18,8 @@ from glance_geo.store.download import ImageReader
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, wait, whole
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # fixtures
 sites = agents.sites
 

@@ -21,6 +21,8 @@ from glance_geo.replication.transfer.pauses import ALL, Pauses
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # a fixture
 sites = agents.sites  # a fixture
 RATE = 4_000_000

@@ -10,6 +10,8 @@ from glance.db.sqlalchemy import api as sql_api
 from glance_geo.db import api
 from tests.support import glance_programs, tiers
 
+pytestmark = pytest.mark.system
+
 run = glance_programs.run  # a fixture
 
 # SQL's own, or used by glance-manage alone.

@@ -13,6 +13,8 @@ from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
 from tests.support.placing import chosen, holders, starting
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # a fixture
 
 

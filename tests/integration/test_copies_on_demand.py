@@ -17,6 +17,8 @@ from glance_geo.operations import pulls, transfers
 from tests.support import agents, commands
 from tests.support.agents import IMAGE, data_of, read, whole
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # a fixture
 sites = agents.sites  # a fixture
 DATA = data_of(600_000)

@@ -32,8 +32,7 @@ def pair(tmp_path, authority):
         site.connect([other])
     yield made
     for site in made:
-        site.serving.stop()
-        site.store.close()
+        site.stop()
 
 
 def peer(site):
@@ -332,22 +331,16 @@ def test_records_go_on_while_certificates_change(pair, tmp_path, authority):
     paris, rennes = pair
     for site in pair:
         site.run()
-    try:
-        for number in range(5):
-            site = pair[number % 2]
-            copy(made_anew(site, tmp_path, authority), site, *FILES)
-            assert site.credentials.renew(at_once=True)
-            paris.records.create(
-                'image', f'{number}{IMAGE[1:]}', lambda present: {'name': 'x'}
+    for number in range(5):
+        site = pair[number % 2]
+        copy(made_anew(site, tmp_path, authority), site, *FILES)
+        assert site.credentials.renew(at_once=True)
+        paris.records.create(
+            'image', f'{number}{IMAGE[1:]}', lambda present: {'name': 'x'}
+        )
+        paris.agent.exchange.written()
+        wait(
+            lambda number=number: rennes.records.get(
+                'image', f'{number}{IMAGE[1:]}'
             )
-            paris.agent.exchange.written()
-            wait(
-                lambda number=number: rennes.records.get(
-                    'image', f'{number}{IMAGE[1:]}'
-                )
-            )
-    finally:
-        for site in pair:
-            site.agent.storage.follower.stop()
-            for sync in site.agent.syncs.values():
-                sync.stop()
+        )

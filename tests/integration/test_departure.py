@@ -21,6 +21,8 @@ from tests.support.agents import IMAGE, data_of, read, wait, whole
 from tests.support.holdings import holdings_at
 from tests.support.tiers import variants
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # a fixture
 DATA = data_of(1_500_000)
 

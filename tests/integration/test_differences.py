@@ -11,6 +11,8 @@ from tests.support import agents
 from tests.support.agents import IMAGE
 from tests.support.updates import Update
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # fixtures
 sites = agents.sites
 

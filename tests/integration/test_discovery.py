@@ -17,6 +17,8 @@ from glance_geo.replication.sync.peers import Intervals, PeerSyncs
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, read, wait
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # a fixture
 
 

@@ -14,6 +14,8 @@ from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
 from tests.support.fitting import SMALL, create, fetch
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # fixtures
 sites = agents.sites
 SIZE = 6_000_000

@@ -18,6 +18,8 @@ from tests.support.commands import App
 from tests.support.fitting import BIG, MB, OTHER, SMALL, create, fetch
 from tests.support.packs import flip
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # fixtures
 sites = agents.sites
 

@@ -9,7 +9,7 @@ import pytest
 
 pytestmark = pytest.mark.skipif(
     not importlib.util.find_spec('eventlet'),
-    reason='eventlet comes with Glance 30 to 32: tox -e releases',
+    reason='needs eventlet: make test-long SHARD=release-2025.1',
 )
 
 _BEGIN = """

@@ -21,6 +21,8 @@ from glance_geo.replication.monitoring.systemd import Notifier
 from tests.support import agents, nodes, servers, watched
 from tests.support.labs import wait
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # a fixture
 site = watched.site  # a fixture
 

@@ -20,6 +20,8 @@ from tests.support.agents import IMAGE, data_of, read, wait, whole
 from tests.support.holdings import holdings_at
 from tests.support.packs import flip
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # a fixture
 sites = agents.sites  # a fixture
 
@@ -27,12 +29,7 @@ sites = agents.sites  # a fixture
 def restart(site, peers, *, empty='', older=None):
     """Stop a site's agent and store, damage its folder, start again."""
     folder, port = site.store.path, site.port
-    site.serving.stop()
-    for sync in site.agent.syncs.values():
-        sync.stop()
-    site.agent.storage.follower.stop()
-    site.agent.transfers.fetcher.close_idle_sessions(force=True)
-    site.store.close()
+    site.stop()
     # In one step: a thread of the old agent may still open the index, which
     # makes files.
     lost = Path(tempfile.mkdtemp(dir=site.folder))

@@ -21,6 +21,8 @@ from glance_geo.replication.sync import invitations, membership, retirement
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, read, wait
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # a fixture
 
 

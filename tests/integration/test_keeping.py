@@ -18,6 +18,8 @@ from tests.support.agents import IMAGE, data_of, wait, whole
 from tests.support.packs import flip_data
 from tests.support.placing import chosen, holders, starting
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # a fixture
 OTHER = '11111111-2222-3333-4444-666666666666'
 DATA = data_of(300_000)

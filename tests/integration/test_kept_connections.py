@@ -22,6 +22,8 @@ from glance_geo.replication.peers.local import LocalAgent
 from glance_geo.store.ipfs.rpc import NodeRPC
 from tests.support.stale_proxy import StaleProxy
 
+pytestmark = pytest.mark.system
+
 KEPT = 3
 PIECE, PIECES = 1 << 20, 20  # more than buffers hold
 

@@ -32,7 +32,7 @@ from tests.support.meeting import (
 )
 
 each_way = audits.each_way  # a fixture, of every test
-pytestmark = pytest.mark.usefixtures('each_way')
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures('each_way')]
 
 sites = meeting.sites  # a fixture
 

@@ -15,6 +15,8 @@ from tests.support import agents, cockroach, engines
 from tests.support.nodes import RunningNode
 from tests.support.servers import until
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # a fixture
 
 

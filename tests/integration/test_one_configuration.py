@@ -11,6 +11,8 @@ import pytest
 
 from tests.support import tiers
 
+pytestmark = pytest.mark.system
+
 CONF = """\
 [DEFAULT]
 config_source = glance_geo

@@ -20,6 +20,8 @@ from tests.support.agents import IMAGE
 from tests.support.anew import Nantes
 from tests.support.moving import command
 
+pytestmark = pytest.mark.system
+
 sites = meeting.sites  # a fixture
 
 USER, GROUP = 12345, 23456

@@ -13,6 +13,8 @@ from geolab.processes import program
 from tests.support import preloaded
 from tests.support.labs import wait
 
+pytestmark = pytest.mark.system
+
 
 @pytest.mark.parametrize(
     'command',

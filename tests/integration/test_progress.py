@@ -32,6 +32,8 @@ from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait
 from tests.support.commands import answer
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # fixtures
 sites = agents.sites
 WANTED = Decision(True, True, 'geo_policy=everywhere')

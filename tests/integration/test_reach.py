@@ -18,6 +18,8 @@ from glance_geo.replication.sync.reach import State
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, wait
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # a fixture
 
 

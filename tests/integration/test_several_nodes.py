@@ -23,6 +23,8 @@ from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, read, wait, whole
 from tests.support.commands import answer
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # a fixture
 DATA = data_of(5_000_000)
 

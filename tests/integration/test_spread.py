@@ -14,6 +14,8 @@ from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
 from tests.support.placing import chosen
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # fixtures
 sites = agents.sites
 DATA = data_of(8_000_000)

@@ -20,6 +20,8 @@ from tests.support import agents
 from tests.support.agents import IMAGE, data_of, wait, whole
 from tests.support.commands import answer, at_site
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # a fixture
 sites = agents.sites  # a fixture
 HOUR = 3600 * 1_000_000

@@ -24,6 +24,8 @@ from glance_geo.replication.peers.local import LocalAgent
 from tests.support import servers
 from tests.support.agents import wait
 
+pytestmark = pytest.mark.system
+
 CONF = """\
 [DEFAULT]
 config_source = glance_geo

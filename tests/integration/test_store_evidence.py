@@ -383,6 +383,7 @@ def small_disk(tmp_path):
     subprocess.run(['umount', '-l', str(point)], check=False)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize('log', ['log', 'no log'])
 @pytest.mark.parametrize('disk', ['full', 'read-only'])
 def test_p3_what_is_here_is_read_with_nothing_writable(

@@ -22,6 +22,8 @@ from tests.support import agents
 from tests.support.agents import IMAGE, data_of, wait
 from tests.support.commands import answer, at_site
 
+pytestmark = pytest.mark.system
+
 authority = agents.authority  # fixtures
 sites = agents.sites
 

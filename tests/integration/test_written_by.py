@@ -97,7 +97,7 @@ def drop_all(data_api, since_ms=0):
 def hostile_day(paris, nantes):
     """Let Nantes do all that it can to what Paris has, and make its own."""
     if paris.records.replicates:
-        pytest.skip('sites of one cluster write nothing at once here')
+        pytest.skip('does not apply: the backend replicates records itself')
     for id in (HONEST, DELETED):
         paris.image_create(ADMIN, active(id))
     paris.image_tag_create(ADMIN, HONEST, 'good')

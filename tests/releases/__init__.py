@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The clouds that operators run: each series of OpenStack, and Debian's own.
 
-``tox -e releases`` runs these; ``doc/source/operator/releases.rst`` has the
-table that they show.
+The ``release-*`` shards of ``make test-long`` run these tests.
+``doc/source/operator/releases.rst`` has the table of results.
 """

@@ -36,6 +36,7 @@ class Site:
     """A site of one node; or one node of several, which share an engine."""
 
     node, shares = None, False
+    agent = None
 
     def __init__(self, name, folder, authority, node=None, engine=None):
         self.name = name
@@ -60,11 +61,13 @@ class Site:
         return identity.context(purpose, *self.files)
 
     def connect(self, peers, finds=False):
-        """Make the agent.
+        """Create the agent, and stop the previous one if there is one.
 
         :param peers: sites that it has in ``peers``
         :param finds: it finds others by what they say, and says where it is
         """
+        if self.agent:
+            self.agent.stop()
         self.finds = finds
         node = node_name(self.name, self.node)
         self.agent = Agent(
@@ -158,13 +161,8 @@ class Site:
         self.agent.exchange.written()
 
     def stop(self):
-        self.agent.contacts.presence.stop()
-        self.agent.contacts.nodes.close()
-        if self.agent.exchange.discovery is not None:
-            self.agent.exchange.discovery.stop()
-            self.agent.storage.departure.worker.stop()
-        self.agent.syncs.stop()
-        self.agent.storage.follower.stop()
+        if self.agent:
+            self.agent.stop()
         if self.serving:
             self.serving.stop()
         self.store.close()

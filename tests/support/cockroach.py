@@ -23,9 +23,11 @@ from contextlib import closing
 from pathlib import Path
 
 import psycopg2
+import pytest
 import sqlalchemy as sa
 from sqlalchemy.engine import make_url
 
+from tests.support import leaks
 from tests.support.servers import free_port, until
 
 GIVEN = os.environ.get('GLANCE_GEO_TEST_COCKROACHDB')
@@ -89,9 +91,7 @@ def _program(name):
         glob.glob(f'/usr/lib/postgresql/*/bin/{name}'), default=None
     )
     if found is None:
-        raise RuntimeError(
-            f'{name} is not installed: apt-get install postgresql'
-        )
+        pytest.skip('needs PostgreSQL: apt-get install postgresql')
     return found
 
 
@@ -258,7 +258,8 @@ def server():
     """Return what makes databases for this process's tests."""
     if GIVEN:
         return Given()
-    made = PostgreSQL()
+    with leaks.shared():
+        made = PostgreSQL()
     atexit.register(made.stop)
     return made
 

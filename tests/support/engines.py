@@ -12,7 +12,7 @@ import functools
 import os
 import uuid
 
-from tests.support import cockroach, servers
+from tests.support import cockroach, leaks, servers
 
 NAMES = (
     'memory',
@@ -30,19 +30,22 @@ PRODUCTS = ('memory', 'sqlite', 'redis', 'riak')
 @functools.cache
 def server(name):
     """Return the running server behind an engine's name."""
+    with leaks.shared():
+        made = _start(name)
+    atexit.register(made.stop)
+    return made
+
+
+def _start(name):
     if name == 'riak':
         from tests.riak import RiakCluster
 
-        made = RiakCluster()
-        atexit.register(made.stop)
-        return made
-    made = {
+        return RiakCluster()
+    return {
         'redis': lambda: servers.RedisServer(*servers.RedisServer.DURABLE),
         'redis-sentinel': servers.RedisUnderSentinel,
         'redis-cluster': servers.RedisCluster,
     }[name]()
-    atexit.register(made.stop)
-    return made
 
 
 def riak_address():

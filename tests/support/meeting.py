@@ -25,8 +25,7 @@ def sites(tmp_path):
         site.agent.contacts.standing.announce()
     yield {site.name: site for site in made}
     for site in made:
-        site.serving.stop()
-        site.store.close()
+        site.stop()
 
 
 def client(sites, at, to):

@@ -77,6 +77,9 @@ _PLACE = 'GLANCE_GEO_TEST_PLACE'
 _PLACE_BYTES = 32_768
 _MOST_BYTES = 100_000
 
+SERVER_PIDS: set[int] = set()
+"""The fork servers that this process has started."""
+
 
 class Process:
     """A program that runs; as much of ``subprocess.Popen`` as tests need."""
@@ -179,7 +182,7 @@ def _server(imports, variables):
     """
     ours, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with its:
-        subprocess.Popen(
+        server = subprocess.Popen(
             [
                 sys.executable,
                 __file__,
@@ -196,6 +199,7 @@ def _server(imports, variables):
             },
             start_new_session=True,
         )
+    SERVER_PIDS.add(server.pid)
     return ours
 
 

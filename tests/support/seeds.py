@@ -3,7 +3,7 @@
 
 The environment alone decides. Without ``GLANCE_GEO_TEST_SEED`` every test is
 generated from the same seed each time, its own: nothing fails on a day when
-nothing changed. ``fresh`` draws a new one for every test, as ``tox -e long``
+nothing changed. ``fresh`` draws a new one for every test, as the long suite
 does; a number is the seed of all, to run again what failed. The seed is shown
 with the failure. Hypothesis follows (``tests/conftest.py``).
 """

@@ -10,6 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+import pytest
 import redis
 
 from tests.support.polling import poll
@@ -50,9 +51,7 @@ class RedisServer:
     def __init__(self, *options, sentinel=False):
         binary = shutil.which('redis-server')
         if binary is None:
-            raise RuntimeError(
-                'redis-server is not installed: apt-get install redis-server'
-            )
+            pytest.skip('needs Redis: apt-get install redis-server')
         self.folder = Path(tempfile.mkdtemp(prefix='geo-redis-'))
         self.port = free_port()
         self._options = [binary]

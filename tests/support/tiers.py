@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which variants of a test run each time, and which in ``tox -e long``."""
+"""Which variants of a test run each time, and which are long."""
 
 from collections.abc import Collection, Iterable
 from typing import Any
@@ -8,7 +8,7 @@ import pytest
 
 
 def variants(values: Iterable[Any], each_time: Collection[Any]) -> list[Any]:
-    """Return a test's parameters; only ``each_time`` run in ``make test``."""
+    """Return a test's parameters; all but ``each_time`` are marked long."""
     return [
         value
         if value in each_time

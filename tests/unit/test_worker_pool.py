@@ -19,16 +19,30 @@ def hang():
     ends.set()
 
 
+@pytest.fixture
+def make_pool():
+    """Create pools that are stopped after the test."""
+    pools = []
+
+    def make(*arguments, **options):
+        pools.append(WorkerPool(*arguments, **options))
+        return pools[-1]
+
+    yield make
+    for pool in pools:
+        pool.stop()
+
+
 def threads(name):
     return sum(each.name == name for each in threading.enumerate())
 
 
 def test_p3_who_hangs_does_not_keep_others_from_being_on_time(
-    hang, monkeypatch
+    make_pool, hang, monkeypatch
 ):
     """Also when only one thread is left of the last time."""
     monkeypatch.setattr(worker_pool, '_IDLE_SECONDS', 0.1)
-    pool, ran = WorkerPool('on time'), []
+    pool, ran = make_pool('on time'), []
 
     def work(number):
         def once():
@@ -46,8 +60,10 @@ def test_p3_who_hangs_does_not_keep_others_from_being_on_time(
     wait(lambda: ran == [2, 2, 2, 2], 5)
 
 
-def test_p3_however_many_hang_half_of_the_threads_are_for_others(hang):
-    pool, ran = WorkerPool('few', most=8), []
+def test_p3_however_many_hang_half_of_the_threads_are_for_others(
+    make_pool, hang
+):
+    pool, ran = make_pool('few', most=8), []
     for number in range(500):
         pool.worker(str(number), hang).start()
     for number in range(500):
@@ -59,9 +75,9 @@ def test_p3_however_many_hang_half_of_the_threads_are_for_others(hang):
 
 
 def test_p3_who_waits_behind_those_that_hang_leaves_them_when_he_is_heard(
-    hang,
+    make_pool, hang
 ):
-    pool, ran = WorkerPool('heard', most=8), []
+    pool, ran = make_pool('heard', most=8), []
     for number in range(500):
         pool.worker(str(number), hang).start()
     worker = pool.worker('heard of', lambda: ran.append(1))
@@ -72,8 +88,8 @@ def test_p3_who_waits_behind_those_that_hang_leaves_them_when_he_is_heard(
     wait(lambda: ran, 5)
 
 
-def test_a_worker_that_is_woken_while_it_works_works_again():
-    pool, runs, goes_on = WorkerPool('again'), [], threading.Event()
+def test_a_worker_that_is_woken_while_it_works_works_again(make_pool):
+    pool, runs, goes_on = make_pool('again'), [], threading.Event()
 
     def once():
         runs.append(time.monotonic())
@@ -87,3 +103,16 @@ def test_a_worker_that_is_woken_while_it_works_works_again():
     goes_on.set()
     wait(lambda: len(runs) >= 2)  # once more does no harm
     assert threads('again') <= 3
+
+
+def test_the_threads_of_a_stopped_pool_exit_although_work_is_scheduled():
+    pool, runs = WorkerPool('stopped'), []
+
+    def run_hourly():
+        runs.append(1)
+        return 3600
+
+    pool.worker('hourly', run_hourly).start()
+    wait(lambda: runs)
+    pool.stop()
+    wait(lambda: not threads('stopped'))

@@ -1,0 +1,150 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The shards of the long suite: ``make test-long SHARD=name`` runs one.
+
+Run this file to list the shards, or with a name to check that name. The
+Makefile does so before it installs anything, so this module must import
+only the standard library.
+"""
+
+import sys
+from typing import NamedTuple
+
+
+class Shard(NamedTuple):
+    """A part of the long suite that takes at most 45 minutes on two cores.
+
+    :ivar prefixes: the beginnings of pytest node ids, relative to ``tests/``
+    """
+
+    name: str
+    summary: str
+    prefixes: tuple[str, ...]
+
+
+def _series(name: str) -> Shard:
+    module = 'releases/test_series.py'
+    return Shard(
+        f'release-{name}',
+        f'OpenStack {name} from PyPI, with its pinned libraries',
+        (
+            f'{module}::test_a_series_serves[{name}-',
+            f'{module}::test_installing_and_removing_change_nothing_of_the_cloud[{name}]',
+        ),
+    )
+
+
+def _nemeses(*names: str) -> tuple[str, ...]:
+    test = 'faults/test_nemeses.py::test_p1_p2_p4_hold_in_ten_runs'
+    return tuple(f'{test}[{name}]' for name in names)
+
+
+def _placement_faults(*names: str) -> tuple[str, ...]:
+    test = 'test_images_are_placed_while_something_fails'
+    return tuple(f'faults/test_placement.py::{test}[{name}-' for name in names)
+
+
+SHARDS = (
+    Shard(
+        'core',
+        'unit, property and conformance tests with new seeds',
+        ('unit/', 'property/', 'conformance/'),
+    ),
+    Shard('histories', 'generated histories of writes', ('histories/',)),
+    Shard('glance', "Glance's own suites on every backend", ('glance/',)),
+    Shard('hostile', 'malicious tenants and sites', ('hostile/',)),
+    Shard('integration', 'agents and simulated clouds', ('integration/',)),
+    Shard('functional', 'labs of real processes', ('functional/',)),
+    Shard('storage-faults', 'kills, power cuts and damage', ('faults/',)),
+    Shard(
+        'riak-faults',
+        'generated faults of a simulated Riak cluster',
+        ('faults/test_riak_histories.py',),
+    ),
+    Shard(
+        'transfer-faults',
+        'faults while images are transferred',
+        ('faults/test_transfers.py',),
+    ),
+    Shard(
+        'placement-network',
+        'partitions and clock skew while replicas are placed',
+        _placement_faults(
+            'parted',
+            'one_way',
+            'flapping',
+            'clocks_apart',
+            'retired_while_parted',
+        ),
+    ),
+    Shard(
+        'placement-nodes',
+        'kills, full disks and lost sites while replicas are placed',
+        ('faults/test_placement.py',),
+    ),
+    Shard(
+        'network-nemeses',
+        'client histories under partitions and clock jumps',
+        _nemeses('partition', 'independent', 'one-way', 'clock'),
+    ),
+    Shard(
+        'node-nemeses',
+        'client histories under kills, disk faults and membership changes',
+        _nemeses('kill', 'disk-full', 'bit-flip', 'membership'),
+    ),
+    Shard('bench', 'tools/bench', ('functional/test_bench.py',)),
+    Shard('evaluation', 'tools/study', ('functional/test_evaluation.py',)),
+    Shard(
+        'deployment',
+        'the operator guide, containers and real Debian images',
+        (
+            'functional/test_guide_typed.py',
+            'functional/test_containers.py',
+            'functional/test_real_images.py',
+        ),
+    ),
+    *map(_series, ('2025.1', '2025.2', '2026.1', '2026.2')),
+    Shard(
+        'release-debian',
+        "Debian 13's Glance packages",
+        ('releases/test_debian.py',),
+    ),
+    Shard(
+        'release-mixed',
+        'several Glance releases in one cloud',
+        ('releases/test_mixed.py',),
+    ),
+)
+NAMES = tuple(shard.name for shard in SHARDS)
+
+
+def shards_of(node_id: str) -> list[str]:
+    """Return the names of the shards with the longest prefix of a test's id.
+
+    ``tests/unit/test_suites.py`` checks that there is exactly one for every
+    test of the long suite.
+    """
+    relative_id = node_id.removeprefix('tests/')
+    matches = [
+        (len(prefix), shard.name)
+        for shard in SHARDS
+        for prefix in shard.prefixes
+        if relative_id.startswith(prefix)
+    ]
+    longest = max((length for length, _ in matches), default=0)
+    return [name for length, name in matches if length == longest]
+
+
+def main(name: str = '') -> None:
+    """Exit with status 1 and a list of the shards, unless ``name`` is one."""
+    if name in NAMES:
+        return
+    problem = f'there is no shard "{name}"' if name else 'no shard was given'
+    listing = '\n'.join(f'  {s.name:19}{s.summary}' for s in SHARDS)
+    sys.exit(
+        f'Error: {problem}. Run "make test-long SHARD=name" with one of '
+        f'these names:\n\n{listing}\n'
+    )
+
+
+if __name__ == '__main__':
+    main(*sys.argv[1:])
