@@ -66,6 +66,7 @@ test-env: $(TOX) $(if $(HAS_KUBO),,$(if $(CONDA),kubo))
 lint: $(TOX)
 	$(TOX) run -q -e lint,types
 
+# Runs pytest with the arguments that follow; test-env has installed the package.
 PYTEST = $(TOX) run -q -e py3 --skip-pkg-install --
 # Tests wait for timers and processes about half of the time, so four workers
 # fill two cores. Each file runs in one worker, which sets its fixtures up once.
@@ -80,7 +81,8 @@ test-system: test-env
 	$(TOX) run -q -e docs
 	$(PYTEST) --suite system $(PARALLEL)
 
-# One process, so that a test's threads really run in parallel, with new seeds.
+# A shard runs in one process on all cores, so that the threads of a test can
+# run at the same instant. Each run uses new random seeds, and prints them.
 test-long:
 	@$(PYTHON) tests/support/shards.py '$(SHARD)'
 	@$(MAKE) --no-print-directory test-env
