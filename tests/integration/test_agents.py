@@ -12,7 +12,6 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.interfaces.engine import Entry
 from glance_geo.core.records.resolution import shown
-from glance_geo.core.transfer import hedges
 from glance_geo.replication.keys import identity
 from glance_geo.replication.peers import wire
 from glance_geo.replication.peers.client import PeerClient
@@ -55,8 +54,7 @@ def test_p5_a_range_fetches_only_what_lies_under_it(sites):
 
 
 def test_p5_many_readers_cause_one_transfer(sites, monkeypatch):
-    # What comes late would be asked for over another connection too.
-    monkeypatch.setattr(hedges, '_GAIN_SECONDS', float('inf'))
+    agents.disable_hedging(monkeypatch)
     paris, rennes, _ = sites
     data = data_of(12_000_000)
     manifest = paris.create(data)
@@ -74,9 +72,7 @@ def test_p5_many_readers_cause_one_transfer(sites, monkeypatch):
         thread.join()
     assert results == [True] * 6
     total = paris.store.view([IMAGE], manifest).held()[1]
-    # A segment and a chunk come with the manifest; a reader that finds the
-    # manifest before them asks for them too.
-    assert total <= paris.agent.peer_server.chunks_sent <= total + 2
+    assert paris.agent.peer_server.chunks_sent == total
 
 
 def test_a_copy_serves_others_when_the_home_is_gone(sites):

@@ -92,7 +92,8 @@ def test_p3_a_node_reads_what_another_one_of_its_site_holds(make):
     assert not b.agent.chunks.held.damaged
 
 
-def test_p5_an_image_comes_to_a_site_once(make):
+def test_p5_an_image_comes_to_a_site_once(make, monkeypatch):
+    agents.disable_hedging(monkeypatch)
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
     beside(a), beside(b), knows_nodes(rennes, 'paris', 2)
     manifest = rennes.create(DATA, geo_policy='everywhere')

@@ -10,8 +10,10 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import Reading
-from glance_geo.core.transfer import hedges, schedule
+from glance_geo.core.transfer import schedule
 from glance_geo.replication.peers import wire
+from glance_geo.replication.transfer import arrivals
+from glance_geo.replication.transfer.transfer import Transfer
 from glance_geo.store.chunks.view import ChunkView
 from glance_geo.store.download import ImageReader
 from tests.support import agents
@@ -140,8 +142,7 @@ def test_who_came_since_nobody_had_it_is_asked(sites, monkeypatch):
 def test_p5_two_readers_at_different_places_share_one_transfer(
     sites, monkeypatch
 ):
-    # What comes late would be asked for over another connection too.
-    monkeypatch.setattr(hedges, '_GAIN_SECONDS', float('inf'))
+    agents.disable_hedging(monkeypatch)
     paris, rennes, _ = sites
     data = data_of(12_000_000)
     manifest = paris.create(data)
@@ -160,8 +161,39 @@ def test_p5_two_readers_at_different_places_share_one_transfer(
         each.join()
     assert found == {0: data, 5_000_000: data[5_000_000:]}
     total = paris.store.view([IMAGE], manifest).held()[1]
-    assert rennes.agent.transfers.fetcher.chunks_received == total
-    assert paris.agent.peer_server.chunks_sent <= 1.02 * total
+    assert paris.agent.peer_server.chunks_sent == total
+    # A chunk can be read a moment before it is counted.
+    wait(lambda: rennes.agent.transfers.fetcher.chunks_received == total)
+
+
+def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
+    sites, monkeypatch
+):
+    """The reader needs the first segment before it is on the disk."""
+    agents.disable_hedging(monkeypatch)
+    paris, rennes, _ = sites
+    data = data_of(1_000_000)
+    manifest = paris.create(data)
+    known(manifest, rennes)
+    segment_wanted = threading.Event()
+    want, write = Transfer.want, arrivals.Arrivals._keep
+
+    def want_and_signal(transfer, waiter, places):
+        want(transfer, waiter, places)
+        segment_wanted.set()
+
+    def write_only_the_manifest_early(writer, project, batch):
+        assert batch[0].name == manifest or segment_wanted.wait(60)
+        write(writer, project, batch)
+
+    monkeypatch.setattr(Transfer, 'want', want_and_signal)
+    monkeypatch.setattr(arrivals, 'BATCH', 1)
+    monkeypatch.setattr(
+        arrivals.Arrivals, '_keep', write_only_the_manifest_early
+    )
+    assert read(rennes, manifest) == data
+    total = paris.store.view([IMAGE], manifest).held()[1]
+    assert paris.agent.peer_server.chunks_sent == total
 
 
 def test_what_is_here_ahead_of_a_slow_reader_is_not_looked_for_again(

@@ -2,11 +2,13 @@
 """Sites with agents in this process, which reach each other over TLS."""
 
 import functools
+import math
 
 import pytest
 from geolab import uploads
 
 from glance_geo.core.topology import Address, node_name
+from glance_geo.core.transfer import hedges, provider, stragglers
 from glance_geo.db.engines.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.db.records.roster import Heartbeat, Roster
@@ -30,6 +32,17 @@ _INTERVALS = Intervals(sync=1.0, tombstones=1.0, silence=0.2)
 
 def wait(condition, seconds=60):
     assert poll(condition, seconds, 0.01), 'not in time'
+
+
+def disable_hedging(monkeypatch):
+    """Stop agents from requesting a slow chunk over a second connection.
+
+    An agent decides by the wall clock that a request is slow, so hedging makes
+    the number of transferred chunks depend on the load of the machine.
+    """
+    monkeypatch.setattr(hedges, '_GAIN_SECONDS', math.inf)
+    monkeypatch.setattr(stragglers, 'WINDOW_SECONDS', math.inf)
+    monkeypatch.setattr(provider, '_SILENT_SECONDS', math.inf)
 
 
 class Site:

@@ -215,9 +215,21 @@ class Fetcher:
             with self._streams.lock:
                 transfer.expect(waiter)
             try:
-                for label, name, data in open_manifest(
-                    wanted, transfer.look(), reading, purpose, transfer.opened
-                ):
+                received = list(
+                    open_manifest(
+                        wanted,
+                        transfer.look(),
+                        reading,
+                        purpose,
+                        transfer.opened,
+                    )
+                )
+                # Readers request the other chunks as soon as the manifest is
+                # stored, so mark all of them as received before storing any.
+                with self._streams.lock:
+                    for _, name, _ in received:
+                        transfer.storing(name)
+                for label, name, data in received:
                     self._keep(transfer, label, name, data)
             except BaseException:
                 with self._streams.lock:
