@@ -6,6 +6,7 @@ folder to get Debian's current packages.
 """
 
 import contextlib
+import fcntl
 import hashlib
 import os
 import shutil
@@ -59,11 +60,14 @@ def _run(*command, **options):
 def cached(recipe: str, make) -> Path:
     """Return a layer; ``make(folder)`` fills ``folder/disk`` at first use."""
     kept = CACHE / hashlib.sha256(recipe.encode()).hexdigest()[:12]
-    if not kept.exists():
-        CACHE.mkdir(parents=True, exist_ok=True, mode=0o700)
-        with tempfile.TemporaryDirectory(dir=CACHE) as folder:
-            make(Path(folder))
-            Path(folder, 'disk').rename(kept)
+    CACHE.mkdir(parents=True, exist_ok=True, mode=0o700)
+    # Another test process may need the same layer at the same time.
+    with kept.with_suffix('.lock').open('w') as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not kept.exists():
+            with tempfile.TemporaryDirectory(dir=CACHE) as folder:
+                make(Path(folder))
+                Path(folder, 'disk').rename(kept)
     return kept
 
 
