@@ -8,7 +8,6 @@ what the dialect asks a CockroachDB for. What that shows, and what it cannot
 show, is in ``doc/source/cockroachdb.rst``.
 """
 
-import atexit
 import functools
 import glob
 import os
@@ -260,7 +259,7 @@ def server():
         return Given()
     with leaks.shared():
         made = PostgreSQL()
-    atexit.register(made.stop)
+    leaks.stop_after_session(made.stop)
     return made
 
 

@@ -2,12 +2,11 @@
 """Every metadata engine, for the suites that run on all of them.
 
 ``urls(name, folder)`` gives the address of an empty one. Servers are started
-when first needed and stopped with the test process. With
+when first needed and stopped after the last test. With
 ``GLANCE_GEO_TEST_RIAK=host:pb_port,host:pb_port`` Riak is that cluster,
 otherwise a stand-in at the wire. CockroachDB: ``tests/support/cockroach.py``.
 """
 
-import atexit
 import functools
 import os
 import uuid
@@ -32,7 +31,7 @@ def server(name):
     """Return the running server behind an engine's name."""
     with leaks.shared():
         made = _start(name)
-    atexit.register(made.stop)
+    leaks.stop_after_session(made.stop)
     return made
 
 

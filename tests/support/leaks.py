@@ -13,7 +13,7 @@ import os
 import sys
 import threading
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -29,6 +29,7 @@ Resource = threading.Thread | str
 """A thread, or the description of a process or a lab."""
 
 _shared: set[Resource] = set()
+_session_cleanup = contextlib.ExitStack()
 
 
 @contextlib.contextmanager
@@ -39,6 +40,18 @@ def shared() -> Iterator[None]:
         yield
     finally:
         _shared.update(_running() - before)
+
+
+def stop_after_session(stop: Callable[[], object]) -> None:
+    """Call ``stop`` after the last test of this process.
+
+    ``atexit`` is too late: pytest-xdist kills workers that are slow to exit.
+    """
+    _session_cleanup.callback(stop)
+
+
+def pytest_sessionfinish():
+    _session_cleanup.close()
 
 
 @pytest.hookimpl(wrapper=True)
