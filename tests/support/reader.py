@@ -37,23 +37,21 @@ class Reader:
         self.sites: dict[str, machines.Machine] = {}
         self.layers = [machines.debian()]
 
-    def _machine(self, number, name, folder):
+    def _machine(self, network, number, name, folder):
         # The medium that is carried from site to site.
         (self._folder / 'usb').mkdir(exist_ok=True)
         runs = ['--boot', f'--bind={self._folder}/usb:/media/usb']
         return machines.Machine(
-            self._network, number, name, self.layers, folder, runs
+            network, number, name, self.layers, folder, runs
         )
 
     def install_debians(self, step: documents.Block) -> None:
         """Type, once for all sites and runs, what installs from Debian."""
 
         def make(folder):
-            machine = self._machine(100, 'template', folder)
-            try:
-                self.type(step, machine)
-            finally:
-                machine.stop()
+            # A stopped machine keeps its address until its network is closed.
+            with machines.Network() as network:
+                self.type(step, self._machine(network, 1, 'template', folder))
 
         recipe = self.layers[0].name + step.text
         self.layers.insert(0, machines.cached(recipe, make))
@@ -61,7 +59,9 @@ class Reader:
     def template(self) -> machines.Machine:
         """Return a machine that has the source. Once it is stopped, sites
         start as copies of it."""
-        machine = self._machine(101, 'template', self._folder / 'template')
+        machine = self._machine(
+            self._network, 101, 'template', self._folder / 'template'
+        )
         machines.copy_source(machine.path('/root/glance_geo'))
         machine.must(_GIVEN)
         self.layers.insert(0, machine.disk)
@@ -70,7 +70,7 @@ class Reader:
     def switch_on(self, site: str) -> None:
         """Start the machine of one more site, at the next address."""
         self.sites[site] = self._machine(
-            len(self.sites) + 1, site, self._folder / site
+            self._network, len(self.sites) + 1, site, self._folder / site
         )
 
     def follow(self, steps, everywhere=FIRST) -> None:
