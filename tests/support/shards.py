@@ -33,6 +33,13 @@ def _series(name: str) -> Shard:
     )
 
 
+def _histories(*families: str) -> tuple[str, ...]:
+    test = 'test_p4_nothing_acknowledged_is_lost_for_long'
+    return tuple(
+        f'histories/test_histories.py::{test}[{family}' for family in families
+    )
+
+
 def _nemeses(*names: str) -> tuple[str, ...]:
     test = 'faults/test_nemeses.py::test_p1_p2_p4_hold_in_ten_runs'
     return tuple(f'{test}[{name}]' for name in names)
@@ -49,7 +56,17 @@ SHARDS = (
         'unit, property and conformance tests with new seeds',
         ('unit/', 'property/', 'conformance/'),
     ),
+    Shard(
+        'lists',
+        "generated image lists, compared with Glance's SQL backend",
+        ('property/test_lists_beside_stock.py',),
+    ),
     Shard('histories', 'generated histories of writes', ('histories/',)),
+    Shard(
+        'recovery-histories',
+        'generated histories with restored, rolled back and retired sites',
+        _histories('restores', 'rollbacks', 'renewals', 'retirement'),
+    ),
     Shard('glance', "Glance's own suites on every backend", ('glance/',)),
     Shard('hostile', 'malicious tenants and sites', ('hostile/',)),
     Shard('integration', 'agents and simulated clouds', ('integration/',)),
@@ -139,7 +156,7 @@ def main(name: str = '') -> None:
     if name in NAMES:
         return
     problem = f'there is no shard "{name}"' if name else 'no shard was given'
-    listing = '\n'.join(f'  {s.name:19}{s.summary}' for s in SHARDS)
+    listing = '\n'.join(f'  {s.name:20}{s.summary}' for s in SHARDS)
     sys.exit(
         f'Error: {problem}. Run "make test-long SHARD=name" with one of '
         f'these names:\n\n{listing}\n'
