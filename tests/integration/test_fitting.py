@@ -2,6 +2,7 @@
 """Room is looked at before it is gone: what can't fit is not begun, copies
 leave room for uploads, and the end of the disk is a limit (P8, P9)."""
 
+import math
 from types import SimpleNamespace
 
 import pytest
@@ -11,6 +12,7 @@ from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of
 from glance_geo.core.images.progress import State
 from glance_geo.replication.holding import fitting, follower, upkeep
+from glance_geo.replication.transfer import arrivals
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import agents
 from tests.support.agents import wait
@@ -74,6 +76,22 @@ def test_p8_room_is_made_for_what_fits_once_copies_went_and_no_more(
     wait(lambda: is_whole(rennes, BIG, big))
     assert is_whole(rennes, OTHER, copies[OTHER])
     assert rennes.agent.storage.evictor.done.copies == 1
+
+
+def test_p8_a_replica_that_was_just_read_makes_room_for_an_upload(
+    sites, rng, monkeypatch
+):
+    """The write session of the transfer is still open."""
+    monkeypatch.setattr(arrivals, '_IDLE_SECONDS', math.inf)
+    monkeypatch.setattr(arrivals, '_SESSION_SECONDS', math.inf)
+    paris, rennes, _ = sites
+    manifest = create(paris, SMALL, rng.randbytes(3 * MB))
+    wait(lambda: rennes.records.get('image', SMALL))
+    rennes.agent.transfers.fetcher.pull(SMALL, manifest)
+    rennes.agent.chunks.collector.note_spare(SMALL)
+    rennes.store.limit = 3 * MB
+    assert rennes.agent.chunks.upkeep.make_room()
+    create(rennes, OTHER, rng.randbytes(2 * MB))
 
 
 def test_p8_copies_leave_room_for_uploads(sites, rng):

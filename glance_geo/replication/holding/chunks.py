@@ -127,6 +127,7 @@ class ChunkHolder(Holder):
         self._releaser = Releaser(log, store, self.held, rules.trash_days)
         self.collector = Collector(
             store,
+            fetcher,
             evictor,
             self.puller.fitting,
             self.held,

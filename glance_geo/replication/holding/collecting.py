@@ -3,6 +3,7 @@
 evicts copies if room is short, frees the space, and compares what is left with
 what was held."""
 
+import contextlib
 from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
@@ -14,6 +15,7 @@ from glance_geo.replication.holding.eviction import Evictor
 from glance_geo.replication.holding.fitting import Fitting
 from glance_geo.replication.holding.held import HeldImages
 from glance_geo.replication.holding.releasing import Releaser
+from glance_geo.replication.transfer.fetcher import Fetcher
 
 
 class _Copies:
@@ -61,6 +63,7 @@ class Collector:
     def __init__(
         self,
         store: LocalChunks,
+        fetcher: Fetcher,
         evictor: Evictor,
         fitting: Fitting,
         held: HeldImages,
@@ -69,6 +72,7 @@ class Collector:
         incomplete: Callable[[ImageBits, bytes], None],
     ):
         self._store = store
+        self._fetcher = fetcher
         self._evictor = evictor
         self._fitting = fitting
         self._held = held
@@ -118,6 +122,11 @@ class Collector:
         shares = self._evictor.shares
         given_up = dict(shares.given_up)
         try:
+            # An open write session protects every chunk written since it
+            # began, including those of a replica that was just evicted. A full
+            # disk must not prevent the collection.
+            with contextlib.suppress(errors.StoreFull):
+                self._fetcher.close_sessions()
             done = self._store.collect(
                 self._spare,
                 always,

@@ -375,6 +375,14 @@ class Fetcher:
         if chunks:
             self.came(wanted.image, wanted.manifest, chunks, stored, source)
 
+    def close_sessions(self) -> None:
+        """Close all write sessions. Running transfers open new ones.
+
+        :raises StoreFull, StoreUnusable: a session could not be committed and
+            was aborted; the chunks that it had stored remain
+        """
+        self._arrivals.close_idle_sessions(force=True)
+
     def close_idle_sessions(self, force: bool = False) -> None:
         """Close the packs in use, and forget transfers, once nothing came for
         a while."""
