@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
+from glance_geo.core.topology import incarnation_site
 from tests.histories import checker, definitions, faults, operations  # noqa: F401, the actions register
 from tests.histories.checker import Problem
 from tests.histories.generate import FAMILIES, Family, Generator
@@ -82,6 +83,9 @@ def heal(world: World) -> None:
     world.meet(_ROUNDS)
     # Those that stay get along, should no other one come back.
     agree(world)
+    if _resends_a_forgotten_record(world):
+        for name in world.names:
+            world.audit(name)
     quiet(world)
     for name, source in itertools.permutations(world.names, 2):
         if world.sites[source].retires(name):
@@ -92,6 +96,25 @@ def heal(world: World) -> None:
     agree(world)
     if not world.restored:
         revoked(world)
+
+
+def _resends_a_forgotten_record(world: World) -> bool:
+    """Return whether a pull carries a record that the receiver has replaced
+    with a deletion marker, and that includes a write of a retired site.
+
+    Only an audit ends this: see "Known limit" in ``doc/source/histories.rst``.
+    """
+    members = [
+        site.records
+        for name, site in world.sites.items()
+        if not any(other.retires(name) for other in world.sites.values())
+    ]
+    return any(
+        receiver.is_marked(record.key, record.creation)
+        and world.retired.intersection(map(incarnation_site, record.seen))
+        for receiver, sender in itertools.permutations(members, 2)
+        for record in sender.newer(receiver.vector())
+    )
 
 
 def agree(world: World) -> None:

@@ -356,6 +356,22 @@ FOUND = {
             step(37, 'remove_property', 'nantes', image=11, name='b'),
         ],
     ),
+    'an audit stops the resending of a tombstone that a peer has forgotten': (
+        'everything',
+        THREE,
+        [
+            image(),
+            step(2, 'meet', 'paris'),
+            step(3, 'cut', 'paris', other='rennes'),
+            step(4, 'rename', 'rennes', image=1),
+            image(5, 'rennes', 'B'),
+            step(6, 'pull', 'nantes', source='rennes', torn=1),
+            step(7, 'retire', 'paris', site='rennes'),
+            step(8, 'delete', 'paris', image=1),
+            step(9, 'pull', 'nantes', source='paris'),
+            *(step(n, 'forget', THREE[n % 2 * 2]) for n in range(10, 16)),
+        ],
+    ),
 }
 
 
