@@ -5,7 +5,11 @@ that it is here which is not."""
 import pytest
 
 from glance_geo.core.records import vectors
-from glance_geo.core.topology import incarnation_site, next_incarnation
+from glance_geo.core.topology import (
+    incarnation_order,
+    incarnation_site,
+    next_incarnation,
+)
 from tests.support.closing import (
     SITES,
     bring,
@@ -40,6 +44,29 @@ def check_settled(made):
                     )
 
 
+def has_abandoned_incarnation(store):
+    """Return whether a restore took the site back to before an incarnation.
+
+    Incarnations are settled in order, so such an incarnation stays in the
+    vectors until later boots of the site have passed its order.
+    """
+    return any(
+        name != store.incarnation
+        and incarnation_site(name) == store.site
+        and (incarnation_order(name) or 0)
+        >= incarnation_order(store.incarnation)
+        for name in store.vector()
+    )
+
+
+def boot_past_abandoned_incarnations(made):
+    for store in made.values():
+        while has_abandoned_incarnation(store):
+            store.renew_incarnation()
+            meet(made, rounds=8)
+            check_settled(made)
+
+
 @pytest.mark.parametrize('restores', (False, True))
 def test_p4_vectors_do_not_grow_with_boots(rng, restores):
     """Generated: sites write, boot and are put back, records come alone, and
@@ -72,6 +99,8 @@ def test_p4_vectors_do_not_grow_with_boots(rng, restores):
                 check_settled(made)
         meet(made, rounds=8)
         check_settled(made)
+        if restores:
+            boot_past_abandoned_incarnations(made)
         assert not still_sent(made)
         assert len({repr(store.digests()) for store in made.values()}) == 1
         for store in made.values():

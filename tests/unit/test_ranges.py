@@ -3,6 +3,7 @@
 takes a few small messages, however many records there are; what a peer says
 can neither mislead nor hold up anybody."""
 
+import itertools
 import time
 import uuid
 
@@ -328,8 +329,11 @@ def test_digests_that_are_wrong_harm_nothing_and_heal(whose, rng):
     paris, rennes = sites(rng, 2)
     every = as_read(paris)
     theirs, own = made = [audits.digests_of(each) for each in (paris, rennes)]
+    # No comparison can find a digest that is equally wrong at both sites, so
+    # each site gets other keys. The periodic full read repairs that case.
+    keys = iter(rng.sample(sorted(every), 20))
     for wrong in {'here': [own], 'there': [theirs], 'both': made}[whose]:
-        for key in rng.sample(sorted(every), 10):
+        for key in itertools.islice(keys, 10):
             rng.choice(
                 (
                     wrong._tree.remove,
