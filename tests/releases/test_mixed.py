@@ -33,13 +33,17 @@ def ask(client, method, path, **options):
 
 
 def is_shown_alike(one, other, path):
-    def shown(client):
-        found = client.http.get(f'/v2/{path}').json()
+    answers = [client.http.get(f'/v2/{path}') for client in (one, other)]
+    if any(answer.status_code == 404 for answer in answers):
+        return False  # not replicated yet
+
+    def shown(answer):
+        found = answer.raise_for_status().json()
         # Where an image's bits are is told by each site as far as it knows.
         found.pop('geo_holdings', None)
         return found
 
-    return shown(one) == shown(other)
+    return shown(answers[0]) == shown(answers[1])
 
 
 def images(writer, other, rng):
