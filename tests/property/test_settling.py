@@ -2,6 +2,8 @@
 """P4: vectors do not grow with each boot and each restore, and say of no write
 that it is here which is not."""
 
+import itertools
+
 import pytest
 
 from glance_geo.core.records import vectors
@@ -9,7 +11,10 @@ from glance_geo.core.topology import (
     incarnation_order,
     incarnation_site,
     next_incarnation,
+    settled,
 )
+from glance_geo.replication.sync.audit import audit
+from tests.property.sync import Peer
 from tests.support.closing import (
     SITES,
     bring,
@@ -24,14 +29,21 @@ from tests.support.closing import (
 )
 
 
+def identity(record):
+    return record.creation.nonce if record.creation else record.key
+
+
 def check_settled(made):
     """Whoever counts an incarnation as settled has all that any site has."""
     incarnations = {store.incarnation for store in made.values()}
     for store in made.values():
         mine = store.vector()
+        # A record that lost a collision has another key at a site that has
+        # seen the collision, so records are matched by their creation.
+        seen = {identity(each): each.seen for each in store.everything()}
         for other in made.values():
             for record in other.everything():
-                here = store.seen_at(record.key)
+                here = seen.get(identity(record), {})
                 for name, number in record.seen.items():
                     if mine.get(name) != vectors.SETTLED:
                         continue
@@ -67,37 +79,56 @@ def boot_past_abandoned_incarnations(made):
             check_settled(made)
 
 
+def run_random_history(made, rng, restores):
+    """Let sites write, boot, pull, gossip and be restored, in any order.
+
+    :returns: whether a restored site wrote under an incarnation whose order it
+        had settled before the restore; only an audit always finds that write
+    """
+    acts = ['write', 'write', 'boot', 'bring', 'bring', 'bring', 'gossip']
+    kept = {name: snapshot(store) for name, store in made.items()}
+    last_settled = dict.fromkeys(made, 0)
+    needs_audit = False
+    for _ in range(rng.randint(20, 120)):
+        act = rng.choice([*acts, *(['put back', 'leak'] * restores)])
+        site, other = rng.sample(list(made), 2)
+        store = made[site]
+        if act == 'write' and not store.behind:
+            write(store, f'i{rng.randint(0, 4)}', f'{rng.random()}')
+            order = incarnation_order(store.incarnation)
+            needs_audit |= order <= last_settled[site]
+        if act == 'boot':
+            store.renew_incarnation()
+        if act == 'bring':
+            bring(made, site, other)
+        if act == 'gossip':
+            gossip(made, site, other)
+        if act == 'leak':
+            leak(made, site, other, f'image/i{rng.randint(0, 4)}')
+        if act == 'put back' and rng.random() < 0.3:
+            last_settled[site] = max(
+                last_settled[site], store.vector().get(settled(site), 0)
+            )
+            put_back(made, site, kept[site])
+            store = made[site]
+            store.renew_incarnation()
+        if rng.random() < 0.1:
+            kept[site] = snapshot(store)
+        if not restores:
+            check_settled(made)
+    return needs_audit
+
+
 @pytest.mark.parametrize('restores', (False, True))
 def test_p4_vectors_do_not_grow_with_boots(rng, restores):
-    """Generated: sites write, boot and are put back, records come alone, and
-    pulls and rounds go on in any order."""
-    acts = ['write', 'write', 'boot', 'bring', 'bring', 'bring', 'gossip']
     for _ in range(20):
         made = sites(*SITES[: rng.randint(2, 4)])
-        kept = {name: snapshot(store) for name, store in made.items()}
-        for _ in range(rng.randint(20, 120)):
-            act = rng.choice([*acts, *(['put back', 'leak'] * restores)])
-            site, other = rng.sample(list(made), 2)
-            store = made[site]
-            if act == 'write' and not store.behind:
-                write(store, f'i{rng.randint(0, 4)}', f'{rng.random()}')
-            if act == 'boot':
-                store.renew_incarnation()
-            if act == 'bring':
-                bring(made, site, other)
-            if act == 'gossip':
-                gossip(made, site, other)
-            if act == 'leak':
-                leak(made, site, other, f'image/i{rng.randint(0, 4)}')
-            if act == 'put back' and rng.random() < 0.3:
-                put_back(made, site, kept[site])
-                store = made[site]
-                store.renew_incarnation()
-            if rng.random() < 0.1:
-                kept[site] = snapshot(store)
-            if not restores:
-                check_settled(made)
+        needs_audit = run_random_history(made, rng, restores)
         meet(made, rounds=8)
+        if needs_audit:
+            for store, peer in itertools.permutations(made.values(), 2):
+                audit(store, Peer(peer))
+            meet(made, rounds=8)
         check_settled(made)
         if restores:
             boot_past_abandoned_incarnations(made)
@@ -106,6 +137,43 @@ def test_p4_vectors_do_not_grow_with_boots(rng, restores):
         for store in made.values():
             per_site = [incarnation_site(name) for name in store.vector()]
             assert max(map(per_site.count, per_site)) <= 2, store.vector()
+
+
+def test_p4_an_incarnation_that_no_vector_names_is_not_settled_too_early():
+    """A restore loses an incarnation of which one peer has a single write."""
+    made = sites('paris', 'rennes')
+    kept = snapshot(made['paris'])
+    made['paris'].renew_incarnation()
+    write(made['paris'], 'i0')
+    leak(made, 'rennes', 'paris', 'image/i0')
+    put_back(made, 'paris', kept)
+    for _ in range(2):
+        made['paris'].renew_incarnation()
+    for _ in range(8):  # paris does not pull, so the write stays at rennes
+        bring(made, 'rennes', 'paris')
+        gossip(made, 'paris', 'rennes')
+        gossip(made, 'rennes', 'paris')
+    meet(made, rounds=8)
+    assert made['paris'].get('image', 'i0')
+    check_settled(made)
+    assert not still_sent(made)
+
+
+def test_p4_a_round_from_before_a_restore_settles_no_later_incarnation():
+    made = sites('paris', 'rennes')
+    meet(made, rounds=8)  # no round is in progress afterwards
+    made['paris'].renew_incarnation()
+    bring(made, 'rennes', 'paris')
+    finished = made['rennes'].meet(made['paris'].meet(None, begin=True))
+    kept = snapshot(made['paris'])
+    write(made['paris'], 'i0')
+    bring(made, 'rennes', 'paris')
+    put_back(made, 'paris', kept)
+    made['paris'].renew_incarnation()
+    made['paris'].meet(finished, 'rennes')
+    meet(made, rounds=8)
+    assert made['paris'].get('image', 'i0')
+    check_settled(made)
 
 
 def test_p4_the_present_name_is_never_settled():

@@ -160,15 +160,17 @@ class Rounds(Restores):
             for name, positions in zip(names, found, strict=True)
             if positions
         }
+        # The vector need not name an incarnation with a gap: a single record
+        # may be all that is left of an incarnation that a restore abandoned.
+        unclosed = [
+            name for name in beyond if not vectors.is_closed(mine.get(name, 0))
+        ]
         return {
             topology.settled(site): vectors.digest(
                 {name: last.get(name, 0) for name in its}
             )[:8]
             for site, its in ended.items()
-            if all(
-                vectors.is_closed(number) or name not in beyond
-                for name, number in its.items()
-            )
+            if not any(_is_settled_with(name, its) for name in unclosed)
         }
 
     def _ended_with_gaps(self, entry: Entry) -> set[str]:
@@ -227,9 +229,20 @@ class Rounds(Restores):
         own = topology.settled(self.site)
         if own in entry.beyond and done.beyond.get(own) == entry.beyond[own]:
             present = incarnation_order(self.incarnation)
+            # The round says nothing about an incarnation that ended after the
+            # sites had entered: a restore may have removed its writes here.
+            known = max(
+                (
+                    incarnation_order(name) or 0
+                    for name in done.least
+                    if incarnation_site(name) == self.site
+                ),
+                default=0,
+            )
             orders = [
-                incarnation_order(name) or 0
+                order
                 for name in vectors.ended(mine)[self.site]
+                if (order := incarnation_order(name) or 0) < known
             ]
             # Somebody may have made up a later name than the present one.
             left = [
@@ -238,6 +251,19 @@ class Rounds(Restores):
             if left:
                 # Others learn of it as of any write: by this site's vector.
                 self.advance({own: max(left)})
+
+
+def _is_settled_with(name: str, ended: Collection[str]) -> bool:
+    """Return whether settling the ``ended`` incarnations settles ``name``.
+
+    One vector entry settles all incarnations of a site up to an order.
+    """
+    order = incarnation_order(name)
+    return order is not None and any(
+        incarnation_site(other) == incarnation_site(name)
+        and order <= (incarnation_order(other) or 0)
+        for other in ended
+    )
 
 
 def _kept(note: Mapping[str, Any]) -> Kept:
