@@ -3,6 +3,7 @@
 
 import json
 import time
+from pathlib import Path
 
 import pytest
 
@@ -290,7 +291,8 @@ def test_guests_are_cloned_where_placement_wants_the_image(lab, paris, rennes):
             if each['url'].startswith('file:')
         ]
         assert f'/{site}/' in own
-        (path,) = files(lab, site, image)
-        assert path.read_bytes() == data
+        assert Path(own.removeprefix('file://')).read_bytes() == data
+        # Glance removes its staged copy after it has added the location.
+        wait(lambda at=site: len(files(lab, at, image)) == 1)
     assert rennes.delete(image).status_code == 204
     wait(lambda: not any(files(lab, site, image) for site in SITES))

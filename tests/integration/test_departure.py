@@ -17,7 +17,7 @@ from glance_geo.replication.holding import departure as handing_on
 from glance_geo.replication.holding import eviction, promises
 from glance_geo.replication.sync import membership
 from tests.support import agents
-from tests.support.agents import IMAGE, data_of, read, wait, whole
+from tests.support.agents import IMAGE, Commands, data_of, read, wait, whole
 from tests.support.holdings import holdings_at
 from tests.support.tiers import variants
 
@@ -43,16 +43,6 @@ def sites(tmp_path, authority, monkeypatch):
     yield made
     for site in made:
         site.stop()
-
-
-class Commands:
-    """A site's agent, as commands ask it."""
-
-    def __init__(self, site):
-        self._site = site
-
-    def call(self, path, document):
-        return self._site.agent.actions.act(path)
 
 
 def progress(site):
@@ -162,9 +152,15 @@ def test_what_placement_keeps_here_is_an_operators_to_decide(sites):
     )
     assert done.stuck == {IMAGE: why} and done.obstacle == f'1 image: {why}'
     assert not whole(rennes, manifest) and not whole(nantes, manifest)
-    # Nor does another site release it.
-    with pytest.raises(errors.PeerRefused, match='has what no other site has'):
-        paris.agent.storage.departure.leave()
+
+    def refusal():
+        with pytest.raises(errors.PeerRefused) as refused:
+            paris.agent.storage.departure.leave()
+        return str(refused.value)
+
+    # No other site ever agrees to retire paris. Until its last writes have
+    # been replicated, those writes are the stated reason.
+    wait(lambda: 'has what no other site has' in refusal())
     paris.records.update(
         'image',
         IMAGE,

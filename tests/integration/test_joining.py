@@ -13,7 +13,7 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import silent
 from glance_geo.db.engines.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import joining, sites
+from glance_geo.operations import departure, joining, sites
 from glance_geo.replication.keys import identity, tokens
 from glance_geo.replication.keys.credentials import Credentials
 from glance_geo.replication.keys.identity import NodeKeys
@@ -153,10 +153,8 @@ def test_who_invited_all_others_may_leave(tmp_path, paris):
                     *(each.name for each in made if each is not site),
                 )
             )
-        paris.agent.storage.departure.begin()
-        departure = paris.agent.storage.departure
-        wait(lambda: departure.progress and departure.progress.safe)
-        assert departure.leave() in ('lyon', 'nice', 'metz')
+        _, retired_by = departure.leave(agents.Commands(paris), silent)
+        assert retired_by in ('lyon', 'nice', 'metz')
         for site in made:
             wait(
                 lambda s=site: membership.retired(

@@ -45,6 +45,16 @@ def disable_hedging(monkeypatch):
     monkeypatch.setattr(provider, '_SILENT_SECONDS', math.inf)
 
 
+class Commands:
+    """The interface through which commands call a site's agent."""
+
+    def __init__(self, site):
+        self._site = site
+
+    def call(self, path, document):
+        return self._site.agent.actions.act(path)
+
+
 class Site:
     """A site of one node; or one node of several, which share an engine."""
 
