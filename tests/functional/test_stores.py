@@ -31,7 +31,10 @@ def lab(tmp_path_factory):
         stores=Stores(('geo', 'file')),
         convert=bool(shutil.which('qemu-img')),
         extra=[
-            'enabled_import_methods = [glance-direct,web-download,copy-image]'
+            'enabled_import_methods = [glance-direct,web-download,copy-image]',
+            # The scrubber would repair the damage that the tests inject.
+            '[geo]',
+            'geo_scrub_rate = 0',
         ],
     )
     yield made

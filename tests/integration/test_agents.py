@@ -23,7 +23,8 @@ authority = agents.authority  # a fixture
 sites = agents.sites  # a fixture
 
 
-def test_a_remote_image_is_read_and_kept(sites):
+def test_a_remote_image_is_read_and_kept(sites, monkeypatch):
+    agents.disable_hedging(monkeypatch)
     paris, rennes, _ = sites
     data = data_of(9_000_000)
     manifest = paris.create(data)
@@ -41,7 +42,8 @@ def test_a_remote_image_is_read_and_kept(sites):
     )
 
 
-def test_p5_a_range_fetches_only_what_lies_under_it(sites):
+def test_p5_a_range_fetches_only_what_lies_under_it(sites, monkeypatch):
+    agents.disable_hedging(monkeypatch)
     paris, rennes, _ = sites
     data = data_of(30_000_000)
     manifest = paris.create(data)

@@ -115,6 +115,7 @@ def test_p3_a_read_is_served_though_it_can_not_be_kept(
 def test_p5_many_readers_of_what_is_not_kept_cause_one_transfer(
     pair, monkeypatch
 ):
+    agents.disable_hedging(monkeypatch)
     paris, rennes, manifest, data = pair
     _disk_full(rennes, monkeypatch)
     results = []

@@ -102,7 +102,10 @@ def test_p5_an_image_comes_to_a_site_once(make, monkeypatch):
     assert rennes.agent.peer_server.chunks_sent <= total + 1
 
 
-def test_p5_what_a_node_beside_has_is_asked_of_no_other_site(make):
+def test_p5_what_a_node_beside_has_is_asked_of_no_other_site(
+    make, monkeypatch
+):
+    agents.disable_hedging(monkeypatch)
     data = data_of(30_000_000)
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
     beside(b)
