@@ -133,6 +133,8 @@ class Client(threading.Thread):
     def run(self):
         while not self.over.wait(_PAUSE_SECONDS * self._rng.random()):
             with self.turn:
+                if self.over.is_set():
+                    return  # the site was lost while this client waited
                 try:
                     self._do_something()
                 except Exception as error:

@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from tests.support.labs import Client, Lab, command, wait
+from tests.support.labs import Client, Lab, command, restart_with, wait
 
 pytestmark = [
     pytest.mark.root,
@@ -21,6 +21,11 @@ pytestmark = [
         not os.path.exists('/dev/net/tun'), reason='needs TUN devices'
     ),
 ]
+_WITHOUT_HEDGING = """
+import pytest
+from tests.support import agents
+agents.disable_hedging(pytest.MonkeyPatch())
+"""
 
 
 @pytest.fixture(scope='module')
@@ -48,6 +53,7 @@ def rtt_ms(lab):
 
 
 def test_an_image_crosses_a_shaped_link(lab, rng):
+    restart_with(lab, 'rennes', 'agent', _WITHOUT_HEDGING)
     paris, rennes = Client(lab, 'paris'), Client(lab, 'rennes')
     data = rng.randbytes(6_000_000)
     image = paris.create(data=data)

@@ -11,7 +11,7 @@ import httpx
 TOOLS = Path(__file__).resolve().parents[2] / 'tools'
 sys.path.insert(0, str(TOOLS))
 
-from geolab import keystone, processes  # noqa: E402
+from geolab import keystone, processes, services  # noqa: E402
 from geolab.lab import Lab  # noqa: E402, F401
 from geolab.layout import Stores  # noqa: E402, F401
 from geolab.processes import LabError  # noqa: E402, F401
@@ -140,6 +140,24 @@ def command(lab, site, *arguments, stdin=None, check=True, user=None):
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
     return done
+
+
+def restart_with(lab, site, role, setup):
+    """Restart a Python service of a site, and run test code in it first.
+
+    :param setup: source code that may import ``tests.support``
+    """
+    service = services.BY_ROLE[role](lab, site)
+    paths = [str(TOOLS.parent), str(TOOLS)]
+    program = (
+        f'import runpy, sys; sys.path[:0] = {paths}\n'
+        f'{setup}\n'
+        f'del sys.argv[0]; runpy.run_path(sys.argv[0], run_name="__main__")'
+    )
+    lab.kill(site, role)
+    argv = [sys.executable, '-c', program, *service.argv]
+    lab.spawn(site, role, argv, service.environment)
+    lab.wait(site, role, service.answers)
 
 
 def figures(lab, site):
