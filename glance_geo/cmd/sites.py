@@ -115,17 +115,26 @@ class SiteAdmit(output.ShowOne):
     retired needs new keys, and begins anew with "site bootstrap".
     """
 
-    examples = ('site admit lyon',)
+    examples = ('site admit lyon', 'site admit metz --new')
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument('site', help='name of the site')
+        parser.add_argument(
+            '--new',
+            action='store_true',
+            help='admit a site that no other site knows yet',
+        )
         return parser
 
     def take_action(self, parsed_args):
         conf, site = self.app.configuration(), parsed_args.site
         done = sites.admit(
-            metadata.records(conf), site, conf[options.GROUP].site_name
+            metadata.records(conf),
+            site,
+            conf[options.GROUP].site_name,
+            [each for each, _, _ in agent_options.peers(conf)],
+            parsed_args.new,
         )
         if done.way_back is not None:
             self.say(done.way_back)

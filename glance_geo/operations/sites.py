@@ -2,6 +2,7 @@
 """The sites that take part: releasing one that leaves, beginning one anew."""
 
 import dataclasses
+import difflib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -145,15 +146,33 @@ class Admitted:
     way_back: str | None = None
 
 
-def admit(records: RecordLog, site: str, by: str) -> Admitted:
+def admit(
+    records: RecordLog,
+    site: str,
+    by: str,
+    configured: Collection[str] = (),
+    is_new: bool = False,
+) -> Admitted:
     """Let a site in: a new one, or one that was retired. May be repeated.
 
     :param by: the site that does
-    :raises ConfigurationInvalid: no site can have that name
+    :param configured: the sites in this site's ``peers``
+    :param is_new: accept a name that no site knows yet
+    :raises ConfigurationInvalid: the name is malformed or unknown
     """
     if not options.is_name(site):
         raise errors.ConfigurationInvalid(
             f'{site!r}: use lower-case letters, digits and hyphens'
+        )
+    known = {*configured}
+    for record in records.list('site'):
+        known |= {record.id, *admission.named_by(record)}
+    if site not in known and not is_new:
+        similar = difflib.get_close_matches(site, known, 1)
+        hint = f' Did you mean {similar[0]}?' if similar else ''
+        raise errors.ConfigurationInvalid(
+            f'site {site} is not known.{hint} To admit a new site, run '
+            f'"glance-geo site admit {site} --new"'
         )
     returns = membership.retired(records.get('site', site)) is not None
     begins_anew = returns and membership.admit(records, site, by)

@@ -327,7 +327,7 @@ def test_p7_who_is_taken_out_of_peers_everywhere_is_shut_out(sites):
     assert not gets_in(paris) and not gets_in(rennes)
     with pytest.raises(
         errors.PeerRefused,
-        match=r'"glance-geo site admit nantes" at site paris, or .*'
+        match=r'"glance-geo site admit nantes --new" at site paris, or .*'
         r'add nantes@host:port to \[glance_geo\] peers',
     ):
         pull(nantes.records, nantes.client('paris', paris.port))

@@ -2,6 +2,7 @@
 """A site joins those that run with a token, over TLS: once, in time, and in
 its own name."""
 
+import contextlib
 import datetime
 import threading
 import time
@@ -14,6 +15,7 @@ from glance_geo.core.interfaces.progress import silent
 from glance_geo.db.engines.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import departure, joining, sites
+from glance_geo.replication.api.listeners import serve_peers
 from glance_geo.replication.keys import identity, tokens
 from glance_geo.replication.keys.credentials import Credentials
 from glance_geo.replication.keys.identity import NodeKeys
@@ -99,7 +101,7 @@ def paris(tmp_path, authority):
 @pytest.fixture
 def rennes(tmp_path, authority, paris):
     made = Member('rennes', tmp_path, authority, paris)
-    sites.admit(paris.records, 'rennes', 'paris')
+    sites.admit(paris.records, 'rennes', 'paris', is_new=True)
     yield made
     made.stop()
 
@@ -185,7 +187,7 @@ def test_p7_a_token_is_used_once(tmp_path, paris):
     identity.write_keys(stolen.keys, *files)
     lyon.credentials, lyon.finds = Credentials('lyon', *files[:3]), False
     peer = lyon.client('paris', paris.port)
-    with pytest.raises(errors.PeerRefused, match='revoked'):
+    with pytest.raises(errors.PeerRefused, match='an invitation'):
         peer.digest({})
     peer.close()
 
@@ -248,7 +250,7 @@ def test_p7_a_token_opens_nothing_before_it_is_used(tmp_path, paris):
     lyon = New('lyon', tmp_path)
     lyon.credentials, lyon.finds = Credentials('lyon', *files[:3]), False
     peer = lyon.client('paris', paris.port)
-    with pytest.raises(errors.PeerRefused, match='no site lets site lyon in'):
+    with pytest.raises(errors.PeerRefused, match='an invitation'):
         peer.digest({})
     peer.close()
 
@@ -356,3 +358,34 @@ def test_keys_of_another_site_are_not_replaced(tmp_path, paris):
     with pytest.raises(errors.ConfigurationInvalid, match='of site nice'):
         lyon.accept(token)
     Credentials('nice', *lyon.paths[:3])
+
+
+def test_p7_an_invitation_is_not_the_key_of_a_member(tmp_path, paris):
+    """The name of the invited site is trusted already."""
+    sites.admit(paris.records, 'lyon', 'paris', is_new=True)
+    token = paris.invite('lyon')
+    thief = New('lyon', tmp_path / 'thief')
+    identity.write_keys(tokens.decode(token).keys, *thief.paths)
+    thief.credentials, thief.finds = (
+        Credentials('lyon', *thief.paths[:3]),
+        False,
+    )
+    with contextlib.closing(thief.client('paris', paris.port)) as peer:
+        for call in (lambda: peer.digest({}), peer.standing):
+            with pytest.raises(errors.PeerRefused, match='an invitation'):
+                call()
+    # Nor can the key pose as a server.
+    serving = serve_peers(
+        paris.application, ('127.0.0.1', 0), thief.credentials.server, 5.0
+    )
+    try:
+        with (
+            contextlib.closing(
+                paris.client('lyon', serving.address[1])
+            ) as peer,
+            pytest.raises(errors.PeerRefused, match='an invitation'),
+        ):
+            peer.digest({})
+    finally:
+        serving.stop()
+    New('lyon', tmp_path).accept(token)

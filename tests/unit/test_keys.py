@@ -112,7 +112,7 @@ def test_a_certificate_of_an_earlier_release_is_renewed_from_its_file(
         earlier.setattr(
             certificates,
             'uri',
-            lambda site, node, issued: f'glance-geo://{site}/{node}',
+            lambda site, node, *_: f'glance-geo://{site}/{node}',
         )
         identity.create_node(
             ca, tmp_path / 'lyon', 'lyon', 'lyon', ['10.0.3.1']

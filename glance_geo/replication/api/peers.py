@@ -227,6 +227,7 @@ class PeerServer:
                 raise errors.PeerMisbehaved('body is no map')
             if call is None:
                 return self._let_in(caller)
+            certificates.check_member(caller)
             if request.path_info != _STANDING:
                 self._admission.check(
                     caller,

@@ -19,6 +19,7 @@ from cryptography.x509.oid import NameOID
 from glance_geo.core import errors
 
 SCHEME = 'glance-geo'
+_INVITATION = 'purpose=invitation'
 SECOND_US = 1_000_000
 DAY_US = 86_400 * SECOND_US
 EARLIER_US = DAY_US
@@ -30,6 +31,7 @@ class Certificate(NamedTuple):
     """A certificate that a node has shown; times in microseconds since 1970.
 
     :ivar authority: the name of the authority that signed it
+    :ivar is_invitation: it is part of a token, and is only valid for joining
     """
 
     site: str
@@ -37,15 +39,21 @@ class Certificate(NamedTuple):
     issued: int
     ends: int
     authority: str = ''
+    is_invitation: bool = False
 
     def days_left(self, now_us: int) -> int:
         """Return how many whole days it counts still; less than 0: none."""
         return (self.ends - now_us) // DAY_US
 
 
-def uri(site: str, node: str, issued: int) -> str:
-    """Return what names a node in its certificate."""
-    return f'{SCHEME}://{site}/{node}?issued={issued}'
+def uri(site: str, node: str, issued: int, is_invitation: bool = False) -> str:
+    """Return the URI that identifies a node in its certificate."""
+    purpose = f'&{_INVITATION}' if is_invitation else ''
+    return f'{SCHEME}://{site}/{node}?issued={issued}{purpose}'
+
+
+def _is_invitation(uri: str) -> bool:
+    return _INVITATION in urlsplit(uri).query.split('&')
 
 
 def named(value: str, not_before: int) -> tuple[str, str, int] | None:
@@ -82,6 +90,7 @@ def shown(found: Mapping[str, Any] | None) -> Certificate:
                 *node,
                 _time(found['notAfter']),
                 authority.get('commonName', ''),
+                _is_invitation(value),
             )
     raise errors.PeerRefused('certificate names no glance_geo node')
 
@@ -100,6 +109,7 @@ def read(found: x509.Certificate) -> Certificate:
                 *node,
                 _us(found.not_valid_after_utc),
                 common_name(found.issuer),
+                _is_invitation(uri),
             )
     raise errors.ConfigurationInvalid(
         'the certificate names no glance_geo node'
@@ -137,6 +147,18 @@ def _us(at: datetime.datetime) -> int:
 @functools.lru_cache  # of a few certificates, with each request
 def _time(text: str) -> int:
     return ssl.cert_time_to_seconds(text) * SECOND_US
+
+
+def check_member(its: Certificate) -> None:
+    """Check that a certificate belongs to a node, and not to an invitation.
+
+    :raises PeerRefused: it is only valid for joining
+    """
+    if its.is_invitation:
+        raise errors.PeerRefused(
+            f'the certificate of {its.site} belongs to an invitation, which '
+            f'is only valid for "glance-geo site join"'
+        )
 
 
 def ended(its: Certificate) -> str:

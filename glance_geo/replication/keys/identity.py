@@ -194,7 +194,12 @@ class _Authority:
             ) from error
 
     def sign(
-        self, site: str, node: str, addresses: Sequence[str], days: float
+        self,
+        site: str,
+        node: str,
+        addresses: Sequence[str],
+        days: float,
+        is_invitation: bool = False,
     ) -> tuple[bytes, bytes]:
         """Return a new certificate and its key.
 
@@ -212,7 +217,9 @@ class _Authority:
             )
         names: list[x509.GeneralName] = [
             x509.UniformResourceIdentifier(
-                certificates.uri(site, node, time.time_ns() // 1000)
+                certificates.uri(
+                    site, node, time.time_ns() // 1000, is_invitation
+                )
             )
         ]
         for address in addresses:
@@ -347,7 +354,7 @@ def invite(
     """
     signing = _Authority(authority)
     # In this order: once the later one is in use, the earlier is revoked.
-    entry = signing.sign(site, site, addresses, hours / 24)
+    entry = signing.sign(site, site, addresses, hours / 24, is_invitation=True)
     lasting = signing.issue(site, site, addresses, days)
     return (
         NodeKeys(signing.trusted, *entry),

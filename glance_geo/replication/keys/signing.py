@@ -101,7 +101,7 @@ def _known(certificate: bytes, authorities: bytes) -> _Known | None:
         said, key = certificates.read(found), found.public_key()
     except (ValueError, errors.ConfigurationInvalid):
         return None
-    if not isinstance(key, ec.EllipticCurvePublicKey):
+    if said.is_invitation or not isinstance(key, ec.EllipticCurvePublicKey):
         return None
     by = issuer(found, x509.load_pem_x509_certificates(authorities))
     if by is None:

@@ -194,6 +194,7 @@ def check_peer(log: RecordLog, peer: Certificate) -> None:
 
     :raises PeerRefused: it does not count any more
     """
+    certificates.check_member(peer)
     try:
         record = log.get('site', peer.site)
     except errors.GeoError:
@@ -256,9 +257,9 @@ class Admission:
         if not self.lets_in(site):
             raise errors.PeerRefused(
                 f'no site lets site {site} in: run "glance-geo site '
-                f'admit {site}" at site {self._site}, or at another one that '
-                f'takes part, or add {site}@host:port to [glance_geo] peers '
-                f'there'
+                f'admit {site} --new" at site {self._site}, or at another '
+                f'one that takes part, or add {site}@host:port to '
+                f'[glance_geo] peers there'
             )
 
     def expect(self, places: Iterable[tuple[str, str]]) -> None:
