@@ -15,6 +15,7 @@ import contextlib
 import itertools
 import time
 import uuid
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -331,12 +332,17 @@ class ImageReader:
         root = self.manifest(start)
         self._refs.used(self._image, self._name)
         stop = root.size if length is None else min(root.size, start + length)
-        ahead = _Prefetcher(
-            self._windows(root, start, max(start, stop)),
-            self._load,
-            self._first,
-        )
-        first = ahead.take()
+        with contextlib.ExitStack() as cleanup:
+            # One window is loaded before this method returns.
+            if stop - start > _WINDOW:
+                cleanup.push(self._view.lock())
+            ahead = _Prefetcher(
+                self._windows(root, start, max(start, stop)),
+                self._load,
+                self._first,
+            )
+            first = ahead.take()
+            lock = cleanup.pop_all()
 
         def stream() -> Iterator[bytes]:
             pieces = first
@@ -346,8 +352,12 @@ class ImageReader:
                     pieces = ahead.take()
             finally:
                 ahead.close()
+                lock.close()
 
-        return stream(), root.size
+        iterator = stream()
+        # A generator that is never started does not run its finally clause.
+        weakref.finalize(iterator, lock.close)
+        return iterator, root.size
 
 
 class _Prefetcher:

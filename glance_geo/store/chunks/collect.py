@@ -18,7 +18,7 @@ from glance_geo import logs
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import Keeps
 from glance_geo.core.images.unwanted import COPY
-from glance_geo.store.chunks import agreement, packs
+from glance_geo.store.chunks import agreement, packs, readers
 from glance_geo.store.chunks.folder import sync_folder
 from glance_geo.store.chunks.locks import (
     PATIENCE_SECONDS,
@@ -50,9 +50,13 @@ class Collected:
 
 @dataclasses.dataclass
 class _Start:
-    """What a collection read in the one step that begins it."""
+    """What a collection read in the one step that begins it.
+
+    :ivar downloads: manifests that have no reference, and are being read
+    """
 
     refs: list[Kept]
+    downloads: list[Kept]
     before: int
     garbage: int
     unlocked: list[Path]
@@ -97,7 +101,8 @@ def collect(
         counts = Counts(store, start.refs)
         work = f'Collection in chunk store {store.path}'
         try:
-            sweep(store, start.refs, start.before, evictable, kept, counts)
+            roots = [*start.refs, *start.downloads]
+            sweep(store, roots, start.before, evictable, kept, counts)
         except Unreadable as found:
             result.blocked = sorted(found.images)
             INCIDENTS.failed(
@@ -174,7 +179,19 @@ def _begin(store: OpenStore) -> _Start:
         (garbage,) = connection.execute(
             "SELECT value FROM meta WHERE key = 'garbage'"
         ).fetchone()
-        return _Start(refs, before, garbage, unlocked_packs(store), dead)
+        downloads = set(readers.locked(store))
+        downloads.difference_update((ref.manifest, ref.domain) for ref in refs)
+        if downloads:
+            # Their chunks are garbage for a later collection.
+            store.index.more_garbage(connection)
+        return _Start(
+            refs,
+            [Kept(name, '', domain, True, None) for name, domain in downloads],
+            before,
+            garbage,
+            unlocked_packs(store),
+            dead,
+        )
 
 
 def _remove_packs(store: OpenStore, start: _Start, result: Collected) -> None:

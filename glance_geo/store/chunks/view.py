@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import ExitStack
 
 from glance_geo import logs
 from glance_geo.core import errors
@@ -21,7 +22,7 @@ from glance_geo.core.images.manifest import (
     SegmentRef,
     all_of,
 )
-from glance_geo.store.chunks import compression
+from glance_geo.store.chunks import compression, readers
 from glance_geo.store.chunks.opened import OpenStore
 from glance_geo.store.chunks.packs import PackReader, Place
 from glance_geo.store.chunks.schema import SHARED
@@ -67,10 +68,18 @@ class ChunkView:
         self._images = images
         self._name = name
         self._reader = PackReader(store.folder.packs, store.index.pack_file)
+        self._locked: Sequence[int] = ()
 
     def _domains(self) -> Sequence[int]:
         # Asked each time: a fetch may enter the reference meanwhile.
-        return self._store.refs.domains(self._images, self._name)
+        current = self._store.refs.domains(self._images, self._name)
+        return list(dict.fromkeys([*current, *self._locked]))
+
+    def lock(self) -> ExitStack:
+        """Keep the stored chunks readable through this view until the returned
+        object is closed, even if the image is deleted or evicted."""
+        self._locked = self._domains()
+        return readers.lock(self._store, self._name, self._locked)
 
     def places(self, names: Iterable[bytes]) -> dict[bytes, Place]:
         """Return where those of the chunks are that are here."""
