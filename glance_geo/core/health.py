@@ -71,9 +71,15 @@ def readiness(found: Sequence[Finding]) -> Readiness:
     return Readiness.DEGRADED if found else Readiness.READY
 
 
-def summary(status: Mapping[str, Any]) -> tuple[Level, str]:
-    """Return the worst level, and one line that says all."""
+def summary(
+    status: Mapping[str, Any], warnings: Sequence[str] = ()
+) -> tuple[Level, str]:
+    """Return the worst level, and one line that says all.
+
+    :param warnings: findings that do not come from the agent's status
+    """
     found = findings(status)
+    found += (Finding(Level.WARNING, text) for text in warnings)
     if found:
         return found[0].level, '; '.join(each.text for each in found)
     peers = [peer for peer in status['peers'] if not peer['retired']]
@@ -109,6 +115,13 @@ def _metadata(status: Mapping[str, Any]) -> Iterator[Finding]:
             Level.CRITICAL,
             f'{len(status["unreadable"])} records '
             f'can not be read ("glance-geo review list")',
+        )
+    if invalid := status.get('invalid_records'):
+        key, why = next(iter(invalid.items()))
+        yield Finding(
+            Level.WARNING,
+            f'other sites reject {len(invalid)} records of this site, such as '
+            f'{key} ({why}): correct or delete them',
         )
     if status['set_aside']:
         yield Finding(

@@ -7,6 +7,7 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import RecordReader, RecordWriter
+from glance_geo.core.placement import policy
 from glance_geo.core.records import clock, collisions, fields, image_fields
 from glance_geo.core.records.families import PROPERTIES
 from glance_geo.core.records.record import Record
@@ -131,19 +132,7 @@ def _change(
         )
     field, values = found[name]
     if isinstance(by, Other):
-        value = by.value
-        if PROPERTIES.has(field):
-            value = {
-                'value': None if value is None else str(value),
-                'removed': value is None,
-            }
-        # Other sites would refuse the whole record.
-        if not fields.is_value(record.kind, field, value):
-            raise errors.ConfigurationInvalid(
-                f'{name} can not have the value {by.value!r}: give one of '
-                f'the same type as those in conflict'
-            )
-        return {field: value}
+        return {field: _checked(record, name, field, by.value)}
     if by.site is None:
         return {field: values[0]['value']}
     written = {
@@ -156,3 +145,44 @@ def _change(
             + ', '.join(sorted(written))
         )
     return {field: written[by.site]}
+
+
+def _checked(record: Record, name: str, field: str, value: Any) -> Any:
+    """Return the stored form of a value that an operator has typed.
+
+    The value must pass the checks that Glance applies to its own users.
+
+    :param name: of the field, as users know it
+    :raises ConfigurationInvalid: the field cannot have the value
+    """
+    why = None
+    if PROPERTIES.has(field):
+        text = None if value is None else str(value)
+        why = policy.misspelt({name: text} if text else {}, {})
+        stored = {'value': text, 'removed': text is None}
+    else:
+        stored = value
+        if record.kind == 'image':
+            why = _violates_schema(name, value)
+    if why is None and not fields.is_value(record.kind, field, stored):
+        why = 'give one of the same type as those in conflict'
+    if why is not None:
+        raise errors.ConfigurationInvalid(
+            f'{name} can not have the value {value!r}: {why}'
+        )
+    return stored
+
+
+def _violates_schema(name: str, value: Any) -> str | None:
+    """Return why Glance's image schema rejects a value; None if valid."""
+    from glance.api.v2 import images
+    from glance.common import exception
+    from glance.schema import Schema
+
+    if name not in image_fields.PLAIN:
+        return 'keep one of the values in conflict'
+    try:
+        Schema('image', images.get_base_properties()).validate({name: value})
+    except exception.InvalidObject:
+        return "the value does not match Glance's image schema"
+    return None

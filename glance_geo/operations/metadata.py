@@ -68,14 +68,29 @@ def take_in(
 
     :raises MigrationIncomplete: some can't be read; all others were taken
     """
-    total, found, unreadable = record_files.read(path)
+    taken, rejected = merge_file(records, path, progress)
+    _refuse_unreadable(rejected, path)
+    return taken
+
+
+def merge_file(
+    records: RecordStore, path: str, progress: Progress = silent
+) -> tuple[Taken, dict[str, str]]:
+    """Merge the valid records of a file into a site; safe to run again.
+
+    :returns: the counts, and record -> reason for each record that could not
+        be read or was quarantined
+    """
+    total, found, rejected = record_files.read(path)
     read = changed = 0
     for record in counted(found, 'import', total, progress):
-        changed += records.absorb(record)
+        try:
+            changed += records.import_record(record)
+        except errors.RecordInvalid as error:
+            rejected[record.key] = str(error)
         read += 1
     records.changed()
-    _refuse_unreadable(unreadable, path)
-    return Taken(read, changed)
+    return Taken(read, changed), rejected
 
 
 def migrate(

@@ -9,7 +9,7 @@ writes nothing, and a chunk store with packs and no index refuses to be used.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from glance_geo.core import errors
@@ -57,6 +57,7 @@ class Restored:
     :ivar incarnation: under which the site writes from now on; None: its
         metadata stayed as it was
     :ivar waits: the site takes in what other sites have before it writes
+    :ivar rejected: keys of the invalid records, which were quarantined
     """
 
     made: str
@@ -66,6 +67,7 @@ class Restored:
     images: int
     incarnation: str | None
     waits: bool
+    rejected: Sequence[str] = ()
 
 
 def chosen(folder: Path, with_metadata: bool, with_packs: bool) -> Backup:
@@ -161,9 +163,13 @@ def restore(
         f'a backup of {backup.made} was put back, and "glance-geo backup '
         f'restore" may have been cut off: if so, repeat it',
     ):
-        metadata.take_in(records, str(folder / backup.metadata.name), progress)
+        _, rejected = metadata.merge_file(
+            records, str(folder / backup.metadata.name), progress
+        )
         copied, images = _bits(folder, backup, node, progress, in_bytes)
-    return _restored(backup, copied, images, records)
+    return dataclasses.replace(
+        _restored(backup, copied, images, records), rejected=sorted(rejected)
+    )
 
 
 def _bits(

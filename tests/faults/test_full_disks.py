@@ -39,7 +39,11 @@ def test_p3_on_a_full_disk_metadata_can_still_be_deleted(disk):
         return at.create(
             'image',
             id,
-            lambda present: {'name': text, 'home': at.site, 'owner': 'demo'},
+            lambda present: {
+                'prop:text': {'value': text, 'removed': False},
+                'home': at.site,
+                'owner': 'demo',
+            },
         )
 
     image(store, 'first')

@@ -118,6 +118,8 @@ def test_a_follower_hears_of_clocks_that_are_behind(api, log):
 
 
 def test_what_agents_write_is_beside(log):
-    log.update('holding', 'a.b', lambda record: {'holding': {'total': 1}})
+    holding = dict.fromkeys(('image', 'site', 'node', 'manifest'), 'a')
+    holding |= dict.fromkeys(('here', 'total', 'stored'), 1)
+    log.update('holding', 'a.b', lambda record: {'holding': holding})
     assert log.get('holding', 'a.b').fields['holding']
     assert log.replicates and not log.feeds

@@ -49,7 +49,12 @@ def much_metadata(site, rng):
         site.records.create(
             'image',
             f'{number:08}{IMAGE[8:]}',
-            lambda present: {'name': rng.randbytes(30_000).hex()},
+            lambda present: {
+                'prop:text': {
+                    'value': rng.randbytes(30_000).hex(),
+                    'removed': False,
+                }
+            },
         )
 
 

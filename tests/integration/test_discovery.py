@@ -14,7 +14,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync import admission, discovery, retirement
 from glance_geo.replication.sync.peer_sync import PeerSync
 from glance_geo.replication.sync.peers import Intervals, PeerSyncs
-from tests.support import agents
+from tests.support import agents, forgery
 from tests.support.agents import IMAGE, Site, data_of, read, wait
 
 pytestmark = pytest.mark.system
@@ -228,5 +228,6 @@ def test_p6_who_makes_up_sites_displaces_its_own_only():
 def test_p7_what_is_no_address_is_none(text, make):
     paris = make('paris')
     paris.agent.contacts.standing._address = lambda: text
-    paris.agent.contacts.standing.announce()
+    with forgery.without_validation():
+        paris.agent.contacts.standing.announce()
     assert admission.address_of(paris.records.get('site', 'paris')) is None

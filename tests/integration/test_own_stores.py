@@ -337,7 +337,7 @@ def test_what_placement_wants_here_is_copied_once_it_is_whole(sites_of_agents):
     wait(lambda: len(failed) > 2)
     assert failed[:2] == ['', 'store ceph: 403']
     assert 'glance-api says why' in failed[2]
-    field = families.LOCATIONS.field('x1')
+    field = families.LOCATIONS.field(2)
     rennes.records.update(
         'image',
         agents.IMAGE,
@@ -347,6 +347,7 @@ def test_what_placement_wants_here_is_copied_once_it_is_whole(sites_of_agents):
                 'metadata': '{"store": "ceph"}',
                 'status': 'active',
                 'site': 'rennes',
+                'order': [2, 0],
                 'removed': False,
                 'deleted_at': None,
             }

@@ -256,7 +256,9 @@ def test_what_is_unreadable_at_both_sites_is_named_and_not_asked_for():
 
 def test_a_record_too_long_to_be_sent_holds_up_no_other(monkeypatch):
     paris, rennes = sites(2)
-    paris.create('image', 'long', lambda present: {'name': 'x' * 5000})
+    paris.create(
+        'image', 'long', lambda present: {'tag:' + 'x' * 5000: [0, 0]}
+    )
     paris.create('image', 'last', lambda present: {'name': 'x'})
     monkeypatch.setattr(wire, 'RECORD_MAXIMUM', 2000)
     sent = [

@@ -325,11 +325,12 @@ def test_p4_a_deletion_is_overtaken_by_what_no_deletion_knew(steps):
                 is not None
             )
             field = 'name' if step == 'change' else f'tag:{number}'
+            write = {field: str(number) if step == 'change' else [number, 0]}
             stores[site].update(
                 'image',
                 'i',
-                lambda present, field=field, number=number: (
-                    resolution.acknowledged(present, {field: [number, 0]})
+                lambda present, write=write: resolution.acknowledged(
+                    present, write
                 ),
             )
             knows[site].add(number)

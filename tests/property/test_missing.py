@@ -90,7 +90,7 @@ def test_p9_with_named_sites_no_other_one_stands_in():
 
 def test_p7_what_a_site_tells_of_its_clock_is_no_time_to_come():
     log = made({'paris': 4}, geo_policy='everywhere')
-    hold(log, 'rennes', 0, {'state': 'waiting', 'since': 1 << 62})
+    hold(log, 'rennes', 0, {'state': 'waiting', 'since': 1 << 57})
     found = missing(log, image_bits(log.get('image', ID)), NODES, {}, NOW)
     assert found.since == NOW
     assert found.text()

@@ -86,7 +86,7 @@ def test_p4_siblings_keep_every_value_whatever_replicas_answer(seed):
 
         def change(present, field=field, number=number, seen=seen):
             seen[:] = [] if present is None else present.fields.get(field, {})
-            return {field: {'value': number, 'removed': False}}
+            return {field: {'value': str(number), 'removed': False}}
 
         store.update('image', 'i', change)
         superseded.update(seen)

@@ -34,6 +34,7 @@ class WatchedSite(agents.Site):
             sync.reachable = True
         self._page = self.agent.monitor.page('127.0.0.1')
         self._count = 0
+        self._writers = {}
         self.listen()
 
     def listen(self):
@@ -89,11 +90,21 @@ class WatchedSite(agents.Site):
             'source': 'paris',
             **({'pull': {'since': 1, **pull}} if pull else {}),
         }
-        self.records.update(
+        # Only a site itself may write its reports.
+        writer = self._writers.setdefault(
+            site, RecordStore(MemoryEngine(), site)
+        )
+        if site == self.records.site:
+            writer = self.records
+        report = writer.update(
             'holding',
             holding_id(image, node_name(site)),
             lambda _: {'holding': holding},
         )
+        if writer is not self.records:
+            self.records.absorb(report)
+            self.records.advance(writer.vector())
+            self.records.changed()
 
     def conflict(self, image, field='prop:os'):
         """Change a property here and at rennes at the same time."""

@@ -57,7 +57,7 @@ def test_a_conflict_is_not_ended_by_a_value_that_others_would_refuse(records):
     other.absorb(records.get('image', IMAGE))
     records.update('image', IMAGE, lambda _: {'name': 'b'})
     records.absorb(other.update('image', IMAGE, lambda _: {'name': 'c'}))
-    with pytest.raises(errors.ConfigurationInvalid, match='same type'):
+    with pytest.raises(errors.ConfigurationInvalid, match='image schema'):
         conflicts.resolve(records, 'image', IMAGE, 'name', conflicts.Other([]))
     conflicts.resolve(records, 'image', IMAGE, 'name', conflicts.Other('d'))
 
@@ -106,7 +106,7 @@ def test_users_hear_of_a_pause_and_not_of_each_of_500_sites():
 def test_p9_shares_count_as_copies_of_a_spread_image():
     records = RecordStore(MemoryEngine(), 'a')
     uploads.record(records, 'a', IMAGE, bytes(32), 9, geo_policy='spread')
-    decision = {'sites': ['a', 'b', 'c'], 'why': '', 'each': 2}
+    decision = {'sites': ['a', 'b', 'c'], 'why': 'spread', 'each': 2}
     records.update('placement', IMAGE, lambda _: {'decision': decision})
 
     def with_share_at(site):

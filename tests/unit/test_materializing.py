@@ -69,6 +69,7 @@ class Glance:
             'metadata': '{"store": "ceph"}',
             'status': 'active',
             'site': 'paris',
+            'order': [2, 0],
             'removed': False,
             'deleted_at': None,
         }

@@ -76,6 +76,11 @@ def _integer(value: Any) -> bool:
     return type(value) is int and abs(value) < _INTEGER
 
 
+def _minimum(value: Any) -> bool:
+    """Return True for a ``min_disk`` or ``min_ram`` that Glance accepts."""
+    return type(value) is int and 0 <= value < 1 << 31
+
+
 def _time(value: Any) -> bool:
     return value is None or (type(value) is int and value in _TIMES)
 
@@ -137,8 +142,12 @@ def _json(value: Any) -> bool:
         return False
 
 
-def _json_map(value: Any) -> bool:
-    return _json(value) and isinstance(json.loads(value), dict)
+def _location_metadata(value: Any) -> bool:
+    # Glance joins the store names of every image in a list into one string.
+    metadata = json.loads(value) if _json(value) else None
+    return isinstance(metadata, dict) and isinstance(
+        metadata.get('store'), str | None
+    )
 
 
 def _texts(value: Any) -> bool:
@@ -209,8 +218,8 @@ _FIELDS: dict[str, dict[str, Check]] = {
             _MAYBE_LINE,
         ),
         'virtual_size': _optional(is_count),
-        'min_disk': _optional(_integer),
-        'min_ram': _optional(_integer),
+        'min_disk': _optional(_minimum),
+        'min_ram': _optional(_minimum),
         'visibility': _one_of(
             'public', 'community', 'shared', 'private', None
         ),
@@ -339,11 +348,16 @@ _PREFIXED: dict[str, dict[str, Check]] = {
                 'created_at': _time,
             }
         ),
-        ANSWERS.prefix: _map({'status': _text, 'updated_at': _time}),
+        ANSWERS.prefix: _map(
+            {
+                'status': _one_of('pending', 'accepted', 'rejected'),
+                'updated_at': _time,
+            }
+        ),
         LOCATIONS.prefix: _map(
             {
                 'url': _text,
-                'metadata': _json_map,
+                'metadata': _location_metadata,
                 'status': _text,
                 'removed': _flag,
                 'order': _integers,

@@ -104,12 +104,20 @@ def image_columns(image_id: str, values: Mapping[str, Any]) -> dict[str, Any]:
     """
     data = values.get('data') or {}
     deletion = values.get('deletion') or {}
-    status = data.get('status')
+    # Glance cannot delete an image that has no status, or seems deleted.
+    status = data.get('status') or 'queued'
+    if status in ('deleted', 'pending_delete'):
+        status = 'killed'
     if deletion.get('status'):
         status = deletion['status']
     elif values.get('deactivated'):
         status = 'deactivated'
     columns = {name: values.get(name) for name in PLAIN}
+    # Glance fails a whole list if one image has no visibility or a negative
+    # minimum.
+    columns['visibility'] = columns['visibility'] or 'private'
+    for name in ('min_disk', 'min_ram'):
+        columns[name] = max(0, columns[name] or 0)
     columns.update((name, data.get(name)) for name in DATA)
     columns.update(
         id=image_id,
@@ -120,6 +128,24 @@ def image_columns(image_id: str, values: Mapping[str, Any]) -> dict[str, Any]:
         deleted_at=deletion.get('deleted_at'),
     )
     return columns
+
+
+def is_same_data(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
+    """Return True if two active images have the same size and hash.
+
+    MD5 is used only if the images have no stronger hash in common.
+
+    :param one, other: the resolved values of their records
+    """
+    a, b = one.get('data') or {}, other.get('data') or {}
+    names = ['size', 'checksum']
+    if a.get('os_hash_value') and (
+        a.get('os_hash_algo') == b.get('os_hash_algo')
+    ):
+        names = ['size', 'os_hash_value']
+    return a.get('status') == b.get('status') == 'active' and all(
+        a.get(name) is not None and a[name] == b.get(name) for name in names
+    )
 
 
 def image_changes(

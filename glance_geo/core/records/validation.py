@@ -1,25 +1,29 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks that a peer's records and answers make sense: pure functions.
+"""The validator for records, and for the answers of peers: pure functions.
 
-That it parses says little. Everything that comes from another site is checked
-here before it is stored: kinds that a peer may send, types and ranges, sizes.
-What this release does not know (fields, entries of newer releases) is let
-through as it is.
+Every record passes it before it is stored. ``record`` checks a complete record
+from a peer, a bundle, a file or another database. ``write`` applies the same
+field rules to a local write, so that a site never stores a record that its
+peers would reject. Fields of newer releases are accepted unchanged.
 """
 
 import re
 from collections.abc import Mapping
+from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.records import codec, collisions, digests, fields, vectors
+from glance_geo.core.records.limits import called
 from glance_geo.core.records.record import (
     NO_SITE,
     PENDING,
+    REMOVED,
     REVOKED,
     Context,
     Record,
     Siblings,
     Unreadable,
+    Without,
     covers,
 )
 
@@ -91,6 +95,43 @@ def record(found: Record) -> None:
             raise errors.RecordInvalid('a context that no site makes')
     for name, siblings in found.fields.items():
         _check_field(found, name, siblings)
+
+
+def write(after: Record, changes: Mapping[str, Any]) -> None:
+    """Check a local write.
+
+    Only the changed fields are checked, so that a record which is invalid
+    already can still be corrected or deleted.
+
+    :param after: the record as it would be stored
+    :param changes: field -> new value
+    :raises RecordInvalid: the message names the field, and may be shown to
+        the user
+    """
+    if not is_key(after.key):
+        raise errors.RecordInvalid.to_all(f'no {after.kind} can have this id')
+    for name, value in changes.items():
+        if value is REMOVED or isinstance(value, Without):
+            continue
+        if not (
+            fields.is_field(after.kind, name)
+            and fields.is_value(after.kind, name, value)
+        ):
+            raise errors.RecordInvalid.to_all(
+                f'{after.kind} {after.id}: the value of {called(name)} has '
+                f'the wrong type, is out of range, or is nested too deeply'
+            )
+
+
+def invalid_fields(found: Record) -> list[str]:
+    """Return the names of the fields for which peers would reject a record."""
+    names = []
+    for name, siblings in found.fields.items():
+        try:
+            _check_field(found, name, siblings)
+        except errors.RecordInvalid:
+            names.append(name)
+    return names
 
 
 def _check_beside(found: Record) -> None:

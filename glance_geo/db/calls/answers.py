@@ -18,6 +18,7 @@ _ANSWERS = {
     errors.Unreachable: webob.exc.HTTPServiceUnavailable,
     errors.DiskFull: webob.exc.HTTPServiceUnavailable,
     errors.RecordTooLarge: webob.exc.HTTPRequestEntityTooLarge,
+    errors.RecordInvalid: webob.exc.HTTPBadRequest,
     errors.SiteRetired: webob.exc.HTTPConflict,
     Exception: webob.exc.HTTPInternalServerError,
 }

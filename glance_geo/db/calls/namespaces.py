@@ -29,6 +29,14 @@ from glance_geo.db.records import index_terms
 _KINDS = ('object', 'property', 'label', 'type')
 
 
+def _fields(values: dict[str, Any]) -> dict[str, Any]:
+    """Return the given columns; SQL would convert 0 and 1 to a boolean."""
+    fields = {name: values[name] for name in COLUMNS if name in values}
+    if fields.get('protected') is not None:
+        fields['protected'] = bool(fields['protected'])
+    return fields
+
+
 class NamespaceCalls(Calls):
     """``metadef_namespace_*``."""
 
@@ -88,8 +96,7 @@ class NamespaceCalls(Calls):
         check_4byte(dict(values))
         return namespace_row(
             self._put_namespace(
-                values['namespace'],
-                {name: values.get(name) for name in COLUMNS},
+                values['namespace'], dict.fromkeys(COLUMNS) | _fields(values)
             )
         )
 
@@ -113,11 +120,7 @@ class NamespaceCalls(Calls):
     def metadef_namespace_update(self, context, namespace_id, namespace_dict):
         check_4byte(dict(namespace_dict))
         entry, record = self._access.find_by_id(context, namespace_id)
-        fields = {
-            name: namespace_dict[name]
-            for name in COLUMNS
-            if name in namespace_dict
-        }
+        fields = _fields(namespace_dict)
         name = namespace_dict.get('namespace', record.id)
         if name != record.id:
             return namespace_row(self._rename(record, name, fields))

@@ -141,7 +141,7 @@ def _load_one(store: RecordStore, record: Record) -> bool:
     if present is not None and not shown(present).get('deleted'):
         return False
     if present is None:
-        store.absorb(record)
+        store.import_record(record)
         # What no site wrote, none would send: this write takes it along.
         store.update(record.kind, record.id, lambda present: {'loaded': True})
     else:

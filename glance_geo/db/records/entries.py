@@ -338,7 +338,7 @@ class RecordEntries:
     ) -> bool:
         """Keep something for people to look at; may be repeated.
 
-        :returns: False if somebody said before that it can be passed over
+        :returns: whether replication should still wait for the record
         """
         return self._aside.keep(what, key, why, value, peer)
 

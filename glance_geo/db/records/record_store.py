@@ -16,7 +16,7 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.interfaces.engine import Entry, MetadataEngine, Trait
 from glance_geo.core.records import codec, collisions, markers, validation
-from glance_geo.core.records.aside import DAMAGED
+from glance_geo.core.records.aside import DAMAGED, REFUSED
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.core.records.limits import Limits
 from glance_geo.core.records.record import Creation, Record, join_extra, write
@@ -93,6 +93,7 @@ class RecordStore(RecordUpkeep):
         :param extra: entries beside its fields; they join those that it has
         :returns: the record as it is now; None if there is none still
         :raises RecordTooLarge: it would become so
+        :raises RecordInvalid: other sites would reject a new value
         :raises IdTaken: an image, or a task, had the id once
         :raises SiteBehind: the site syncs in before it writes
         """
@@ -159,6 +160,7 @@ class RecordStore(RecordUpkeep):
                 try:
                     if kind not in OF_AGENTS:
                         self._bounds.check(present, after, changes, entry)
+                    validation.write(after, changes)
                 except (errors.GeoError, ValueError, OverflowError):
                     if not assumes_new_key:
                         raise
@@ -221,8 +223,23 @@ class RecordStore(RecordUpkeep):
         )
 
     # -- replication ------------------------------------------------------
+    def import_record(self, incoming: Record) -> bool:
+        """Validate and merge a record from a file or another database.
+
+        :returns: whether anything here changed
+        :raises RecordInvalid: peers would reject the record; it is quarantined
+        """
+        try:
+            validation.record(incoming)
+            return self.absorb(incoming)
+        except errors.RecordInvalid as error:
+            self.set_aside(
+                REFUSED, incoming.key, str(error), codec.encode(incoming)
+            )
+            raise
+
     def absorb(self, incoming: Record) -> bool:
-        """Merge in a record that another site sent.
+        """Merge in a record that the caller has validated.
 
         :returns: whether anything here changed
         :raises EngineUnavailable: nothing did

@@ -9,6 +9,7 @@ removed. Each stays until somebody looks at it (``review``).
 import hashlib
 import logging
 from collections.abc import Iterator, Mapping
+from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
@@ -26,6 +27,10 @@ _LONGEST = 64 * 1024 * 1024
 _LONGEST_OF_PEERS = 256 * 1024
 _MAXIMUM = 1000
 """So many things are kept of one peer: it must not fill the disk."""
+HOLD_MS = 60_000
+"""How long a rejected record holds back the version vector, so that another
+peer can deliver a valid copy. After that, anti-entropy would find such a copy.
+Without a limit, every later write would be sent again at every sync."""
 _TAKEN_MAXIMUM = 100
 """So many of the values that made way are kept: users must not fill it."""
 
@@ -35,6 +40,12 @@ def _found_by(id: str, what: str, peer: str | None) -> tuple[Term, ...]:
         Term(index_terms.ASIDE, id.encode()),
         Term(index_terms.aside_index(what, peer), id.encode()),
     )
+
+
+def _is_awaited(note: Mapping[str, Any]) -> bool:
+    if note.get('passed'):
+        return False
+    return 'at' not in note or abs(wall_ms() - note['at']) < HOLD_MS
 
 
 class SetAside:
@@ -55,52 +66,46 @@ class SetAside:
     ) -> bool:
         """Keep something for people to look at; may be repeated.
 
-        :returns: False if somebody said before that it can be passed over
+        :returns: whether replication should still wait for the record; False
+            once it was discarded or has been kept for ``HOLD_MS``
         """
         id = hashlib.blake2b(
             f'{what} {peer} {key} '.encode() + value, digest_size=6
         ).hexdigest()
         here = self._engine.get(self._notes.key(f'aside/{id}'))
-        if here is not None and self._notes.opened('aside', here).get(
-            'passed'
-        ):
-            return False
-        if here is None:
-            if (
-                peer
-                and len(
-                    self._engine.scan(
-                        index_terms.aside_index(what, peer), limit=_MAXIMUM
-                    )
-                )
-                >= _MAXIMUM
-            ):
-                return True
-            # Status has all of them; a peer may send very many.
-            INCIDENTS.failed(
-                f'Set aside at site {self._site}'
-                + (f', from site {peer}' if peer else ''),
-                f'{few_words(key)}: {few_words(why)}',
-                logging.ERROR,
+        if here is not None:
+            return _is_awaited(self._notes.opened('aside', here))
+        if peer:
+            kept = self._engine.scan(
+                index_terms.aside_index(what, peer), limit=_MAXIMUM
             )
-            self._notes.change(
-                f'aside/{id}',
-                lambda present: (
-                    present
-                    or {
-                        'what': what,
-                        'peer': peer,
-                        'key': key[:_SHOWN],
-                        'why': why[:_SHOWN],
-                        'at': wall_ms(),
-                        'value': value
-                        if len(value)
-                        <= (_LONGEST_OF_PEERS if what == REFUSED else _LONGEST)
-                        else None,
-                    }
-                ),
-                _found_by(id, what, peer),
-            )
+            if len(kept) >= _MAXIMUM:
+                # This record has no entry, so an earlier one gives the time.
+                earlier = kept[0][1].rpartition('/')[2]
+                return _is_awaited(self._notes.get(f'aside/{earlier}'))
+        # Status has all of them; a peer may send very many.
+        INCIDENTS.failed(
+            f'Set aside at site {self._site}'
+            + (f', from site {peer}' if peer else ''),
+            f'{few_words(key)}: {few_words(why)}',
+            logging.ERROR,
+        )
+        longest = _LONGEST_OF_PEERS if what == REFUSED else _LONGEST
+        self._notes.change(
+            f'aside/{id}',
+            lambda present: (
+                present
+                or {
+                    'what': what,
+                    'peer': peer,
+                    'key': key[:_SHOWN],
+                    'why': why[:_SHOWN],
+                    'at': wall_ms(),
+                    'value': value if len(value) <= longest else None,
+                }
+            ),
+            _found_by(id, what, peer),
+        )
         return True
 
     def terms(self, key: str, entry: Entry) -> tuple[Term, ...] | None:

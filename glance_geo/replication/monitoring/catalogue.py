@@ -11,7 +11,8 @@ import threading
 from typing import NamedTuple
 
 from glance_geo.core.interfaces.records import RecordLog
-from glance_geo.core.records import collisions, image_fields
+from glance_geo.core.records import collisions, image_fields, validation
+from glance_geo.core.records.limits import called
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import conflicts, shown
 
@@ -33,6 +34,11 @@ class View(NamedTuple):
     page: int = 0
 
 
+def _why_invalid(record: Record) -> str | None:
+    names = validation.invalid_fields(record)
+    return f'invalid value of {called(names[0])}' if names else None
+
+
 class Catalogue:
     """An index in memory. Safe for several threads.
 
@@ -48,10 +54,15 @@ class Catalogue:
         # In both, the values number the news, and the latest is last.
         self._conflicts: dict[str, int] = {}
         self._moving: dict[str, int] = {}
+        self._invalid: set[str] = set()
         self._news = itertools.count()
 
     def note(self, record: Record) -> None:
         """Take note of a record that is new or changed. May be repeated."""
+        # Peers validate only the records that the agents replicate.
+        if not self._log.replicates and _why_invalid(record):
+            with self._lock:
+                self._invalid.add(record.key)
         if record.kind in collisions.CLAIMED:
             self._note_conflicts(record.key, self._is_in_conflict(record))
         if self.lists_images and record.kind == 'image':
@@ -60,6 +71,22 @@ class Catalogue:
             holding = shown(record).get('holding') or {}
             if holding.get('pull'):
                 self._note_moving(holding['image'])
+
+    def invalid(self) -> dict[str, str]:
+        """Return key -> reason for some stored records that peers reject.
+
+        The records are read again, so the list is empty once they have been
+        corrected or removed.
+        """
+        with self._lock:
+            keys = heapq.nsmallest(_REVIEWED, self._invalid)
+            reasons = {
+                record.key: why
+                for record in (self._log.states(keys) if keys else ())
+                if isinstance(record, Record) and (why := _why_invalid(record))
+            }
+            self._invalid -= {*keys} - reasons.keys()
+        return reasons
 
     # -- conflicts --------------------------------------------------------
     def _is_in_conflict(self, record: Record) -> bool:

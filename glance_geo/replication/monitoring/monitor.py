@@ -92,6 +92,7 @@ class Monitor:
         """Return what ``glance-geo status`` shows of it."""
         return {
             'conflicts': len(self.catalogue.conflicts()),
+            'invalid_records': self.catalogue.invalid(),
             'sql': dict(self._sql),
         }
 

@@ -206,7 +206,7 @@ class Intake:
     def _refuse(self, frame: bytes, record: Record | None, why: str) -> None:
         key = 'not known' if record is None else record.key
         if not self._log.set_aside(REFUSED, key, why, frame, self._peer):
-            return  # somebody said that it can be passed over
+            return  # discarded, or awaited for long enough
         if record is None:
             self._blind = True
         else:
