@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from glance_geo.store.chunks.check import Expected
 
 
-def _log(conf: cfg.ConfigOpts) -> RecordStore | None:
+def site_records(conf: cfg.ConfigOpts) -> RecordStore | None:
     """Return the metadata; None, where it is in Glance's own database and no
     agent follows it."""
     try:
@@ -35,7 +35,7 @@ def expected(conf: cfg.ConfigOpts) -> Iterable[Expected]:
 
     Nothing, where no agent follows it.
     """
-    log = _log(conf)
+    log = site_records(conf)
     if log is None:
         return ()
     return listed_bits.expected(
@@ -45,7 +45,7 @@ def expected(conf: cfg.ConfigOpts) -> Iterable[Expected]:
 
 def known(conf: cfg.ConfigOpts, store: str) -> Known:
     """Return the bits that may be in a chunk store, as metadata lists them."""
-    log = _log(conf)
+    log = site_records(conf)
     if log is None:
         return Known([], lambda image: False)
     # All sites read Glance's own database: no record is missing at this one.

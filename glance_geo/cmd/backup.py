@@ -63,6 +63,10 @@ class BackupCreate(_OnFolder):
     folder it copies only packs that are new, and the backup that is there
     counts until the next one is whole. The folder holds the images of all
     projects: keep it private. Keys and configuration are not in it.
+
+    Every chunk in the backup is verified, and damaged packs are copied again.
+    Images that the backup cannot restore are listed as not covered. Exits with
+    status 1 if this node has lost data of an image.
     """
 
     examples = ('backup create /mnt/backup/paris',)
@@ -95,8 +99,11 @@ class BackupCreate(_OnFolder):
             if store is not None:
                 store.close()
         self.say(*_lacking(done))
-        self.exit_code = 1 if done.lost_packs else 0
+        self.exit_code = 1 if done.lost_packs or done.damaged_images else 0
         shown = {'folder': str(parsed_args.folder), **dataclasses.asdict(done)}
+        if parsed_args.formatter == 'table':
+            # At an edge site, this list has most images of the cloud.
+            shown['not_covered'] = len(done.not_covered)
         return tuple(shown), tuple(shown.values())
 
     @staticmethod
@@ -109,11 +116,32 @@ class BackupCreate(_OnFolder):
             store,
             Bars(),
             Bars(in_bytes=True),
+            bits.site_records(conf) if records is None else None,
         )
 
 
 def _lacking(done):
     """Yield what the backup lacks, with advice."""
+    if done.repaired_packs:
+        yield (
+            f'{len(done.repaired_packs)} packs of the previous backup were '
+            f'damaged and have been copied again. Check the backup disk.'
+        )
+    not_covered = set(done.not_covered)
+    for image in done.damaged_images:
+        yield f'This node has lost data of image {image}. ' + (
+            'The backup does not have it either: run "glance-geo store check '
+            '--read-data --repair", then back up again.'
+            if image in not_covered
+            else 'The backup still has it: run "glance-geo store check '
+            '--read-data --repair", or "glance-geo backup restore --merge" if '
+            'no other site has the image.'
+        )
+    if not_covered:
+        yield (
+            f'The backup does not cover the data of {len(not_covered)} images '
+            f'({output.named(done.not_covered)}). "-f json" lists all of them.'
+        )
     if done.lost_packs:
         yield (
             f'{len(done.lost_packs)} packs are missing in the chunk store, or '
@@ -189,6 +217,13 @@ class BackupRestore(_OnFolder):
         done = restoring.restore(
             folder, backup, node, Bars(), Bars(in_bytes=True)
         )
+        if done.rejected:
+            self.exit_code = 1
+            self.say(
+                f'{len(done.rejected)} invalid records were not restored '
+                f'({output.named(done.rejected)}): see "glance-geo review '
+                f'list". Everything else was restored.'
+            )
         if done.waits:
             self.say(
                 'Start the agent and glance-api. The site writes again when '

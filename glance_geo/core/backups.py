@@ -83,6 +83,11 @@ def pack_of(name: str) -> str:
     return match['file']
 
 
+def is_pack(name: str) -> bool:
+    """Return True if a file name is that of a pack in a backup."""
+    return _PACK.fullmatch(name) is not None
+
+
 def has_lost_metadata(before: Backup, vector: Context) -> bool:
     """Say whether a site lacks writes of its own that an earlier backup has.
 

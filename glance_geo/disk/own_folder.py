@@ -27,7 +27,8 @@ def locked(folder: Path, what: str) -> Iterator[None]:
         is at work there
     """
     ownership.make_folder(folder, 0o700)
-    found = {path.name for path in folder.iterdir()}
+    # A new ext4 file system has a lost+found directory.
+    found = {path.name for path in folder.iterdir()} - {'lost+found'}
     if found and _LOCK not in found:
         raise errors.ConfigurationInvalid(
             f'{folder} holds something else ({min(found)}): name an empty '

@@ -17,10 +17,13 @@ from pathlib import Path
 
 from glance_geo.core import backups, errors, units
 from glance_geo.core.backups import MANIFEST, Backup, SavedFile
+from glance_geo.core.images.bits import image_bits
 from glance_geo.core.interfaces.progress import Progress, silent
+from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.db.moving.reading import EngineReader
 from glance_geo.disk import own_folder, ownership
-from glance_geo.operations import metadata
+from glance_geo.operations import backup_coverage, metadata
+from glance_geo.operations.backup_coverage import Coverage
 from glance_geo.replication.sync import retirement
 from glance_geo.store.chunks import saved
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -37,6 +40,12 @@ class Created:
     :ivar lost_packs: files that are missing in the chunk store, or cut short
     :ivar only_here: images whose bits no other site is known to hold whole,
         where the backup has no packs
+    :ivar repaired_packs: files of the previous backup that were damaged, and
+        were copied again
+    :ivar damaged_images: ids of the images of which the node has lost data.
+        Those that are not in ``not_covered`` can be restored from the backup.
+    :ivar not_covered: ids of the active images whose data the backup cannot
+        restore, such as those of which the node has no complete replica
     """
 
     made: str
@@ -46,6 +55,9 @@ class Created:
     copied_bytes: int
     lost_packs: Sequence[str]
     only_here: Sequence[str]
+    repaired_packs: Sequence[str]
+    damaged_images: Sequence[str]
+    not_covered: Sequence[str]
 
 
 def packs_folder(folder: Path) -> Path:
@@ -74,13 +86,15 @@ def create(
     store: ChunkStore | None,
     progress: Progress = silent,
     in_bytes: Progress = silent,
+    catalogue: RecordReader | None = None,
 ) -> Created:
-    """Back up a node, which may run meanwhile. May be repeated: packs that
-    are in the folder are not copied again.
+    """Back up a node, which may run meanwhile. May be repeated: intact packs
+    that are in the folder are not copied again.
 
     :param node: its name among all sites' nodes
     :param records: None: its metadata is saved by other means
     :param store: None: its bits come again from other sites
+    :param catalogue: lists the site's images if ``records`` is None
     :raises ConfigurationInvalid: the folder holds something else, or a backup
         that must not give way: of another node, or of data that was lost here
     :raises MigrationIncomplete: a record can't be read; the backup that was
@@ -97,24 +111,22 @@ def create(
         _remove_stale(folder, before or backup)
         if records is not None:
             backup = _with_metadata(folder, backup, before, records, progress)
-        done = None
+        known = catalogue if records is None else records
+        # Listed before the packs are copied: later uploads are not expected.
+        active = _active_images(known)
+        done, coverage = None, Coverage((), frozenset(), ())
         if store is not None:
-            done = saved.save(
-                store,
-                packs_folder(folder),
-                {
-                    each.name: each.digest
-                    for each in (before and before.packs) or ()
-                },
-                in_bytes,
+            needs = backup_coverage.needs(known, store, node)
+            active |= {need.image for need in needs if need.is_active}
+            done = _save_packs(folder, store, before, in_bytes)
+            coverage = backup_coverage.check(
+                packs_folder(folder), done.packs, needs, in_bytes
             )
             backup = dataclasses.replace(
-                backup, packs=done.packs, store=done.store
+                backup,
+                packs=(*done.packs, *coverage.retained),
+                store=done.store,
             )
-            if before and backups.has_lost_packs(
-                before, done.packs, done.store
-            ):
-                raise _lost(folder, before, 'chunk store')
         _write_manifest(folder, backup)
         for each in (folder, packs_folder(folder)):
             _remove_stale(each, backup)
@@ -133,7 +145,48 @@ def create(
                 for copy in retirement.only_copies(records, site, True)
             ]
         ),
+        done.repaired if done else (),
+        _still_stored(coverage.damaged, known, store, node) if store else (),
+        sorted(active - coverage.covered),
     )
+
+
+def _active_images(records: RecordReader | None) -> set[str]:
+    images = () if records is None else records.list('image')
+    return {bits.image for bits in map(image_bits, images) if bits.ready}
+
+
+def _still_stored(
+    images: Sequence[str],
+    records: RecordReader | None,
+    store: ChunkStore,
+    node: str,
+) -> list[str]:
+    """Leave out the images that were deleted or evicted during the backup."""
+    if not images:
+        return []
+    current = {
+        need.image
+        for need in backup_coverage.needs(records, store, node)
+        if need.is_active and (need.is_expected or need.is_protected)
+    }
+    return [image for image in images if image in current]
+
+
+def _save_packs(
+    folder: Path, store: ChunkStore, before: Backup | None, progress: Progress
+) -> saved.Saved:
+    """Copy the store's packs into the backup.
+
+    :raises ConfigurationInvalid: the previous backup is of another store
+    """
+    digests = {
+        each.name: each.digest for each in (before and before.packs) or ()
+    }
+    done = saved.save(store, packs_folder(folder), digests, progress)
+    if before and backups.has_lost_packs(before, done.packs, done.store):
+        raise _lost(folder, before, 'chunk store')
+    return done
 
 
 def _before(

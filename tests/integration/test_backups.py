@@ -23,7 +23,7 @@ from glance_geo.store.chunks import saved
 from tests.support.backups import Paris
 from tests.support.chunks import IMAGE, OTHER, data_of
 from tests.support.moving import command, killed
-from tests.support.packs import THIRD, flip
+from tests.support.packs import THIRD, flip, flip_data
 
 
 @pytest.fixture
@@ -207,7 +207,8 @@ def test_p1_what_a_backup_has_of_a_lost_pack_stays_in_it(paris, left):
     paris.delete(OTHER)
     for _ in range(2):
         done = paris.save()
-        assert done.lost_packs == [pack.stem] and done.packs == 1
+        assert done.lost_packs == [pack.stem] and not done.not_covered
+        assert done.damaged_images == [IMAGE]
     paris.lose()
     paris.restore()
     assert paris.read() == paris.told and set(paris.told) == {IMAGE}
@@ -318,7 +319,7 @@ def test_p1_the_site_writes_nothing_before_all_records_are_here(
     def cut_off(*arguments):
         raise Cut
 
-    monkeypatch.setattr(record_moving, 'take_in', cut_off)
+    monkeypatch.setattr(record_moving, 'merge_file', cut_off)
     with pytest.raises(Cut):
         paris.restore()
     monkeypatch.undo()
@@ -504,3 +505,42 @@ def test_p1_commands_back_up_a_running_node_and_restore_it(paris, tmp_path):
     paris.open()
     assert IMAGE in {ref.image for ref in paris.store.refs.all()}
     assert paris.records.get('image', THIRD) is not None
+
+
+# -- damage at the node, in the backup, or in both ---------------------------
+def test_p1_a_pack_that_is_damaged_at_the_node_is_not_reported_as_saved(paris):
+    data = data_of(900_000, holes=False)
+    paris.create(IMAGE, data)
+    flip_data(paris.store.folder.packs, data, 400_000)
+    done = paris.save()
+    assert done.damaged_images == done.not_covered == [IMAGE]
+
+
+@pytest.mark.parametrize('attempt', range(4))
+def test_p1_node_and_backup_are_damaged_in_different_chunks(paris, attempt):
+    """The packs have random names, which decide the order of the restore."""
+    data = data_of(900_000, holes=False)
+    paris.create(IMAGE, data)
+    paris.save()
+    flip_data(backups.packs_folder(paris.backup), data, 100_000)
+    flip_data(paris.store.folder.packs, data, 800_000)
+    for _ in range(2):
+        done = paris.save()
+        assert (done.damaged_images, done.not_covered) == ([IMAGE], [])
+    paris.lose()
+    paris.restore()
+    assert paris.read() == paris.told
+
+
+def test_a_lost_pack_is_pruned_once_its_image_is_deleted(paris):
+    paris.create(IMAGE, data_of(1_500_000, holes=False))
+    paris.save()
+    for path in paris.store.pack_files():
+        path.unlink()
+    paris.store.collect()
+    assert paris.save().pack_bytes > 1_500_000
+    paris.delete(IMAGE)
+    paris.store.release_unwanted(IMAGE, frozenset(), deleted=True)
+    paris.store.collect()
+    done = paris.save()
+    assert not done.damaged_images and done.pack_bytes < 1000

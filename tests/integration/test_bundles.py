@@ -310,3 +310,12 @@ def test_p4_a_site_that_went_backwards_takes_no_bundle(
         opened(rennes, tmp_path / 'usb', 'paris')
     with pytest.raises(errors.SiteBehind, match='at another site'):
         maker(paris, 'rennes').plan('rennes')
+
+
+def test_a_bundle_is_made_on_a_new_file_system(sites, tmp_path):
+    paris, rennes = sites
+    create(paris, IMAGE, b'data', geo_policy='everywhere')
+    (tmp_path / 'disk' / 'lost+found').mkdir(parents=True)
+    make(paris, rennes, tmp_path / 'disk')
+    take(rennes, tmp_path / 'disk', 'paris')
+    assert read(rennes, IMAGE) == b'data'

@@ -12,5 +12,7 @@
   ``compression``: how a chunk does
 - ``agreement``, ``check``, ``rebuild``: index and packs held against each
   other, and made anew; ``scrub`` reads all, slowly, for what the disk lost
-- ``saved``: packs in a backup, and back from there
+- ``saved``: packs in a backup, and back from there; ``inventory``: the intact
+  chunks in such packs
+- ``readers``: locks that protect running downloads from garbage collection
 """

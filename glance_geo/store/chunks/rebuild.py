@@ -20,7 +20,7 @@ from pathlib import Path
 from glance_geo.core import errors
 from glance_geo.core.images.unwanted import COPY
 from glance_geo.core.interfaces.progress import Progress, silent
-from glance_geo.store.chunks import compression, packs, references
+from glance_geo.store.chunks import compression, inventory, packs, references
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.folder import sync_folder
 from glance_geo.store.chunks.locks import exclusive
@@ -157,11 +157,36 @@ def _scan(
         result.packs += 1
         entries = packs.entries(path, damage)
         while batch := list(itertools.islice(entries, _ENTRIES)):
+            _prefer_intact(store, domain, path, batch)
             _enter_entries(store, domain, path, batch)
             result.chunks += len(batch)
             refs += _references(path, batch)
     progress('packs', len(files), len(files))
     return refs
+
+
+def _prefer_intact(
+    store: ChunkStore, domain: int, path: Path, batch: list[Entry]
+) -> None:
+    """Remove the rows of chunks of which a batch has another, intact copy.
+
+    A chunk that was damaged and fetched again is in two packs, and the copy
+    that was entered first may be the damaged one.
+    """
+    entered = store.index.places([entry.name for entry in batch], [domain])
+    if not entered:
+        return
+    with open(path, 'rb') as file:
+        intact = [
+            (entry.name, domain)
+            for entry in batch
+            if entry.name in entered
+            and inventory.read_entry(file.fileno(), entry) is not None
+        ]
+    with store.index.transaction(durable=False) as connection:
+        connection.executemany(
+            'DELETE FROM chunks WHERE name = ? AND scope = ?', intact
+        )
 
 
 def _enter_entries(

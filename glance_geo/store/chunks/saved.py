@@ -38,12 +38,14 @@ class Saved:
     :ivar copied_bytes: that were not in the folder before
     :ivar lost: files of packs that are missing in the store, or cut short
     :ivar store: names the store, as long as its index is not made anew
+    :ivar repaired: copies of an earlier backup that were found damaged
     """
 
     packs: Sequence[SavedFile]
     copied_bytes: int
     lost: Sequence[str]
     store: str
+    repaired: Sequence[str]
 
 
 def _pieces(file: IO[bytes], length: int) -> Iterator[bytes]:
@@ -96,7 +98,9 @@ class _Saver:
         self._store = store
         self._folder = folder
         self._known = known
+        self._verified: dict[str, str] = {}
         self.copied_bytes = 0
+        self.repaired: list[str] = []
         self.short: set[str] = set()
 
     def save(self, file: str, entered: int) -> SavedFile:
@@ -111,32 +115,58 @@ class _Saver:
             size = min(entered, os.fstat(source.fileno()).st_size)
             if size < entered:
                 self.short.add(file)
-                present = self.longest(file)
-                if present is not None and present.size >= size:
-                    return present
             name = backups.pack_name(file, size)
-            self._known[name] = _copy(source, size, self._folder / name, 0o600)
+            self._verified[name] = _copy(
+                source, size, self._folder / name, 0o600
+            )
             self.copied_bytes += size
-            return SavedFile(name, size, self._known[name])
-
-    def longest(self, file: str) -> SavedFile | None:
-        """Return the longest copy that earlier backups made of a pack: once
-        the pack is lost, nobody else may have what is in it."""
-        found = self._folder.glob(f'{file}-*.pack')
-        sizes = sorted((path.stat().st_size for path in found), reverse=True)
-        copies = (self._present(file, size) for size in sizes)
-        return next(filter(None, copies), None)
+            return SavedFile(name, size, self._verified[name])
 
     def _present(self, file: str, size: int) -> SavedFile | None:
-        """Return the copy that an earlier backup made, also one that was cut
-        off after it."""
+        """Return the intact copy that an earlier backup made, if there is one.
+
+        A damaged copy gets another name, because it may still have chunks that
+        the store has lost.
+        """
         name = backups.pack_name(file, size)
         path = self._folder / name
-        if not path.exists() or path.stat().st_size != size:
-            return None
-        if name not in self._known:
-            self._known[name] = digest(path)
-        return SavedFile(name, size, self._known[name])
+        if name not in self._verified:
+            if not path.exists():
+                return None
+            actual = digest(path)
+            if path.stat().st_size != size or actual != self._known.get(
+                name, actual
+            ):
+                path.rename(_unused_name(path))
+                self.repaired.append(name)
+                return None
+            self._verified[name] = actual
+        return SavedFile(name, size, self._verified[name])
+
+
+def _unused_name(path: Path) -> Path:
+    name = backups.pack_name(uuid.uuid4().hex, path.stat().st_size)
+    return path.with_name(name)
+
+
+def retain(path: Path, current: Iterable[SavedFile]) -> SavedFile:
+    """Keep a pack of an earlier backup in the next one.
+
+    :param current: the other packs of the next backup. If one of them is a
+        copy of the same pack, the retained one is copied to a new name, so
+        that a restore brings back both.
+    """
+    size = path.stat().st_size
+    pack = backups.pack_of(path.name)
+    if all(backups.pack_of(each.name) != pack for each in current):
+        return SavedFile(path.name, size, digest(path))
+    target = _unused_name(path)
+    with open(path, 'rb') as source:
+        copied = SavedFile(
+            target.name, size, _copy(source, size, target, 0o600)
+        )
+    sync_folder(path.parent)
+    return copied
 
 
 def save(
@@ -175,13 +205,13 @@ def save(
             break
         lost |= gone
     progress('packs', total, total)
-    saved += filter(None, map(saver.longest, sorted(gone)))
     sync_folder(folder)
     return Saved(
         tuple(saved),
         saver.copied_bytes,
         sorted(gone | (saver.short & listed.keys())),
         _name(store),
+        saver.repaired,
     )
 
 
