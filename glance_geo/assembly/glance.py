@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 from oslo_config import cfg
 
-from glance_geo.assembly import sql, store_details
+from glance_geo.assembly import property_quota, sql, store_details
 from glance_geo.conf import (
     agent_options,
     installation,
@@ -284,6 +284,7 @@ def _open_or_exit(conf: cfg.ConfigOpts) -> None:
 
     glance.quota.keystone.db = opened
     store_details.install()
+    property_quota.install()
     installation.warn_of_two_glances()
     if installation.is_glance_newer() and (names := lacking(opened)):
         LOG.warning(

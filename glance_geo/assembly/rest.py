@@ -35,5 +35,5 @@ def site(conf: cfg.ConfigOpts) -> Site:
         LocalAgent(group.agent_socket, timeout=_EVICTION_SECONDS),
         None if is_sql else metadata.installed_data_api(conf),
         group.geo_trash_days,
-        functools.partial(stores.keep_beside, conf),
+        functools.partial(stores.is_local, conf),
     )

@@ -4,20 +4,20 @@ read."""
 
 from __future__ import annotations
 
-import uuid
+import contextlib
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from oslo_config import cfg
 
 from glance_geo.assembly import glance
 from glance_geo.assembly.metadata import records
-from glance_geo.conf import location_keys, options, registration, store_options
+from glance_geo.conf import options, registration, store_options
 from glance_geo.core import errors, telling
-from glance_geo.core.images import location
 
 if TYPE_CHECKING:
+    from glance_geo.core.decisions import Placement
     from glance_geo.core.images.bits import ImageBits
-    from glance_geo.core.images.location import Location
     from glance_geo.core.interfaces.chunks import LocalChunks
     from glance_geo.store.chunks.chunkstore import ChunkStore
 
@@ -83,69 +83,76 @@ def local_chunks(conf: cfg.ConfigOpts) -> LocalChunks:
     return chunk_store(conf)
 
 
-def check_placement(conf: cfg.ConfigOpts, image: str, cid: str) -> None:
-    """Refuse to read a file of IPFS that placement keeps from this site.
+def _known_images(
+    conf: cfg.ConfigOpts, image: str
+) -> Iterator[tuple[ImageBits, Placement]]:
+    """Yield the images whose locations may name an id, with their placement.
 
-    Where nothing tells (Glance's own SQL without an agent), nothing is
-    refused.
-
-    :raises BitsElsewhere: saying why
+    Yields nothing if the site has no records (Glance's SQL without an agent).
     """
-    from glance_geo.core import decisions
+    from glance_geo.core.decisions import Placement
     from glance_geo.core.images.bits import image_bits
 
-    site = conf[options.GROUP].site_name
     try:
         known = records(conf)
     except errors.ConfigurationInvalid:
         return
-    for record in known.images_of(image):
-        bits = image_bits(record)
-        decision = decisions.decide(known, bits, site, staged=False)
+    for bits in map(image_bits, known.images_of(image)):
+        yield bits, Placement(known, bits, staged=False)
+
+
+def check_placement(conf: cfg.ConfigOpts, image: str, cid: str) -> None:
+    """Refuse to read a file of IPFS that placement keeps from this site.
+
+    :raises BitsElsewhere: saying why
+    """
+    site = conf[options.GROUP].site_name
+    for bits, placement in _known_images(conf, image):
+        decision = placement.at(site)
         if not decision.allowed and any(its.cid == cid for its in bits.files):
             raise telling.not_readable(image, site, decision.why)
 
 
-def keep_beside(conf: cfg.ConfigOpts, bits: ImageBits, image: str) -> Location:
-    """Keep an image's bits at this node for another image too.
+def check_read_zone(conf: cfg.ConfigOpts, image: str, manifest: bytes) -> None:
+    """Refuse to serve data at a site outside the image's ``geo_zones``, even
+    if this node has a replica.
 
-    :returns: their location, signed for that image
-    :raises ConfigurationInvalid: the node has no such store
+    :raises BitsElsewhere: the site is outside the zones
     """
-    nonce = uuid.uuid4().hex[:16]
-    signing = location_keys.of(conf).signing()
-    if not bits.manifests:
-        return _keep_file(conf, bits, image, nonce, signing)
-    store, _ = store_options.store_folder(conf)
-    manifest = bits.manifests[0]
-    issued = location.issue(store, image, manifest, nonce, *signing)
-    chunks = chunk_store(conf)
-    try:
-        chunks.keep_beside(image, bits.names, manifest)
-    finally:
-        chunks.close()
-    return issued
+    site = conf[options.GROUP].site_name
+    for bits, placement in _known_images(conf, image):
+        if manifest in bits.manifests and not placement.is_in_zones(site):
+            raise telling.not_readable(image, site, placement.at(site).why)
 
 
-def _keep_file(
-    conf: cfg.ConfigOpts,
-    bits: ImageBits,
-    image: str,
-    nonce: str,
-    signing: tuple[str, bytes],
-) -> Location:
+def check_upload_zone(conf: cfg.ConfigOpts, image: str) -> None:
+    """Refuse to store data at a site outside the image's ``geo_zones``.
+
+    The data API checks this earlier, except with ``metadata_backend = sql``.
+
+    :raises BitsElsewhere: the site is outside the zones
+    """
+    for bits, placement in _known_images(conf, image):
+        if bits.image == image:
+            placement.check_upload(conf[options.GROUP].site_name)
+
+
+def is_local(conf: cfg.ConfigOpts, bits: ImageBits) -> bool:
+    """Return True if this node has all data of an image in one store."""
+    if bits.manifests and store_options.geo_store(conf) is not None:
+        with contextlib.closing(chunk_store(conf)) as chunks:
+            for manifest in bits.manifests:
+                here, total, _ = chunks.view(bits.names, manifest).held()
+                if here == total > 0:
+                    return True
+    ipfs_store = store_options.ipfs_store(conf)
+    if not bits.files or ipfs_store is None:
+        return False
     from glance_geo.assembly import ipfs
-    from glance_geo.core.interfaces.pins import PinReference
     from glance_geo.store.ipfs.pins import PinReferences
 
-    store = store_options.ipfs_store(conf)
-    if store is None:
-        raise errors.ConfigurationInvalid(
-            'the image is in IPFS, and enabled_backends of this site names no '
-            'store of type ipfs'
-        )
-    cid = min(bits.files, key=lambda its: its.uri).cid
-    PinReferences(ipfs.node(conf, store), store).keep(
-        PinReference(image, cid, nonce)
+    cids = {file.cid for file in bits.files}
+    return any(
+        pin.image in bits.names and pin.cid in cids
+        for pin in PinReferences(ipfs.node(conf, ipfs_store), ipfs_store).all()
     )
-    return location.issue_ipfs(store, image, cid, nonce, *signing)

@@ -53,7 +53,7 @@ class TrashRestore(output.ShowOne):
             data_api,
             parsed_args.image,
             conf[options.GROUP].geo_trash_days,
-            lambda bits, image: stores.keep_beside(conf, bits, image),
+            lambda bits: stores.is_local(conf, bits),
         )
         return ('id', 'was', 'name'), (
             fresh.id,

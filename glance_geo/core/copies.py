@@ -83,6 +83,15 @@ def have_parts(
     )
 
 
+def is_complete(
+    log: RecordReader, bits: ImageBits, reports: Iterable[Holding]
+) -> bool:
+    """Return True if replica reports show that all data of an image exists:
+    as one complete replica, or as enough shards of a spread image."""
+    reports = list(reports)
+    return any(map(is_whole, reports)) or have_parts(log, bits, reports)
+
+
 def _read(
     log: RecordReader, image: str, owners: Iterable[str]
 ) -> Iterator[tuple[str, Record | None, Page | None]]:

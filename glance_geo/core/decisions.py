@@ -162,12 +162,28 @@ class Placement:
         :param sites: all that take part
         """
         properties = self._bits.properties
-        may_have_it = policy.is_within(self._zones, site, self._zone(site))
-        if not self._bits.asks_for_copies or not may_have_it:
+        if not self._bits.asks_for_copies or not self.is_in_zones(site):
             return 1  # it stands in for none of those that should be
         if self.chosen is None:
             return policy.copies_of(properties.get('geo_copies')) or 1
         return max(1, len({*self.chosen.sites}.intersection(sites)))
+
+    def is_in_zones(self, site: str) -> bool:
+        """Return True if ``geo_zones`` allows the image's data at a site."""
+        return policy.is_within(self._zones, site, self._zone(site))
+
+    def check_upload(self, site: str) -> None:
+        """Check that a site may accept new data for the image.
+
+        :raises BitsElsewhere: the site is outside the image's ``geo_zones``
+        """
+        if not self.is_in_zones(site):
+            raise errors.BitsElsewhere.to_all(
+                f'the data of image {self._bits.image} may not be stored at '
+                f'site {site}, which is outside geo_zones='
+                f'{",".join(self._zones)}. Use a site in those zones, or '
+                f'change the property'
+            )
 
     def _zone(self, site: str) -> str:
         """Return a site's zone, if that matters."""

@@ -31,7 +31,7 @@ from glance_geo.db.calls.namespace_contents import (
 )
 from glance_geo.db.calls.namespaces import NamespaceCalls
 from glance_geo.db.calls.new_locations import Verify, trusting
-from glance_geo.db.calls.placing import ANYWHERE, Placing
+from glance_geo.db.calls.placing import ANYWHERE, ImagePlacement, Placing
 from glance_geo.db.calls.resource_types import ResourceTypeCalls
 from glance_geo.db.calls.tasks import TaskCalls
 from glance_geo.db.records.record_store import RecordStore
@@ -101,6 +101,7 @@ class DataAPI:
     """Every function of the data API, bound to one engine.
 
     :ivar records: the site's records
+    :ivar placement: checks and completes the placement of images
     """
 
     def __init__(
@@ -112,8 +113,9 @@ class DataAPI:
         placing: Placing = ANYWHERE,
     ):
         self.records = records
+        self.placement = ImagePlacement(records, placing)
         for part in _PARTS:
-            calls = part(records, node_agent, scheme, verify, placing)
+            calls = part(records, node_agent, scheme, verify, self.placement)
             # A part's own public methods; what it inherits belongs to the
             # part that defines it.
             for name in vars(part):

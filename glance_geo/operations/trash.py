@@ -8,15 +8,17 @@ import uuid
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from glance_geo.core import errors
+from glance_geo.core import copies, errors
 from glance_geo.core.images.bits import ImageBits, image_bits
-from glance_geo.core.images.location import Location
+from glance_geo.core.images.holdings import is_whole
 from glance_geo.core.placement import defaults, policy
 from glance_geo.core.records import clock, image_fields, resolution
-from glance_geo.core.records.families import PROPERTIES
+from glance_geo.core.records.collisions import MOVED_FROM
+from glance_geo.core.records.families import LOCATIONS, PROPERTIES
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.db.records.record_store import RecordStore
+from glance_geo.replication.sync import membership
 
 if TYPE_CHECKING:
     from glance_geo.db.api import DataAPI
@@ -24,8 +26,8 @@ if TYPE_CHECKING:
 _DELETION_MS = 60_000
 _DAY_SECONDS = 86_400
 
-Keep = Callable[[ImageBits, str], Location]
-"""Keeps an image's bits for another image too, and returns its location."""
+IsLocal = Callable[[ImageBits], bool]
+"""Returns True if this node has all data of an image."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -71,16 +73,24 @@ def trashed(records: RecordStore, days: float) -> Iterator[Trashed]:
 
 
 def restore(
-    data_api: 'DataAPI', image: str, days: float, keep: Keep
+    data_api: 'DataAPI', image: str, days: float, is_local: IsLocal
 ) -> Record:
-    """Create a deleted image anew, private and of the same owner.
+    """Create a private copy of a deleted image, with a new id.
 
-    :param days: for which it stays in the trash
-    :returns: the new one, which has another id
-    :raises ConfigurationInvalid: it is not in the trash, has no bits in a
-        store of ours, or was given back before
+    The new image lists the locations of the deleted one, and its record names
+    the id for which they were issued (``moved_from``). Every node that has the
+    data therefore keeps it for the new image, without further action.
+
+    :param days: how long images stay in the trash
+    :param is_local: checks this node, whose agent may not have reported yet
+    :returns: the record of the new image
+    :raises ConfigurationInvalid: the image is not in the trash, no site has
+        its data, or it was restored before
     """
-    record = data_api.records.get('image', image)
+    from glance.context import RequestContext
+
+    records = data_api.records
+    record = records.get('image', image)
     if record is None or _goes_at(record, days) is None:
         raise errors.ConfigurationInvalid(
             f'no image {image} is in the trash; "trash list" shows those that '
@@ -91,14 +101,46 @@ def restore(
         raise errors.ConfigurationInvalid(
             f'image {image} has no bits in a store of ours'
         )
-    fresh = _fresh_id(data_api.records, record)
-    # The reference comes before the record, or a collection in between could
-    # free the bits.
-    issued = keep(bits, fresh)
-    _create(data_api, record, fresh, issued)
-    made = data_api.records.get('image', fresh)
-    assert made is not None
-    return made
+    fresh = _fresh_id(records, record)
+    fields = _restored_fields(
+        records, record, bits, _choose_home(records, bits, is_local)
+    )
+    administrator = RequestContext(is_admin=True, overwrite=False)
+    fields |= data_api.placement.follows(administrator, fresh, {}, fields)
+    return records.create(
+        'image',
+        fresh,
+        lambda present: fields if present is None else None,
+        {MOVED_FROM: record.extra.get(MOVED_FROM, image)},
+    )
+
+
+def _choose_home(
+    records: RecordStore, bits: ImageBits, is_local: IsLocal
+) -> str:
+    """Return a site that has an image's data; this site if it does.
+
+    :raises ConfigurationInvalid: no site is known to have the data
+    """
+    if is_local(bits):
+        return records.site
+    sites = [
+        site for site in records.list('site') if not membership.retired(site)
+    ]
+    reports = [
+        told.holding
+        for told in copies.of_image(records, bits, membership.nodes_at(sites))
+    ]
+    complete = {report['site'] for report in reports if is_whole(report)}
+    if complete:
+        return min(complete, key=lambda site: (site != records.site, site))
+    if copies.have_parts(records, bits, reports):
+        return records.site
+    raise errors.ConfigurationInvalid(
+        f'image {bits.image} can not be restored: no site reports a complete '
+        f'replica of its data. If a disconnected site has one, try again '
+        f'when that site is back'
+    )
 
 
 def _fresh_id(records: RecordStore, record: Record) -> str:
@@ -116,37 +158,42 @@ def _fresh_id(records: RecordStore, record: Record) -> str:
     return fresh
 
 
-def _create(
-    data_api: 'DataAPI', record: Record, fresh: str, issued: Location
-) -> None:
-    from glance.context import RequestContext
-
-    values = shown(record)
-    columns = image_fields.image_columns(record.id, values)
-    context = RequestContext(is_admin=True, overwrite=False)
-    calls: Any = data_api
-    calls.image_create(
-        context,
+def _restored_fields(
+    records: RecordStore, deleted: Record, bits: ImageBits, home: str
+) -> dict[str, Any]:
+    """Return the fields of the image that replaces a deleted one."""
+    values, now_us = shown(deleted), time.time_ns() // 1000
+    columns = image_fields.image_columns(deleted.id, values)
+    fields = image_fields.image_changes(
+        {},
         {
             **{
                 name: columns[name]
                 for name in (*image_fields.PLAIN, *image_fields.DATA)
             },
-            'id': fresh,
             'status': 'active',
             'visibility': 'private',
             'protected': False,
-            'properties': _properties(data_api.records, record),
-            'locations': [
-                {
-                    'url': issued.uri,
-                    'metadata': {'store': issued.store},
-                    'status': 'active',
-                }
-            ],
+            'created_at': now_us,
+            'updated_at': now_us,
         },
     )
-    calls.image_tag_set_all(context, fresh, image_fields.tags(values))
+    fields['home'] = home
+    fields |= image_fields.property_changes(
+        {}, _properties(records, deleted), records.site, False, ()
+    )
+    hlc = records.clock.next()
+    fields |= image_fields.tag_changes({}, image_fields.tags(values), hlc)
+    uris = {location.uri for location in (*bits.locations, *bits.files)}
+    for name, location in LOCATIONS.of(values):
+        if location['url'] in uris:
+            fields[LOCATIONS.field(name)] = {
+                **location,
+                'status': 'active',
+                'removed': False,
+                'deleted_at': None,
+            }
+    return fields
 
 
 def _properties(records: RecordStore, record: Record) -> dict[str, str]:

@@ -122,6 +122,7 @@ class Store(SignedStore):
             )
             from glance_geo.assembly import stores
 
+            stores.check_upload_zone(self.conf, image_id)
             stored = upload(
                 self._chunks(),
                 image_id,
@@ -199,8 +200,11 @@ class Store(SignedStore):
         chunk_size: int | None = None,
         context: Any = None,
     ) -> tuple[Iterator[bytes], int]:
+        from glance_geo.assembly import stores
+
         with self._reading(location.store_location.image):
             geo = self._listed(location)
+            stores.check_read_zone(self.conf, geo.image, geo.manifest)
             reader = ImageReader(
                 self._chunks(), geo.image, geo.manifest, self._source()
             )

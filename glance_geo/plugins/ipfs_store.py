@@ -92,6 +92,7 @@ class Store(SignedStore):
             location.issue_ipfs(
                 self.backend_group, image_id, '', nonce, *self._keys.signing()
             )
+            stores.check_upload_zone(self.conf, image_id)
             added = writing.write(
                 self._node,
                 self._refs,

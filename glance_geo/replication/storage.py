@@ -18,6 +18,7 @@ from glance_geo.replication.holding.allowing import Allower
 from glance_geo.replication.holding.chunks import ChunkHolder, HoldingRules
 from glance_geo.replication.holding.coordinating import Coordinator
 from glance_geo.replication.holding.deciding import Decider
+from glance_geo.replication.holding.deletions import InterruptedDeletions
 from glance_geo.replication.holding.departure import Departure
 from glance_geo.replication.holding.events import Events
 from glance_geo.replication.holding.eviction import Evictor
@@ -120,6 +121,7 @@ class Storage:
         self.follower: ImageFollower = ImageFollower(
             log,
             [
+                InterruptedDeletions(log),
                 self.own_stores,
                 NodeFiles(rules.glance_folders, log),
                 self.chunks,

@@ -13,7 +13,7 @@ from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.records.record import Record
 from glance_geo.db.api import DataAPI
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations.trash import Keep
+from glance_geo.operations.trash import IsLocal
 from glance_geo.rest import policies, schemas
 from glance_geo.rest.glance_images import GlanceImages, Shown
 from glance_geo.rest.policies import Rule
@@ -40,7 +40,7 @@ class Site:
     patient_agent: AgentCalls
     data_api: DataAPI | None
     trash_days: float
-    keep: Keep
+    is_local: IsLocal
 
 
 @dataclasses.dataclass(frozen=True)

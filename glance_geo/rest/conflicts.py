@@ -168,12 +168,12 @@ def restore_image(call: Call) -> Document:
     """Restore an image from the trash.
 
     It comes back private, under a new id. The answer is 409 if it is not in
-    the trash, or was restored before.
+    the trash, was restored before, or no site has its data.
     """
     site = call.site
     with as_conflict(call.sees_details):
         fresh = trash.restore(
-            _data_api(call), call.named, site.trash_days, site.keep
+            _data_api(call), call.named, site.trash_days, site.is_local
         )
     return {
         'id': fresh.id,

@@ -148,7 +148,6 @@ def everything_often(node, manifest):
     yield 'tight', store.is_tight
     yield 'room soon', kept.upkeep.make_room_soon
     yield 'copy', lambda: store.keep_copy(image_id(2), manifest, 'red')
-    yield 'beside', lambda: store.keep_beside(image_id(3), [id], manifest)
     yield 'no copy', lambda: store.drop_copy(image_id(2), manifest)
     yield 'share', lambda: store.share(id, 'red')
     yield 'check', lambda: store.refs.queue_check(id, manifest, 'x')

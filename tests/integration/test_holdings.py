@@ -196,7 +196,7 @@ def test_p8_what_a_transfer_finds_here_is_kept_from_a_collection(
     paris, rennes, _ = sites
     manifest = copied(sites)
     other = IMAGE[:-1] + '6'
-    rennes.store.keep_beside(other, [IMAGE], manifest)
+    rennes.store.keep_copy(other, manifest, '')
     from glance_geo.store.chunks import collect
 
     start = collect._begin

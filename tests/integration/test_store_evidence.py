@@ -93,7 +93,7 @@ def test_p8_a_copy_beside_begins_while_a_collection_sweeps(store, monkeypatch):
 
     def beside(store):
         found = begin(store)
-        store.keep_beside(OTHER, [IMAGE], stored.manifest)
+        store.keep_copy(OTHER, stored.manifest, 'red')
         store.refs.drop(IMAGE, stored.manifest, '0' * 16)
         return found
 

@@ -8,7 +8,6 @@ from oslo_config import cfg
 
 from glance_geo.conf import placement_options, registration
 from glance_geo.core import decisions, errors
-from glance_geo.core.images import location
 from glance_geo.core.images.bits import image_bits
 from glance_geo.core.placement import defaults
 from glance_geo.core.records import validation
@@ -118,12 +117,7 @@ def test_an_image_from_the_trash_stays_where_it_had_to(paris):
     rennes.image_update(ADMIN, ID, {'name': 'new'})
     meet(paris, rennes)
 
-    def keep(bits, fresh):
-        return location.issue(
-            'geo', fresh, bits.manifests[0], '0' * 16, 'k1', b'k' * 32
-        )
-
-    made = trash.restore(rennes, ID, 7, keep)
+    made = trash.restore(rennes, ID, 7, is_local=lambda bits: True)
     assert image_bits(made).properties['geo_policy'] == 'local'
 
 
@@ -268,3 +262,39 @@ def test_what_no_site_writes_there_is_no_default(planted):
     """The releases before pass on whatever a peer has there."""
     assert defaults.applied(planted, {'os': 'linux'}) == {'os': 'linux'}
     assert defaults.origin(planted, {}) is None
+
+
+@pytest.mark.parametrize('name', ['protected', 'os_hidden'])
+@pytest.mark.parametrize('spelling', ['true', 'True'])
+def test_a_default_matches_a_flag(name, spelling):
+    site = load(lines=[f'{name}={spelling} geo_policy=local'])
+    create(site, **{name: True})
+    assert bits(site).properties['geo_policy'] == 'local'
+    site.image_update(ADMIN, ID, {name: False})
+    assert 'geo_policy' not in bits(site).properties
+
+
+def test_a_default_matches_a_tag():
+    site = load(lines=['tag=x geo_policy=local'])
+    create(site)
+    site.image_tag_set_all(ADMIN, ID, ['x', 'y'])
+    assert bits(site).properties['geo_policy'] == 'local'
+    site.image_tag_delete(ADMIN, ID, 'x')
+    assert 'geo_policy' not in bits(site).properties
+    site.image_tag_create(ADMIN, ID, 'x')
+    assert bits(site).properties['geo_policy'] == 'local'
+
+
+@pytest.mark.parametrize(
+    'condition',
+    [
+        'status=active',
+        'tags=x',
+        'protected=yes',
+        'visibility=all',
+        'min_ram=a',
+    ],
+)
+def test_a_condition_that_can_never_match_is_refused(condition):
+    with pytest.raises(ValueError, match=condition[:3]):
+        defaults.parse(f'{condition} geo_policy=local')

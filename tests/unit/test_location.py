@@ -35,7 +35,7 @@ def test_round_trip():
     [
         {'store': '../etc'},
         {'image': '../../etc/passwd'},
-        {'image': IMAGE.upper().replace('1', 'A')},
+        {'image': IMAGE.upper().replace('1', 'G')},
         {'nonce': 'zz'},
         {'key_id': 'a/b'},
     ],

@@ -19,6 +19,25 @@ FIELD = 'placement_default'
 """The field of an image's record."""
 # All sites refuse a longer reason.
 _LONGEST = 128
+TAG = 'tag'
+"""The condition that matches an image with a given tag."""
+_FLAGS = ('protected', 'os_hidden')
+_CHOICES = {
+    'visibility': ('public', 'community', 'shared', 'private'),
+    **dict.fromkeys(_FLAGS, ('true', 'false')),
+}
+# These attributes have no useful value when the default is chosen.
+_UNKNOWN_AT_CREATION = (
+    'checksum',
+    'created_at',
+    'os_hash_algo',
+    'os_hash_value',
+    'size',
+    'status',
+    'stores',
+    'updated_at',
+    'virtual_size',
+)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -34,10 +53,37 @@ class Default:
     sets: Mapping[str, str]
 
     def fits(self, image: Mapping[str, Any]) -> bool:
-        """Say whether it is for an image, by attributes and properties."""
+        """Return True if an image meets all conditions.
+
+        :param image: its attributes and properties, and ``tags`` as a list
+        """
         return all(
-            str(image.get(name)) == value for name, value in self.asks.items()
+            _matches(image, name, value) for name, value in self.asks.items()
         )
+
+
+def _matches(image: Mapping[str, Any], name: str, value: str) -> bool:
+    if name == TAG:
+        return value in image.get('tags', ())
+    if name in _FLAGS:
+        return bool(image.get(name)) is (value.lower() == 'true')
+    return image.get(name) is not None and str(image[name]) == value
+
+
+def _check_condition(name: str, value: str) -> None:
+    """Raise ValueError for a condition that no image can meet."""
+    if name == 'tags':
+        raise ValueError(f'write {TAG}={value} to match a tag')
+    if name in _UNKNOWN_AT_CREATION:
+        raise ValueError(
+            f'{name} can not be matched: the default is chosen when an image '
+            f'is created'
+        )
+    choices = _CHOICES.get(name)
+    if choices and (value.lower() if name in _FLAGS else value) not in choices:
+        raise ValueError(f'{name} must be one of {", ".join(choices)}')
+    if name in ('min_disk', 'min_ram') and not value.isdecimal():
+        raise ValueError(f'{name} must be a number')
 
 
 def parse(line: str) -> Default:
@@ -70,6 +116,8 @@ def parse(line: str) -> Default:
         {name: value for name, value in pairs.items() if name not in sets},
         sets,
     )
+    for name, value in found.asks.items():
+        _check_condition(name, value)
     text = _asked(found)
     if len(text) > _LONGEST or not text.isprintable():
         raise ValueError(

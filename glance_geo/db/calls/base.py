@@ -11,7 +11,7 @@ from glance_geo.core.interfaces.agent import NodeAgent
 from glance_geo.core.interfaces.engine import Entry
 from glance_geo.core.records import image_fields, resolution
 from glance_geo.db.calls.new_locations import Verify, trusting
-from glance_geo.db.calls.placing import ANYWHERE, Placing
+from glance_geo.db.calls.placing import ANYWHERE, ImagePlacement
 from glance_geo.db.records.record_store import Change, RecordStore
 
 # MySQL's utf8 can't hold 4-byte characters, so Glance's API refuses them; the
@@ -39,16 +39,16 @@ class Calls:
         node_agent: NodeAgent,
         scheme: Callable[[], str | None] = lambda: None,
         verify: Verify = trusting,
-        placing: Placing = ANYWHERE,
+        placement: ImagePlacement | None = None,
     ):
         """Bind the calls.
 
         :param scheme: of this site's driver that answers for bits which only
             other sites can read, if there is one
         :param verify: looks at each location of ours that is set
-        :param placing: what the operator says of where images are to be
+        :param placement: checks and completes the placement of images
         """
-        self._placing = placing
+        self._placement = placement or ImagePlacement(records, ANYWHERE)
         self._verify = verify
         self._records = records
         self._node_agent = node_agent

@@ -159,6 +159,14 @@ class TagCalls(Calls):
             return []
         return image_fields.tags(values)
 
+    def _with_placement(
+        self, record: Record, changes: dict[str, Any]
+    ) -> dict[str, Any]:
+        """Add the default placement that the changed tags select."""
+        return changes | self._placement.follows(
+            None, record.id, shown(record), changes
+        )
+
     def image_tag_get_all(self, context, image_id):
         tags = self._tags(image_id)
         readings.of_tags_read(image_id).tags = set(tags)
@@ -172,7 +180,8 @@ class TagCalls(Calls):
                 raise not_found(image_id)
             current, now = shown(present), self._records.clock.next()
             wanted = reading.merged_tags(tags, image_fields.tags(current))
-            return image_fields.tag_changes(current, wanted, now) or None
+            changes = image_fields.tag_changes(current, wanted, now)
+            return self._with_placement(present, changes) if changes else None
 
         self._update_image(image_id, change)
         reading.tags = set(tags)
@@ -186,7 +195,9 @@ class TagCalls(Calls):
                 raise not_found(image_id)
             if TAGS.field(value) in present.fields:
                 return None
-            return {TAGS.field(value): [self._records.clock.next(), 0]}
+            return self._with_placement(
+                present, {TAGS.field(value): [self._records.clock.next(), 0]}
+            )
 
         self._update_image(image_id, change)
         return value
@@ -195,6 +206,6 @@ class TagCalls(Calls):
         def change(present: Any) -> dict[str, Any]:
             if present is None or TAGS.field(value) not in present.fields:
                 raise exception.NotFound()
-            return {TAGS.field(value): REMOVED}
+            return self._with_placement(present, {TAGS.field(value): REMOVED})
 
         self._update_image(image_id, change)

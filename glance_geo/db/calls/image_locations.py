@@ -5,6 +5,7 @@ from typing import Any
 
 from glance.common import exception
 
+from glance_geo.db.calls import reach
 from glance_geo.db.calls.base import Calls, check_4byte, not_found
 from glance_geo.db.calls.location_changes import LocationChanges
 
@@ -70,6 +71,10 @@ class LocationCalls(Calls):
             ((_, gone),) = changes.items()
             if gone['site'] not in (None, self._records.site):
                 return None  # that site frees it
+            if reach.removes_last(present, changes, self._records.site):
+                # If Glance dies before it deletes the image, the image must
+                # still have its data.
+                return None
             return None if self._changes.needed(present, changes) else changes
 
         self._update_image(image_id, change)

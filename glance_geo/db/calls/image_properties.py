@@ -9,7 +9,7 @@ from glance_geo.core.records import image_fields
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import COMPUTED, shown
-from glance_geo.core.records.site_properties import property_field
+from glance_geo.core.records.site_properties import IMPORT_LOCK, property_field
 from glance_geo.db.calls import rows
 from glance_geo.db.calls.base import Calls, not_found
 from glance_geo.db.calls.image_home import HomeClaims
@@ -35,6 +35,8 @@ class ImagePropertyCalls(Calls):
         def change(present: Any) -> dict[str, Any]:
             if present is None:
                 raise not_found(image_id)
+            if name == IMPORT_LOCK:
+                self._placement.check_upload(present)
             self._home.check_lock(present)
             field = self._field(name)
             current = shown(present).get(field)

@@ -12,8 +12,8 @@ from glance.common import exception
 from glance.db import utils as db_utils
 
 from glance_geo.core import errors
-from glance_geo.core.records import image_fields
-from glance_geo.core.records.record import Record
+from glance_geo.core.records import image_fields, validation
+from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.records.site_properties import property_fields
 from glance_geo.db.calls import readings, rows
@@ -31,7 +31,6 @@ from glance_geo.db.calls.image_values import (
     stored_properties,
 )
 from glance_geo.db.calls.location_changes import LocationChanges
-from glance_geo.db.calls.placing import ImagePlacement
 
 
 class ImageCalls(Calls):
@@ -44,7 +43,6 @@ class ImageCalls(Calls):
         self._home = HomeClaims(
             self._records.site, self._node_agent, self._update_image
         )
-        self._placement = ImagePlacement(self._records, self._placing)
 
     # -- reading ----------------------------------------------------------
     def image_get(
@@ -155,10 +153,16 @@ class ImageCalls(Calls):
         was = from_state or reading.status
         binds = was == 'queued' and wanted.get('status') in BINDING
         site = self._records.site
+        ends = wanted.get('status') in ('deleted', 'pending_delete')
+        # Glance deletes an image with this call and then ``image_destroy``.
+        # The whole deletion is written now, so that a crash between the two
+        # calls leaves no image that is listed and cannot be deleted.
+        destroys = ends and purge_props and values.keys() == {'status'}
 
         def change(present: Any) -> dict[str, Any]:
             record = self._access.checked(context, image_id, present)
             if binds:
+                self._placement.check_upload(record)
                 self._home.check(record)
             if binds and not from_state:
                 self._home.check_unfilled(record)
@@ -174,7 +178,6 @@ class ImageCalls(Calls):
             changes = image_fields.image_changes(
                 current, reading.changed(wanted)
             )
-            ends = wanted.get('status') in ('deleted', 'pending_delete')
             names = (name for _, name, _ in property_fields(current, site))
             left = {
                 *(atomic_props or ()),
@@ -196,7 +199,7 @@ class ImageCalls(Calls):
                 merged = reading.locations(locations, there)
                 changes.update(self._locations.replacing(record, merged))
                 self._locations.check_reach(record, changes)
-            return changes
+            return _with_deletion(record, changes) if destroys else changes
 
         try:
             record = self._home.update(image_id, change, whole=True)
@@ -204,6 +207,7 @@ class ImageCalls(Calls):
             reading.forget()
             raise
         reading.knows(wanted, properties, locations)
+        reading.is_destroyed = destroys
         readings.saved(reading)
         image = self._access.row(context, record)
         return db_utils.mutate_image_dict_to_v1(image) if v1_mode else image
@@ -230,24 +234,35 @@ class ImageCalls(Calls):
         self._update_image(image_id, change)
 
     def image_destroy(self, context, image_id):
+        if readings.just_destroyed(image_id):
+            return self._access.row(context, self._access.find(image_id))
+
         def change(present: Any) -> dict[str, Any]:
             record = self._access.checked(context, image_id, present)
-            current = shown(record)
             check_mutable(
-                context, image_fields.image_columns(image_id, current)
+                context, image_fields.image_columns(image_id, shown(record))
             )
-            now = now_us()
-            # What it has seen tells later whether a change met it: then the
-            # bits stay in the trash for a while.
-            return {
-                'updated_at': now,
-                'deletion': {
-                    **(current.get('deletion') or {}),
-                    'deleted': True,
-                    'deleted_at': now,
-                    'seen': dict(record.context),
-                },
-            }
+            return _with_deletion(record, {})
 
         record = self._update_image(image_id, change)
         return self._access.row(context, record)
+
+
+def _with_deletion(record: Record, changes: dict[str, Any]) -> dict[str, Any]:
+    """Return field changes together with those that delete the image."""
+    now = now_us()
+    deletion = changes.get('deletion') or shown(record).get('deletion') or {}
+    return {
+        **changes,
+        # Peers must accept the deletion even if they rejected the image.
+        **dict.fromkeys(validation.invalid_fields(record), REMOVED),
+        'updated_at': now,
+        'deletion': {
+            **deletion,
+            'deleted': True,
+            'deleted_at': now,
+            # A change that is not in this context was concurrent, and moves
+            # the image to the trash.
+            'seen': dict(record.context),
+        },
+    }

@@ -8,16 +8,18 @@ from typing import Any
 
 import webob.exc
 
-from glance_geo.core import decisions
+from glance_geo.core import decisions, errors
+from glance_geo.core.images.bits import image_bits
 from glance_geo.core.placement import allowance, defaults, policy
 from glance_geo.core.placement.allowance import Allowances, Counted
 from glance_geo.core.placement.defaults import Default
-from glance_geo.core.records.families import PROPERTIES
+from glance_geo.core.records.families import PROPERTIES, TAGS
 from glance_geo.core.records.image_fields import (
     image_columns,
     present_properties,
+    tags,
 )
-from glance_geo.core.records.record import REMOVED
+from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.db import policies
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
@@ -55,6 +57,16 @@ class _TooMuch(Exception):
         self.is_new = is_new
 
 
+def _triggers(rules: Sequence[Default]) -> set[str]:
+    """Return the fields whose change selects an image's default again."""
+    fields = set(_ASKED_AGAIN)
+    for rule in rules:
+        fields.update(rule.asks.keys() & {'protected', 'os_hidden'})
+        if defaults.TAG in rule.asks:
+            fields.add(TAGS.field(rule.asks[defaults.TAG]))
+    return fields
+
+
 class ImagePlacement:
     """Looks at the writes of one site's users."""
 
@@ -62,6 +74,7 @@ class ImagePlacement:
         self._records = records
         self._placing = placing
         self._copies = Tally(self._asked)
+        self._triggers = _triggers(placing.defaults)
 
     def follows(
         self,
@@ -95,6 +108,17 @@ class ImagePlacement:
             raise webob.exc.HTTPForbidden(
                 explanation=f'Image {image_id}: {error}. Ask for fewer copies'
             ) from error
+
+    def check_upload(self, record: Record) -> None:
+        """Check that this site may accept new data for an image.
+
+        :raises HTTPForbidden: the site is outside the image's ``geo_zones``
+        """
+        placement = decisions.Placement(self._records, image_bits(record))
+        try:
+            placement.check_upload(self._records.site)
+        except errors.BitsElsewhere as error:
+            raise webob.exc.HTTPForbidden(explanation=str(error)) from error
 
     def _check(
         self, context: Any, image: Mapping[str, Any], placed: Mapping[str, Any]
@@ -135,13 +159,21 @@ class ImagePlacement:
         changes: Mapping[str, Any],
     ) -> dict[str, Any]:
         if not self._placing.defaults or (
-            current and not any(name in changes for name in _ASKED_AGAIN)
+            current and self._triggers.isdisjoint(changes)
         ):
             return {}
-        after = {**current, **changes}
+        after = {
+            name: value
+            for name, value in {**current, **changes}.items()
+            if value is not REMOVED
+        }
         found = defaults.document(
             self._placing.defaults,
-            {**present_properties(after), **image_columns(image_id, after)},
+            {
+                **present_properties(after),
+                **image_columns(image_id, after),
+                'tags': tags(after),
+            },
             self._records.site,
         )
         before = current.get(defaults.FIELD) or {}

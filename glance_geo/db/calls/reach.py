@@ -88,6 +88,21 @@ def _readers(values: Mapping[str, Any], site: str, members: set[str]) -> bool:
     )
 
 
+def removes_last(
+    record: Record, changes: Mapping[str, Any], site: str
+) -> bool:
+    """Return True if changes leave an active image without any location, and
+    the data still exists: in a shared store, which frees data later. Reverting
+    an import does not count."""
+    before = shown(record)
+    after = {**before, **changes}
+    return (
+        _bound(before)
+        and all(each['removed'] for _, each in LOCATIONS.of(after))
+        and bool(shared(before) - _just_added(record, before, site))
+    )
+
+
 def needed(
     record: Record,
     changes: Mapping[str, Any],

@@ -28,6 +28,7 @@ class Reading:
     def __init__(self, image_id: str):
         self.image_id = image_id
         self.tags: set[str] | None = None
+        self.is_destroyed = False
         self.forget()
 
     def forget(self) -> None:
@@ -162,3 +163,8 @@ def of_tags_read(image_id: str) -> Reading:
 def of_tags_saved(image_id: str) -> Reading:
     """Return the reading that tags come from which are saved now."""
     return _take(_just_saved, image_id)
+
+
+def just_destroyed(image_id: str) -> bool:
+    """Return True if the caller's last save has deleted the image."""
+    return _take(_just_saved, image_id).is_destroyed

@@ -35,6 +35,9 @@ from glance_geo.core.records.site_properties import property_fields
 from glance_geo.core.topology import incarnation_site
 
 _CONFLICT_SHOWN = 256
+# Cinder copies image properties into a column of 64 KiB.
+_CONFLICTS_BYTES = 16 * 1024
+_OMITTED = 'geo_omitted'
 
 
 def properties(
@@ -147,7 +150,10 @@ def _short(value: Any) -> dict[str, Any]:
 
 
 def conflicts_text(record: Record) -> str | None:
-    """Return an image's open conflicts as JSON; None if there is none."""
+    """Return an image's open conflicts as JSON; None if there is none.
+
+    The text has at most 16 KiB. ``geo_omitted`` counts the fields left out.
+    """
     found: dict[str, Any] = {
         PROPERTIES.name(field): [
             {
@@ -160,8 +166,17 @@ def conflicts_text(record: Record) -> str | None:
         for field, values in conflicts(record).items()
     }
     if is_aside(record):
-        found['id'] = {'moved_from': record.extra['moved_from']}
-    return json.dumps(found, sort_keys=True, default=repr) if found else None
+        found = {'id': {'moved_from': record.extra['moved_from']}, **found}
+    kept: dict[str, Any] = {}
+    free = _CONFLICTS_BYTES - len(json.dumps({_OMITTED: len(found)}))
+    for name, values in found.items():
+        size = len(json.dumps({name: values}, default=repr))
+        if size <= free:
+            kept[name] = values
+            free -= size
+    if len(kept) < len(found):
+        kept[_OMITTED] = len(found) - len(kept)
+    return json.dumps(kept, sort_keys=True, default=repr) if kept else None
 
 
 def image_row(

@@ -23,5 +23,6 @@
   know; ``gatherer``: many images in one record; ``watching``: how much is
   everywhere at this moment
 - ``holders``, ``sources``, ``places``: where an image is otherwise
+- ``deletions``: completes deletions that were interrupted
 - ``events``: what changed of late
 """

@@ -88,6 +88,11 @@ class Releaser:
                 if deleted
                 else 'does not list some of its data any more',
             )
+            # A concurrent change may move the image to the trash later, and a
+            # restore relies on the reports of the nodes.
+            for bits in found:
+                if bits.deleted:
+                    self._held.withdraw(bits.image)
         # These are given up by the passing of time alone.
         if any(
             not (bits.ready or bits.deleted) and image_bits(record).deleted

@@ -75,12 +75,6 @@ class ChunkStore(OpenStore):
         domains = self.refs.domains([image], manifest)
         return self.index.project(domains[0]) if domains else project
 
-    def keep_beside(
-        self, image: str, others: Collection[str], manifest: bytes
-    ) -> None:
-        """Keep a manifest for one more image, as others keep it here."""
-        self.refs.keep_beside(image, others, manifest)
-
     def drop_copy(self, image: str, manifest: bytes) -> None:
         """Give up a copy that was fetched from elsewhere."""
         self.refs.drop(image, manifest, COPY)

@@ -214,32 +214,6 @@ class References:
             return
         self.enter(image, manifest, COPY, domain)
 
-    def keep_beside(
-        self, image: str, others: Collection[str], manifest: bytes
-    ) -> None:
-        """Enter a copy's reference in the domain that others keep it in.
-
-        In one step: a collection that begins finds theirs, or this one.
-        """
-        with self._index.transaction() as connection:
-            found = connection.execute(
-                'SELECT scope FROM refs WHERE manifest = ? AND image IN '
-                f'({",".join("?" * len(others))})',
-                [manifest, *others],
-            ).fetchone()
-            connection.execute(
-                'INSERT OR IGNORE INTO refs SELECT ?1, ?2, ?3, ?4, NULL, ?5 '
-                'WHERE NOT EXISTS (SELECT 1 FROM refs WHERE image = ?1 AND '
-                'manifest = ?2)',
-                (
-                    image,
-                    manifest,
-                    COPY,
-                    found[0] if found else SHARED,
-                    int(time.time()),
-                ),
-            )
-
     def used(self, image: str, manifest: bytes) -> None:
         """Note that an image is read now, if that is news, and can be.
 

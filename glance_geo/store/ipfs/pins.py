@@ -32,7 +32,7 @@ from glance_geo.store.ipfs.node import PIN, IPFSNode
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
 
-_NAME = re.compile(r'(b[a-z2-7]+)\.([0-9a-f-]{36})\.([0-9a-z]{1,64})')
+_NAME = re.compile(r'(b[a-z2-7]+)\.([0-9a-fA-F-]{36})\.([0-9a-z]{1,64})')
 
 
 class PinReferences:

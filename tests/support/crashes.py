@@ -1,0 +1,33 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Makes a real glance-api crash between two writes to its metadata."""
+
+import os
+import signal
+from pathlib import Path
+
+from glance_geo.core import errors
+from glance_geo.db.records.record_store import RecordStore
+
+
+def install(control: str) -> None:
+    """Count the metadata writes of this process down, in a file.
+
+    The file holds the number of writes that still succeed. At zero, each
+    write creates ``<control>.hit`` and fails, so nothing is stored after that
+    point, as if the process had died. If ``<control>.kill`` exists, the
+    process does die, by SIGKILL. Without the file, all writes succeed.
+    """
+    path, write = Path(control), RecordStore._write
+
+    def counted(*arguments):
+        if path.exists():
+            left = int(path.read_text())
+            if not left:
+                path.with_suffix('.hit').touch()
+                if path.with_suffix('.kill').exists():
+                    os.kill(os.getpid(), signal.SIGKILL)
+                raise errors.EngineUnavailable('simulated crash')
+            path.write_text(str(left - 1))
+        return write(*arguments)
+
+    RecordStore._write = counted
