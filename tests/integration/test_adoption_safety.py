@@ -4,11 +4,12 @@
 import contextlib
 import dataclasses
 import hashlib
-from pathlib import Path
 
 import pytest
+import sqlalchemy as sa
 import webob.exc
 from geolab.uploads import KEY
+from glance.db.sqlalchemy import models
 
 from glance_geo.core import errors
 from glance_geo.core.images.bits import image_bits
@@ -23,30 +24,17 @@ from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader, NoSource
 from tests.support import moving
 from tests.support.callers import ADMIN
+from tests.support.conflicts import meet
+from tests.support.moving import Files
 
 sql = moving.sql  # a fixture
-
-
-class Files:
-    """An old store; the functional test has Glance's own driver."""
-
-    name = 'file'
-
-    def may_have(self, url, store):
-        return True
-
-    def read(self, url):
-        yield Path(url.removeprefix('file://')).read_bytes()
-
-    def delete(self, url):
-        Path(url.removeprefix('file://')).unlink(missing_ok=True)
 
 
 class Site:
     """Metadata, a geo store, and one file in the old store."""
 
-    def __init__(self, folder, data):
-        self.api = api.load(f'sqlite:///{folder}/m.db', site='paris')
+    def __init__(self, folder, data, name='paris'):
+        self.api = api.load(f'sqlite:///{folder}/m.db', site=name)
         self.records = self.api.records
         self.chunks = ChunkStore(folder / 'chunks')
         self.data, self.file = data, folder / 'old'
@@ -257,3 +245,53 @@ def test_an_id_that_another_site_uses_is_reported(site, sql):
         site.records.update('image', image, lambda _: {'home': 'rennes'})
         (problem,) = migrate(source, site.records).problems
     assert problem.image == image and 'site rennes' in problem.detail
+
+
+def test_p7_data_is_not_adopted_outside_its_zones(site):
+    image = site.image(properties={'geo_zones': 'eu-*'})
+    (outcome,) = site.copier.run([image])
+    assert outcome.state == 'failed' and 'geo_zones=eu-*' in outcome.detail
+    assert not site.chunks.copies()
+
+
+@pytest.mark.parametrize('is_same', [True, False])
+def test_a_second_region_adopts_the_same_image_as_a_replica(
+    site, sql, tmp_path, is_same
+):
+    (tmp_path / 'rennes').mkdir()
+    data = site.data if is_same else site.data[::-1]
+    second = Site(tmp_path / 'rennes', data, 'rennes')
+    image = site.image(id='00000000-0000-4000-8000-000000000000')
+    assert site.copy(image) == ['copied']
+    meet(site.api, second.api)
+    engine = sa.create_engine(sql.removeprefix('sql+'))
+    with engine.begin() as connection:
+        connection.execute(
+            models.Image.__table__.update().values(
+                size=len(data),
+                os_hash_algo='sha256',
+                os_hash_value=hashlib.sha256(data).hexdigest(),
+            )
+        )
+        locations = models.ImageLocation.__table__
+        connection.execute(
+            locations.update().values(value=f'file://{second.file}')
+        )
+    engine.dispose()
+    with (
+        contextlib.closing(open_source(sql, 'rennes')) as source,
+        contextlib.closing(second.chunks),
+        contextlib.closing(second.api),
+    ):
+        problems = migrate(source, second.records).problems
+        if not is_same:
+            assert [each.image for each in problems] == [image]
+            assert not second.copy(image)
+            return
+        assert not problems and not migrate(source, second.records).problems
+        assert second.copy(image) == ['copied']
+        assert second.copy(image) == ['present']
+        assert second.delete(image) == ['deleted']
+        assert second.serves(image)
+        assert second.bits(image).locations == site.bits(image).locations
+        assert len(second.chunks.kept_copies(image)) == 1

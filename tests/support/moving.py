@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 import sqlalchemy as sa
@@ -29,6 +30,21 @@ def count(descriptor):
 os.fsync = count
 main(sys.argv[1:])
 """
+
+
+class Files:
+    """An old store; the functional test has Glance's own driver."""
+
+    name = 'file'
+
+    def may_have(self, url, store):
+        return True
+
+    def read(self, url):
+        yield Path(url.removeprefix('file://')).read_bytes()
+
+    def delete(self, url):
+        Path(url.removeprefix('file://')).unlink(missing_ok=True)
 
 
 def command(config, *arguments, ok=True):

@@ -73,6 +73,19 @@ def image(
     return fields
 
 
+def deleted_image(owner: str | None, now_us: int) -> dict[str, Any]:
+    """Return the fields of a tombstone, which keeps an image's id taken."""
+    columns = {
+        'owner': owner,
+        'visibility': 'private',
+        'status': 'deleted',
+        'deleted': True,
+    }
+    return image_fields.image_changes(
+        {}, columns | dict.fromkeys(image_fields.TIMES, now_us)
+    )
+
+
 def task(
     row: Mapping[str, Any], infos: Iterable[Mapping[str, Any]]
 ) -> dict[str, Any]:

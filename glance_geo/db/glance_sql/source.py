@@ -132,13 +132,14 @@ class SQLSource:
             )
         )
 
-    def _pages(self, model: Any) -> Iterator[list[Any]]:
-        """Yield the ids of live rows, a page at a time."""
+    def _pages(self, model: Any, deleted: bool = False) -> Iterator[list[Any]]:
+        """Yield the ids of live rows, or of deleted ones, a page at a time."""
+        live = self._live(model)
         table, last = _table(model), None
         while True:
             query = (
                 sa.select(table.c.id)
-                .where(self._live(model))
+                .where(sa.not_(live) if deleted else live)
                 .order_by(table.c.id)
                 .limit(_BATCH)
             )
@@ -244,6 +245,14 @@ class SQLSource:
                 )
 
         return self._each('image', models.Image, make)
+
+    def deleted_images(self) -> Iterator[tuple[str, str | None]]:
+        """Yield (id, owner) of the images that are marked as deleted."""
+        table = _table(models.Image)
+        for page in self._pages(models.Image, deleted=True):
+            query = sa.select(table.c.id, table.c.owner)
+            for row in self.rows(query.where(table.c.id.in_(page))):
+                yield row['id'], row['owner']
 
     # -- tasks ------------------------------------------------------------
     def _tasks(self) -> Iterator[Found]:

@@ -8,29 +8,31 @@ already is merged with, or skipped.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Protocol
 
 from glance_geo.core import errors
-from glance_geo.core.records import digests
+from glance_geo.core.records import digests, image_fields
+from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import MADE, shown
+from glance_geo.db.glance_sql import row_fields
 from glance_geo.db.glance_sql.source import SQLSource
 from glance_geo.db.moving.reading import EngineReader
 from glance_geo.db.records.entries import RecordEntries
-from glance_geo.db.records.record_store import RecordStore
+from glance_geo.db.records.notes import wall_ms
+from glance_geo.db.records.record_store import Change, RecordStore
 
 Step = Callable[[], object]
 """Called after each record."""
 
 
 class Source(Protocol):
-    """Where metadata comes from; it is only read.
+    """Where metadata comes from; it is only read."""
 
-    :ivar unreadable: key -> why, of what was met there and can't be read
-    """
-
-    unreadable: dict[str, str]
+    @property
+    def unreadable(self) -> Mapping[str, str]:
+        """Key -> reason for the records that are unreadable or invalid."""
 
     def count(self) -> int: ...
 
@@ -51,7 +53,11 @@ class RecordSource:
 
     def __init__(self, source: EngineReader):
         self._source = source
-        self.unreadable = source.unreadable
+        self._invalid: dict[str, str] = {}
+
+    @property
+    def unreadable(self) -> Mapping[str, str]:
+        return {**self._source.unreadable, **self._invalid}
 
     def count(self) -> int:
         return sum(1 for _ in self._source.all_states())
@@ -67,10 +73,13 @@ class RecordSource:
         whole = True
         for record in self._source.all_states():
             step()
-            if isinstance(record, Record):
-                changed += target.absorb(record)
-            else:
+            if not isinstance(record, Record):
                 whole = False
+                continue
+            try:
+                changed += target.import_record(record)
+            except errors.RecordInvalid as error:
+                self._invalid[record.key] = str(error)
         # What could not be read here is still to come from other sites.
         if whole:
             target.advance(vector)
@@ -95,7 +104,8 @@ class GlanceSource:
     """The images, tasks and metadata definitions of a Glance SQL database.
 
     Created here as by this site, at the time at which they were created
-    there; those that are deleted there are left out.
+    there. A deleted image becomes a tombstone, because its id must never be
+    used again (OSSN-0075); other deleted rows are left out.
     """
 
     def __init__(self, source: SQLSource):
@@ -116,7 +126,7 @@ class GlanceSource:
                 present: Any, fields: Any = fields, key: str = f'{kind}/{id}'
             ) -> Any:
                 if present is not None:
-                    return None
+                    return _new_locations(present, fields, target.site)
                 created.add(key)
                 return fields
 
@@ -124,10 +134,17 @@ class GlanceSource:
                 target.update(kind, id, change)
             except errors.IdTaken:
                 pass  # deleted there since: it stays as it is
-            except errors.RecordTooLarge as error:
+            except (errors.RecordTooLarge, errors.RecordInvalid) as error:
                 self.unreadable[f'{kind}/{id}'] = str(error)
             step()
+        self._reserve_deleted_ids(target)
         return len(created)
+
+    def _reserve_deleted_ids(self, target: RecordStore) -> None:
+        for id, owner in self._source.deleted_images():
+            if target.engine.get(f'image/{id}') is None:
+                fields = row_fields.deleted_image(owner, wall_ms() * 1000)
+                target.update('image', id, _if_absent(fields))
 
     def differing(self, target: RecordEntries, step: Step) -> Iterator[str]:
         for batch in _batches(self._source.records(target.site), 200):
@@ -148,6 +165,45 @@ class GlanceSource:
                     if kind not in DEFINITIONS or name not in MADE
                 ):
                     yield f'{kind}/{id}'
+        for batch in _batches(self._source.deleted_images(), 200):
+            keys = [f'image/{id}' for id, _ in batch]
+            taken = {record.key for record in target.states(keys)}
+            yield from (key for key in keys if key not in taken)
+
+
+def _new_locations(
+    present: Record, fields: Mapping[str, Any], site: str
+) -> dict[str, Any] | None:
+    """Return the site-local locations to add to an image that another region
+    has adopted already; None unless both have the same data."""
+    values = shown(present)
+    if (
+        present.kind != 'image'
+        or values.get('deletion')
+        or not image_fields.is_same_data(values, fields)
+        or any(each['site'] == site for _, each in LOCATIONS.of(values))
+    ):
+        return None
+    return {
+        # Both databases may have given their rows the same id.
+        image_fields.location_field(present.id, each['url'], site): each
+        for _, each in LOCATIONS.of(fields)
+        if each['site'] == site
+    } or None
+
+
+def has_adopted_replica(record: Record, site: str) -> bool:
+    """Return True if a migration has added a site's location to an image that
+    existed already with the same data."""
+    return any(
+        LOCATIONS.field(name)
+        == image_fields.location_field(record.id, each['url'], site)
+        for name, each in LOCATIONS.of(shown(record))
+    )
+
+
+def _if_absent(fields: dict[str, Any]) -> Change:
+    return lambda present: fields if present is None else None
 
 
 DEFINITIONS = ('namespace', 'resource_type')

@@ -6,7 +6,10 @@ import hashlib
 from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
+from glance_geo.core import errors
+from glance_geo.core.decisions import Placement
 from glance_geo.core.images import location
+from glance_geo.core.images.bits import image_bits
 from glance_geo.core.interfaces.progress import Progress, silent, stepping
 from glance_geo.core.placement import defaults
 from glance_geo.core.records.families import LOCATIONS
@@ -15,7 +18,7 @@ from glance_geo.core.records.resolution import shown
 from glance_geo.db.calls.location_changes import LocationChanges
 from glance_geo.db.calls.new_locations import trusting
 from glance_geo.db.calls.placing import ImagePlacement
-from glance_geo.db.moving.copying import Source
+from glance_geo.db.moving.copying import Source, has_adopted_replica
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations.adoption import old_copies, verified
 from glance_geo.operations.adoption.old_copies import (
@@ -58,11 +61,13 @@ def migrate(
     for key in keys:
         kind, _, image = key.partition('/')
         record = records.get(kind, image) if kind == 'image' else None
-        home = shown(record).get('home') if record else None
+        if record is None or has_adopted_replica(record, records.site):
+            continue
+        home = shown(record).get('home')
         if home not in (None, records.site):
             refused[key] = (
-                f'site {home} has an image with this id; if that is another '
-                f'image, upload the old copy under a new id'
+                f'site {home} has an image with this id and another hash, or '
+                f'without a hash; upload the old copy under a new id'
             )
     return Migrated(
         created,
@@ -131,9 +136,18 @@ class Copier:
 
     def _planned(self, copy: OldCopy, deactivated: bool) -> Outcome:
         record = self.records.get('image', copy.image)
-        if old_copies.geo_locations(record):
+        if record is None:
+            return copy.outcome(State.DELETED)
+        bits = image_bits(record)
+        if old_copies.geo_locations(record) and (
+            bits.home == self.records.site or self.geo.is_complete(bits)
+        ):
             return copy.outcome(State.PRESENT)
-        status = old_copies.columns(record)['status'] if record else None
+        try:
+            Placement(self.records, bits).check_upload(self.records.site)
+        except errors.BitsElsewhere as error:
+            return copy.outcome(State.FAILED, str(error))
+        status = old_copies.columns(record)['status']
         if status == 'deactivated' and not deactivated:
             return copy.outcome(
                 State.DEACTIVATED,
@@ -161,9 +175,13 @@ class Copier:
                 'the new copy can not be read back; run "glance-geo store '
                 'check --read-data", and then this command again',
             )
-        self.records.update(
+        record = self.records.update(
             'image', copy.image, lambda present: self._listing(present, new)
         )
+        listed = image_bits(record)
+        if new not in listed.locations and manifest in listed.manifests:
+            # Another site added the location first: this is a replica.
+            self.geo.chunks.keep_part(copy.image, manifest)
         if verified.recorded(record).value is None:
             return copy.outcome(State.COPIED, 'it has no hash to verify it by')
         return copy.outcome(State.COPIED)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from glance_geo.core import errors
-from glance_geo.core.images.bits import chunk_project, image_bits
+from glance_geo.core.images.bits import ImageBits, chunk_project, image_bits
 from glance_geo.core.images.location import GeoLocation
 from glance_geo.core.records.record import Record
 from glance_geo.operations.adoption.old_copies import (
@@ -130,6 +130,14 @@ class GeoStore(NamedTuple):
                 self.chunks.refs.drop(record.id, stored.manifest, nonce)
             raise _damaged(f'has another {wanted.algorithm} hash')
         return stored.manifest, Digest(wanted.algorithm, stored.multihash)
+
+    def is_complete(self, bits: ImageBits) -> bool:
+        """Return True if the index lists every chunk of an image."""
+        counts = (
+            self.chunks.view(bits.names, manifest).held()
+            for manifest in bits.manifests
+        )
+        return any(here == total > 0 for here, total, _ in counts)
 
     def holds(
         self, location: GeoLocation, wanted: Digest, advance: Advance
