@@ -23,16 +23,22 @@ class Audit(output.Lister):
 
     The line of this site itself is of its index, that lists are answered
     from, held against the records: merged are those that it hid, removed
-    those that it had where they do not belong.
+    those that it had where they do not belong. Exits with status 1 if the
+    audit of any site failed.
     """
 
     examples = ('audit',)
 
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))
+        results = agents.audit(bars.Followed(agent))
+        failed = [each.site for each in results if each.error]
+        if failed:
+            self.exit_code = 1
+            self.say(f'The audit failed for: {output.named(failed)}.')
         return (
             ('Site', 'Compared', 'Merged', 'Removed', 'Unreadable', 'Error'),
-            map(dataclasses.astuple, agents.audit(bars.Followed(agent))),
+            map(dataclasses.astuple, results),
         )
 
 

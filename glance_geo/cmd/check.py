@@ -3,6 +3,7 @@
 
 from glance_geo.assembly import local
 from glance_geo.cmd import output
+from glance_geo.conf import references
 from glance_geo.operations import agents
 
 
@@ -20,8 +21,11 @@ class Check(output.ShowOne):
         return 'value'
 
     def take_action(self, parsed_args):
-        agent = local.local_agent(self.app.configuration(with_glance=False))
-        level, text = agents.check(agent)
+        conf = self.app.configuration(with_glance=False)
+        level, text = agents.check(
+            local.local_agent(conf),
+            lambda zones: references.unmatched(conf, zones),
+        )
         self.exit_code = int(level)
         if parsed_args.formatter == 'value':
             return ('summary',), (f'{level.name}: {text}',)

@@ -20,6 +20,18 @@ _ADVICE = {
 }
 
 
+def printable(text: str, multiline: bool = False) -> str:
+    """Replace control characters with ``?``: tenants and peers choose names,
+    and must not be able to control the operator's terminal.
+
+    :param multiline: keep line breaks
+    """
+    return ''.join(
+        char if char.isprintable() or (multiline and char == '\n') else '?'
+        for char in text
+    )
+
+
 def sentence(error: Exception) -> str:
     """Return what to tell of the error that ended a command."""
     if isinstance(error, errors.AgentAbsent):
@@ -56,8 +68,8 @@ class Console(logging.StreamHandler):
 
     def format(self, record: logging.LogRecord) -> str:
         if isinstance(record.msg, Exception):
-            return sentence(record.msg)
-        return record.getMessage()
+            return printable(sentence(record.msg), multiline=True)
+        return printable(record.getMessage(), multiline=True)
 
     def emit(self, record: logging.LogRecord) -> None:
         package = record.name.partition('.')[0]

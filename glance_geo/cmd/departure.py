@@ -44,7 +44,10 @@ class SiteDrain(output.ShowOne):
             departure.stay(agent)
             return ('site', 'state'), (site, 'stays')
         done = departure.drain(
-            agent, Bars(in_bytes=True), not parsed_args.no_wait
+            agent,
+            Bars(in_bytes=True),
+            not parsed_args.no_wait,
+            self.say_waiting,
         )
         self.exit_code = 0 if done.safe else 1
         self.say(
@@ -88,7 +91,7 @@ class SiteLeave(output.ShowOne):
         conf = self.app.configuration()
         site = conf[options.GROUP].site_name
         done, by = departure.leave(
-            local.local_agent(conf), Bars(in_bytes=True)
+            local.local_agent(conf), Bars(in_bytes=True), self.say_waiting
         )
         self.exit_code = 0 if by else 1
         self.say(

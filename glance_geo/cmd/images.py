@@ -300,7 +300,7 @@ class ImageShow(output.Lister):
                 )
             else:
                 line = _line(place, now)
-            self.app.stdout.write(f'{line}\n')
+            self.app.stdout.write(f'{output.printable(line)}\n')
         self.app.stdout.flush()
 
 

@@ -28,6 +28,11 @@ class _Commands(commandmanager.CommandManager):
             self.commands[entry.name.replace('_', ' ')] = entry
 
 
+def _print_error(error: errors.GeoError) -> None:
+    text = console.printable(str(error), multiline=True)
+    print(f'glance-geo: {text}', file=sys.stderr)
+
+
 class GlanceGeo(app.App):
     """The program; its commands are the entry points of ``glance_geo.cli``."""
 
@@ -75,7 +80,7 @@ class GlanceGeo(app.App):
         try:
             return super().run_subcommand(argv)
         except errors.GeoError as error:
-            print(f'glance-geo: {error}', file=sys.stderr)
+            _print_error(error)
             return 1
 
     def configuration(self, with_glance=True):
@@ -101,5 +106,5 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         return GlanceGeo().run(list(sys.argv[1:] if argv is None else argv))
     except errors.GeoError as error:
-        print(f'glance-geo: {error}', file=sys.stderr)
+        _print_error(error)
         return 1

@@ -10,12 +10,14 @@ from typing import Any
 from cliff import columns, command, lister, show
 
 from glance_geo.cmd import bars
+from glance_geo.cmd.console import printable
 
 # Columns of a nested value's lines in a table.
 _WIDTH = 76
 _NOTE_WIDTH = 100
 _NAMED = 10
 _EXAMPLES = 'examples:'
+_ESCAPING_FORMATS = ('json', 'yaml')
 
 
 def named(found: Sequence[str]) -> str:
@@ -45,7 +47,10 @@ class Nested(columns.FormattableColumn):
         )
         return '\n'.join(
             textwrap.fill(
-                part, _WIDTH, subsequent_indent='  ', break_on_hyphens=False
+                printable(part),
+                _WIDTH,
+                subsequent_indent='  ',
+                break_on_hyphens=False,
             )
             for part in parts
         )
@@ -54,11 +59,22 @@ class Nested(columns.FormattableColumn):
         return self._value
 
 
-def _readable(values: Iterable[Any]) -> list[Any]:
-    return [
-        Nested(value) if isinstance(value, Mapping | list | tuple) else value
-        for value in values
-    ]
+def _readable(values: Iterable[Any], formatter: str) -> list[Any]:
+    """Return the cells of a row, safe to write to a terminal.
+
+    :param formatter: the name of the output format
+    """
+
+    def cell(value: Any) -> Any:
+        if isinstance(value, Mapping | list | tuple):
+            return Nested(value)
+        if not isinstance(value, str) or formatter in _ESCAPING_FORMATS:
+            return value
+        # A line break stays inside a table cell, but would forge a row in the
+        # other formats.
+        return printable(value, multiline=formatter == 'table')
+
+    return [cell(value) for value in values]
 
 
 class _Help(argparse.HelpFormatter):
@@ -111,7 +127,11 @@ class _Exits(Command):
         """Tell people what is no part of the result."""
         with bars.aside():
             for line in lines:
-                self.app.stderr.write(f'{line}\n')
+                self.app.stderr.write(f'{printable(line)}\n')
+
+    def say_waiting(self, reason: str) -> None:
+        """Report why the command waits, also if it shows no progress bar."""
+        self.say(f'Waiting: {reason}.')
 
     def run(self, parsed_args: Any) -> int:
         if self.shows_elapsed:
@@ -150,12 +170,14 @@ class Lister(_Exits, lister.Lister):
         if parsed_args.formatter != 'table':
             column_names = [field_name(name) for name in column_names]
         code = super().produce_output(
-            parsed_args, column_names, [_readable(row) for row in data]
+            parsed_args,
+            column_names,
+            [_readable(row, parsed_args.formatter) for row in data],
         )
         for note in self.notes if parsed_args.formatter == 'table' else ():
             self.app.stdout.write(
                 textwrap.fill(
-                    note,
+                    printable(note),
                     _NOTE_WIDTH,
                     subsequent_indent='  ',
                     break_on_hyphens=False,
@@ -189,5 +211,5 @@ class ShowOne(_Exits, show.ShowOne):
         data: Iterable[Any],
     ) -> int:
         return super().produce_output(
-            parsed_args, column_names, _readable(data)
+            parsed_args, column_names, _readable(data, parsed_args.formatter)
         )

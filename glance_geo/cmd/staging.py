@@ -175,7 +175,8 @@ class Stage(_OnImages):
     They come as the links' budgets let planned copies come, those first that
     should be there first. A site that is down gets them when it is back. They
     stay for some days, and then as long as no other image needs the room. To
-    ask again changes the time.
+    ask again changes the time. An image that may not be at a site is skipped
+    and named, and the command exits with status 1.
     """
 
     examples = (
@@ -217,16 +218,20 @@ class Stage(_OnImages):
             )
         by = parsed_args.by
         since = time.time_ns() // 1000 if by is None else by
-        staging.stage(
+        skipped = staging.stage(
             self._records,
             images,
             sites,
             Request(since + parsed_args.keep * _DAY_SECONDS * _SECOND, by),
         )
+        if skipped:
+            self.exit_code = 1
+            reasons = dict.fromkeys(each.reason for each in skipped)
+            self.say(*(f'Skipped: {reason}.' for reason in reasons))
         look = self._look(images, sites)
         if not parsed_args.wait:
             return self._shown(parsed_args, look())
-        found = awaited.wait(look, Bars(in_bytes=True))
+        found = awaited.wait(look, Bars(in_bytes=True), self.say_waiting)
         is_all = len(found) == len(images) * len(sites)
         if not is_all or not all(each.is_there for each in found):
             self.exit_code = 1

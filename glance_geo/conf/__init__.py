@@ -4,6 +4,7 @@
 - ``options``: a site's; ``agent_options``, ``server_options``,
   ``limit_options``, ``placement_options``, ``store_options``,
   ``transfer_options``: those of its parts
+- ``references``: options that name an unknown site or zone
 - ``location_keys``: the file with the keys that sign locations
 - ``installation``: whether Python, Glance and the libraries can serve
 - ``registration``: with oslo.config; ``sample``: for its generator

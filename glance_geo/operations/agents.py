@@ -2,7 +2,7 @@
 """Questions to this node's agent, and what it does when it is asked."""
 
 import dataclasses
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from glance_geo.core import errors, health
@@ -21,11 +21,25 @@ def status(agent: AgentCalls) -> dict[str, Any]:
     return {**found, 'unreachable': ', '.join(away) or None}
 
 
-def check(agent: AgentCalls) -> tuple[health.Level, str]:
+def check(
+    agent: AgentCalls,
+    unmatched: Callable[[Mapping[str, str]], Iterable[str]] = lambda zones: (),
+) -> tuple[health.Level, str]:
     """Return the health of a node, and one line that explains it. An agent
-    that does not answer is critical."""
+    that does not answer is critical.
+
+    :param unmatched: receives site -> zone, and returns a warning for each
+        name in the node's options that matches none of them
+    """
     try:
-        return health.summary(agent.call('/status', {}))
+        status = agent.call('/status', {})
+        # A site in ``peers`` may have no record yet.
+        zones = {
+            site: status.get('zones', {}).get(site, '')
+            for site in status['sites']
+            if site not in status['retired']
+        }
+        return health.summary(status, list(unmatched(zones)))
     except errors.GeoError as error:
         return health.Level.CRITICAL, str(error)
 

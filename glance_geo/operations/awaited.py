@@ -218,15 +218,19 @@ def _expected(found: Iterable[Staged]) -> list[Staged]:
 
 
 def wait(
-    look: Callable[[], Sequence[Staged]], progress: Progress
+    look: Callable[[], Sequence[Staged]],
+    progress: Progress,
+    report: Callable[[str], None] = lambda reason: None,
 ) -> Sequence[Staged]:
     """Return once all that is asked for is there, may not come any more, or
     should have been there by now.
 
     :param look: returns how far it is
     :param progress: gets the bytes that are at each site, and that are to be
+    :param report: called with the reason for waiting whenever that changes
     """
     told: dict[str, tuple[int, int]] = {}
+    reported = None
     while True:
         began = time.monotonic()
         found = look()
@@ -239,12 +243,28 @@ def wait(
             if told.get(site) != both:
                 progress(site, both[0], both[1] or None)
         told = sums
-        if all(
-            each.is_there
-            or each.refused is not None
-            or (each.request.by is not None and each.request.by <= _now())
+        pending = [
+            each
             for each in found
-        ):
+            if not each.is_there
+            and each.refused is None
+            and (each.request.by is None or each.request.by > _now())
+        ]
+        if not pending:
             return found
+        if (reason := _waiting_for(pending)) != reported:
+            report(reported := reason)
         # With thousands of images, a look takes seconds.
         time.sleep(max(_LOOK_SECONDS, time.monotonic() - began))
+
+
+def _waiting_for(pending: Sequence[Staged]) -> str:
+    """Describe the first of the requests that are not complete yet."""
+    first = pending[0]
+    state = (
+        'the site is unreachable'
+        if first.away
+        else first.progress.error or first.progress.state
+    )
+    more = f', and {len(pending) - 1} more' if len(pending) > 1 else ''
+    return f'image {first.image} at site {first.site} ({state}){more}'

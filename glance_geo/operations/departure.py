@@ -3,7 +3,7 @@
 
 import dataclasses
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import AgentCalls
@@ -43,17 +43,31 @@ class Drained:
     safe: bool
 
 
-def drain(agent: AgentCalls, progress: Progress, waits: bool) -> Drained:
+def drain(
+    agent: AgentCalls,
+    progress: Progress,
+    waits: bool,
+    report: Callable[[str], None] = lambda reason: None,
+) -> Drained:
     """Have a site hand on what it has. The agent does, also if whoever asked
     does not wait. May be repeated.
 
     :param waits: until it may be switched off, or an operator has to see to
         all that is left
+    :param report: called with the reason for waiting whenever that changes
     :raises SiteRetired: it has left
+    :raises GeoError: the drain failed, or another command cancelled it
     """
     agent.call('/drain', {})
+    reported = None
     while True:
-        found = agent.call('/drained', {})['departure']
+        state = agent.call('/drained', {})
+        if not state['draining']:
+            raise errors.GeoError(
+                'the drain was cancelled with "glance-geo site drain '
+                '--cancel": do not switch the site off'
+            )
+        found = state['departure']
         if found is not None:
             if found['error']:
                 raise errors.GeoError(found['error'])
@@ -72,6 +86,9 @@ def drain(agent: AgentCalls, progress: Progress, waits: bool) -> Drained:
                     found['stuck'],
                     found['safe'],
                 )
+            if found['looked'] and found['obstacle'] != reported:
+                reported = found['obstacle']
+                report(reported)
         time.sleep(_LOOK_SECONDS)
 
 
@@ -80,15 +97,20 @@ def stay(agent: AgentCalls) -> None:
     agent.call('/stay', {})
 
 
-def leave(agent: AgentCalls, progress: Progress) -> tuple[Drained, str | None]:
+def leave(
+    agent: AgentCalls,
+    progress: Progress,
+    report: Callable[[str], None] = lambda reason: None,
+) -> tuple[Drained, str | None]:
     """Have a site hand on what it has, and another one release it.
 
     May be repeated.
 
+    :param report: see ``drain``
     :returns: how far it is, and who released it; None: it is not safe yet
     :raises PeerRefused: no other site does; the text says why
     """
-    drained = drain(agent, progress, True)
+    drained = drain(agent, progress, True, report)
     if not drained.safe:
         return drained, None
     for left in reversed(range(_TRIES)):

@@ -6,11 +6,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.copies import have_parts, of_image
+from glance_geo.core.copies import is_complete, of_image
 from glance_geo.core.images.bits import image_bits
-from glance_geo.core.images.holdings import is_whole
 from glance_geo.core.interfaces.agent import AgentCalls
-from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records.resolution import shown
 from glance_geo.db.records import roster
 from glance_geo.db.records.record_store import RecordStore
@@ -57,10 +55,10 @@ def remove(
         )
     if known[node].state in ('leads', 'runs'):
         raise errors.PeerRefused(f'node {node} runs: stop its agent first')
-    lost = _only_there(records, node)
+    lost = _only_there(records, node, force)
     if lost and not force:
         raise errors.PeerRefused(
-            f'node {node} has what no other node has'
+            f'node {node} may have what no other node has'
             f'{retirement.also_holds(lost)}. Start it until other nodes have '
             f'them, or give them up with --force'
         )
@@ -84,17 +82,30 @@ def _without(present: Any, node: str) -> dict[str, Any] | None:
     return {'site': {**said, 'nodes': left}}
 
 
-def _only_there(records: RecordReader, node: str) -> list[OnlyCopy]:
-    """Return the images whose bits no other node has whole."""
-    nodes = membership.nodes_at(records.list('site'))
-    found = []
-    for bits in map(image_bits, records.list('image')):
-        held = [told.holding for told in of_image(records, bits, nodes)]
-        there = any(its['node'] == node and its['total'] for its in held)
-        elsewhere = any(its['node'] != node and is_whole(its) for its in held)
-        elsewhere = elsewhere or have_parts(
-            records, bits, [its for its in held if its['node'] != node]
+def _only_there(
+    records: RecordStore, node: str, skip_unreadable: bool
+) -> list[OnlyCopy]:
+    """Return the images whose only replica may be on a node.
+
+    A missing report proves nothing: glance-api accepts uploads while the
+    node's agent is down. Therefore any image of this home site may be on the
+    node, unless another node reports a complete replica.
+
+    :raises RecordCorrupt, RecordTooNew: an image's record can't be read
+    """
+    read = records.list if skip_unreadable else records.listed
+    nodes = membership.nodes_at(
+        site for site in read('site') if not membership.retired(site)
+    )
+    at_risk = []
+    for bits in map(image_bits, read('image')):
+        if not bits.ready or not (bits.locations or bits.files):
+            continue
+        reports = [told.holding for told in of_image(records, bits, nodes)]
+        others = [report for report in reports if report['node'] != node]
+        may_be_there = bits.home == records.site or any(
+            report['node'] == node and report['total'] for report in reports
         )
-        if bits.ready and there and not elsewhere:
-            found.append(OnlyCopy(bits.image, bits.name, bits.size))
-    return sorted(found, key=lambda copy: copy.image)
+        if may_be_there and not is_complete(records, bits, others):
+            at_risk.append(OnlyCopy(bits.image, bits.name, bits.size))
+    return sorted(at_risk, key=lambda copy: copy.image)

@@ -2,7 +2,7 @@
 """Having images brought to sites before somebody asks for them there."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Set
-from typing import Any
+from typing import Any, NamedTuple
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.decisions import Placement
@@ -101,68 +101,76 @@ def find_sites(
 
 
 # -- asking ---------------------------------------------------------------
+class Skipped(NamedTuple):
+    """An image that cannot be requested at a site."""
+
+    image: str
+    site: str
+    reason: str
+
+
 def stage(
     records: RecordWriter,
     images: Iterable[Record],
     sites: Collection[str],
     request: Request,
-) -> int:
-    """Ask for some images at some sites. May be repeated, also to ask for
-    another time.
+) -> list[Skipped]:
+    """Request images at sites. Safe to run again, also to change the time.
 
-    :returns: for how many images something is new
-    :raises ConfigurationInvalid: one may not come to one of the sites, or can
-        not; nothing is asked for then
+    An image that may not be at a site is skipped for that site alone.
+
+    :returns: the skipped pairs of image and site
+    :raises ConfigurationInvalid: every pair was skipped
     """
-    images = list(images)
-    wrong = list(_forbidden(records, map(image_bits, images), sites))
-    if wrong:
-        more = len(wrong) - _NAMED
+    skipped: list[Skipped] = []
+    requested_any = False
+    for bits in map(image_bits, images):
+        refused = list(_forbidden(records, bits, sites))
+        skipped += refused
+        allowed = {*sites} - {each.site for each in refused}
+        if allowed:
+            _ask(records, bits.image, sorted(allowed), request)
+            requested_any = True
+    if skipped and not requested_any:
+        reasons = list(dict.fromkeys(each.reason for each in skipped))
+        more = len(reasons) - _NAMED
         raise errors.ConfigurationInvalid(
-            '; '.join(wrong[:_NAMED])
+            '; '.join(reasons[:_NAMED])
             + (f'; and {more} more' if more > 0 else '')
         )
-    return sum(_ask(records, image.id, sites, request) for image in images)
+    return skipped
 
 
 def _forbidden(
-    records: RecordReader, images: Iterable[ImageBits], sites: Iterable[str]
-) -> Iterator[str]:
-    for bits in images:
+    records: RecordReader, bits: ImageBits, sites: Iterable[str]
+) -> Iterator[Skipped]:
+    placement = Placement(records, bits)
+    for site in sites:
+        decision = placement.at(site)
         if bits.ready and not (bits.locations or bits.files):
-            yield (
-                f'image {bits.image} is in no store that other sites can '
-                f'read: copy it into one (copy-image)'
+            reason = (
+                'is in no store that other sites can read: copy it into one '
+                '(copy-image)'
             )
+        elif not decision.allowed:
+            reason = f'may not be at site {site}: {decision.why}'
+        else:
             continue
-        placement = Placement(records, bits)
-        for site in sites:
-            decision = placement.at(site)
-            if not decision.allowed:
-                yield (
-                    f'image {bits.image} may not be at site {site}: '
-                    f'{decision.why}'
-                )
+        yield Skipped(bits.image, site, f'image {bits.image} {reason}')
 
 
 def _ask(
     records: RecordWriter, image: str, sites: Iterable[str], request: Request
-) -> bool:
-    is_new = False
-
+) -> None:
     def change(present: Record | None) -> dict[str, Any] | None:
-        nonlocal is_new
         before = decisions.requests_in(present)
-        new = {
+        return {
             STAGED.field(site): staged.document(request)
             for site in sites
             if request.replaces(before.get(site))
-        }
-        is_new = bool(new)
-        return new or None
+        } or None
 
     records.update('placement', image, change)
-    return is_new
 
 
 def cancel(

@@ -4,6 +4,7 @@
 from collections.abc import Mapping
 from typing import Any
 
+from glance_geo.core import decisions
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.nodes import Node
 from glance_geo.core.interfaces.records import RecordLog
@@ -29,6 +30,7 @@ def of_records(log: RecordLog) -> dict[str, Any]:
         'leaving': sorted(
             record.id for record in sites if membership.leaving(record)
         ),
+        'zones': decisions.zones(sites),
         'releases': {
             record.id: said['release']
             for record in sites

@@ -3,6 +3,7 @@
 switched off: nothing is lost by that."""
 
 import threading
+import time
 import uuid
 
 import pytest
@@ -290,7 +291,28 @@ def test_an_image_without_data_can_be_uploaded_elsewhere(sites):
         lambda present: {
             'home': 'paris',
             'data': {'status': 'saving', 'bound': False, 'size': None},
+            'updated_at': time.time_ns() // 1000,
         },
     )
     wait(lambda: not is_safe(paris))
-    wait(lambda: 'its upload here is not over' in str(progress(paris).waits))
+    reasons = []
+
+    def abandon_the_upload(reason):
+        reasons.append(reason)
+        paris.records.update('image', IMAGE, lambda present: {'updated_at': 1})
+
+    done = departure.drain(Commands(paris), silent, True, abandon_the_upload)
+    assert 'its upload here is not over' in reasons[0]
+    assert 'saving for over an hour' in done.stuck[IMAGE]
+
+
+def test_a_drain_ends_when_another_command_cancels_it(sites):
+    paris, rennes, nantes = sites
+    for site in (rennes, nantes):
+        site.serving.stop()
+    paris.create(DATA)
+    commands = Commands(paris)
+    with pytest.raises(errors.GeoError, match='the drain was cancelled'):
+        departure.drain(
+            commands, silent, True, lambda _: departure.stay(commands)
+        )

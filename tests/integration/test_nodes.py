@@ -12,6 +12,8 @@ from glance_geo.core.records.resolution import shown
 from glance_geo.operations import nodes
 from glance_geo.replication.sync.membership import nodes_of
 from tests.support import agents, cockroach, engines
+from tests.support.agents import IMAGE
+from tests.support.moving import command
 from tests.support.nodes import RunningNode
 from tests.support.servers import until
 
@@ -172,3 +174,34 @@ def _serves_when_one_is_lost(first, second, rennes):
     assert nodes.remove(second.records, second.agent, first.name, False) == []
     until(lambda: list(states(second)) == [second.name], 60)
     until(lambda: list(nodes_of_paris(rennes)) == [second.name], 60)
+
+
+def test_p8_no_node_of_a_drained_site_grants_a_lease(make, redis):
+    first, second, rennes = make(
+        ('paris', 'a', redis), ('paris', 'b', redis), ('rennes', 'rennes')
+    )
+    manifest = first.create(b'data')
+    until(
+        lambda: rennes.records.get('image', IMAGE) and second.holds(manifest)
+    )
+    until(lambda: len(nodes_of_paris(rennes)) == 2, 60)
+    assert rennes.read(manifest) == b'data'
+    command(first.configure(), 'site', 'drain')
+    with pytest.raises(errors.CopyNeeded):
+        rennes.agent.call('/evict', {'of': IMAGE})
+    # A drain that one node started is cancelled at the other.
+    second.agent.call('/stay', {})
+    assert not first.agent.call('/drained', {})['draining']
+    until(lambda: rennes.status()['leaving'] == [])
+    assert rennes.agent.call('/evict', {'of': IMAGE})['stored']
+
+
+def test_p8_a_node_with_an_unreported_upload_is_not_removed(make, redis):
+    first, second = make(('paris', 'a', redis), ('paris', 'b', redis))
+    until(lambda: states(first).get(second.name) in ('leads', 'runs'))
+    second.kill()
+    second.create(b'data')
+    until(lambda: states(first)[second.name] == 'down', 60)
+    remove = first.configure(), 'node', 'remove', second.name
+    assert IMAGE in command(*remove, ok=False)
+    assert IMAGE in command(*remove, '--force')

@@ -251,6 +251,6 @@ def test_many_images_at_once(sites):
     paris.agent.exchange.written()
     wait(lambda: len(list(paris.records.list('site'))) == len(sites))
     found = staging.find_images(paris.records, 'paris', images)
-    assert staging.stage(paris.records, found, ['rennes'], request(by=1)) == 5
+    assert not staging.stage(paris.records, found, ['rennes'], request(by=1))
     paris.agent.exchange.written()
     wait(lambda: len(rennes.store.copies()) == 5)

@@ -99,6 +99,7 @@ def peer(site, **changes):
 def status(**changes):
     return {
         'site': 'paris',
+        'sites': ['paris'],
         'behind': None,
         'retired': [],
         'unreadable': {},
@@ -232,6 +233,7 @@ def agent(monkeypatch):
             return answers
 
     monkeypatch.setattr(check.local, 'local_agent', lambda conf: Agent())
+    monkeypatch.setattr(check.references, 'unmatched', lambda *_: ())
     return answers
 
 

@@ -18,6 +18,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import staging
 from glance_geo.replication.holding import shares
 from glance_geo.replication.holding.heirs import Heirs
+from glance_geo.replication.sync import membership
 from glance_geo.store.chunks.references import COPY, Reference
 from tests.unit import test_shares_in_every_order as orders
 from tests.unit.test_evictions_in_every_order import IMAGE, MANIFEST
@@ -55,7 +56,10 @@ def test_p8_a_share_that_does_not_fit_any_more_is_not_evicted():
 def test_p8_who_is_about_to_leave_promises_no_share():
     found = world(TWO)
     found.nodes['paris'].store.chunks = set(orders.CHUNKS)
-    found.nodes['rennes'].evictor.leaves = True
+    rennes = found.nodes['rennes'].log
+    own, usual = RecordStore(MemoryEngine(), 'rennes'), rennes.get
+    membership.set_leaving(own, 'rennes', True)
+    rennes.get = lambda kind, id: own.get(kind, id) or usual(kind, id)
     found.nodes['paris'].free()
     assert found.nodes['paris'].store.chunks == orders.CHUNKS
 

@@ -66,7 +66,7 @@ def wanted(log, site):
 def test_an_image_is_wanted_where_it_was_asked_for_until_that_ends():
     log = store()
     create(log)
-    assert ask(log, 'rennes') == 1
+    assert not ask(log, 'rennes')
     found = wanted(log, 'rennes')
     assert found.wanted and found.why.startswith('staged: asked for, and kept')
     assert not wanted(log, 'nantes').wanted
@@ -95,8 +95,11 @@ def test_what_properties_forbid_is_refused_and_stays_forbidden(
     log = store()
     image = create(log, **properties)
     with pytest.raises(errors.ConfigurationInvalid, match=why):
-        ask(log, 'paris', 'rennes')
+        ask(log, 'rennes')
     assert not asked(log)
+    (skipped,) = ask(log, 'paris', 'rennes')
+    assert skipped.site == 'rennes' and why in skipped.reason
+    assert list(asked(log)) == ['paris']
     # Somebody may have asked before that was so.
     log.update(
         'placement',
@@ -112,10 +115,10 @@ def test_who_repeats_a_request_writes_nothing():
     create(log)
     ask(log, 'rennes', 'nantes')
     before = log.vector()
-    assert ask(log, 'rennes') == 0
-    assert ask(log, 'rennes', request=Request(LATER.until + HOUR // 60)) == 0
+    ask(log, 'rennes')
+    ask(log, 'rennes', request=Request(LATER.until + HOUR // 60))
     assert log.vector() == before
-    assert ask(log, 'rennes', request=Request(LATER.until, NOW + HOUR)) == 1
+    ask(log, 'rennes', request=Request(LATER.until, NOW + HOUR))
     assert asked(log) == {
         'rennes': Request(LATER.until, NOW + HOUR),
         'nantes': LATER,

@@ -118,7 +118,10 @@ class Actions:
         return {}
 
     def _drained(self) -> dict[str, Any]:
-        return {'departure': self._departure.status()}
+        return {
+            'departure': self._departure.status(),
+            'draining': self._departure.is_draining,
+        }
 
     def _stay(self) -> dict[str, Any]:
         self._departure.cancel()

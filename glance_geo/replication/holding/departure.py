@@ -94,7 +94,6 @@ class Departure:
         self._store = store
         self._syncs = syncs
         self._nodes = nodes
-        self._evictor = evictor
         self._written = written
         self._released = released
         self._heirs = Heirs(
@@ -111,9 +110,6 @@ class Departure:
 
     def start(self) -> None:
         """Go on with what was begun before a restart."""
-        self._evictor.leaves = membership.leaving(
-            self._log.get('site', self._site)
-        )
         self.worker.start()
 
     # -- what an operator asks for ----------------------------------------
@@ -130,16 +126,22 @@ class Departure:
         if membership.set_leaving(self._log, self._site, True):
             self._written()
         # Whoever asks wants to know how it is now.
-        self._asked += 1
-        self.progress = None
-        self.worker.wake()
+        self._restart()
 
     def cancel(self) -> None:
         """Stay. What was handed on is at both sites."""
         if membership.set_leaving(self._log, self._site, False):
             self._written()
+        self._restart()
+
+    def _restart(self) -> None:
+        """Discard the progress and the cached leases, and check again.
+
+        Another node may have cancelled the drain in the meantime, and other
+        sites may have evicted their replicas then.
+        """
         self._asked += 1
-        self.progress, self._evictor.leaves = None, False
+        self.progress = None
         self._promises.forget()
         self._heirs.forget()
         self.worker.wake()
@@ -169,9 +171,11 @@ class Departure:
     # -- the work ---------------------------------------------------------
     def _run(self) -> float | None:
         record = self._log.get('site', self._site)
-        if not membership.leaving(record) or membership.retired(record):
+        if not membership.leaving(record):
+            self.progress = None  # another node may have cancelled the drain
             return None
-        self._evictor.leaves = True
+        if membership.retired(record):
+            return None
         try:
             pause = self.once()
         except errors.GeoError as error:
@@ -227,6 +231,11 @@ class Departure:
             return _ALL_SECONDS
         return _PAUSE_SECONDS if found.left else max(_PAUSE_SECONDS, took)
 
+    @property
+    def is_draining(self) -> bool:
+        """Whether any node of this site has started a drain."""
+        return membership.leaving(self._log.get('site', self._site))
+
     def status(self) -> dict[str, Any] | None:
         """Return how far it is, for the node's status."""
         found = self.progress
@@ -277,6 +286,10 @@ class Departure:
             record.id for record in sites if membership.leaving(record)
         }
         staying = members - {self._site, *self._heirs.leaving}
+        for sync in self._syncs.values():
+            # A node that does not lead its site may never have called a peer.
+            if sync.reachable is None:
+                sync.ask_soon()
         nodes = membership.nodes_at(
             record for record in sites if record.id in members
         )

@@ -70,7 +70,6 @@ class Evictor:
     :ivar evicted: told the image of each copy
     :ivar kept: image -> why its copy stayed when room was made last
     :ivar spread: images of which this site keeps a share
-    :ivar leaves: whether this site is about to leave: it promises nothing
     """
 
     def __init__(
@@ -92,7 +91,6 @@ class Evictor:
         )
         self.done = Evicted()
         self.kept: dict[str, str] = {}
-        self.leaves = False
         self.spread: set[str] = set()
         self.evicted: Callable[[str], None] = lambda image: None
 
@@ -326,6 +324,14 @@ class Evictor:
             few + ('; '.join(causes) or 'no other site is configured')
         )
 
+    def _is_draining(self) -> bool:
+        """Return True if this site is being drained, and grants no leases.
+
+        The site's record is read for each request, because the drain may have
+        been started at another node.
+        """
+        return membership.leaving(self._log.get('site', self._site))
+
     def promise(self, site: str, image: str, manifest: bytes) -> None:
         """Promise a site to keep an image's copy, durably.
 
@@ -344,7 +350,7 @@ class Evictor:
     ) -> dict[str, Any]:
         """Promise a site to keep this one's share of an image; see
         ``Shares.answer``."""
-        if self.leaves:
+        if self._is_draining():
             raise errors.PeerRefused(f'site {self._site} is about to leave')
         return self.shares.answer(site, asked)
 
@@ -357,7 +363,7 @@ class Evictor:
         :returns: for each in their order: True, or why not; False: it is being
             read to see that it is whole, ask again
         """
-        if self.leaves:
+        if self._is_draining():
             return [f'site {self._site} is about to leave'] * len(copies)
         ends = time.monotonic() + WAIT_SECONDS
         known = [self._names(image, manifest) for image, manifest in copies]

@@ -22,7 +22,7 @@ from glance_geo.core.images.progress import State
 from glance_geo.core.interfaces.chunks import ChunkCounts
 from glance_geo.core.interfaces.records import RecordLog
 from glance_geo.core.placement.chosen import Chosen
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import FILLING, shown
 from glance_geo.replication.holding.promises import Copy
 from glance_geo.replication.holding.shares import spread
 from glance_geo.replication.sync import home
@@ -34,7 +34,9 @@ LOG = logging.getLogger(__name__)
 _FULL_SECONDS = 600.0
 # How many of the nearest sites share what has to go somewhere.
 _NEAREST = 4
-_UPLOADS = ('saving', 'uploading', 'importing')
+# Glance does not notice that the process of an upload or an import has died.
+# It uses the same period to break the lock of an import.
+_ABANDONED_UPLOAD_SECONDS = 3600
 _NOBODY = 'no other site can be reached'
 
 
@@ -205,7 +207,18 @@ class Heirs:
         record = self._log.get('image', bits.image)
         values = {} if record is None else shown(record)
         state = (values.get('data') or {}).get('status')
-        if state in _UPLOADS:
+        if state == 'uploading':
+            raise Stuck(
+                'its data is staged here and has not been imported: import '
+                'the image or delete it'
+            )
+        if state in FILLING:
+            age = time.time() - (values.get('updated_at') or 0) / 1e6
+            if age > _ABANDONED_UPLOAD_SECONDS:
+                raise Stuck(
+                    f'it has been {state} for over an hour: delete the image, '
+                    f'or drain again when its upload has finished'
+                )
             raise Waits(f'its upload here is not over: it is {state}')
         if state != 'queued' or values.get('home') != self._site:
             return

@@ -11,6 +11,7 @@ from glance_geo.replication.peers.client import PeerClient
 from glance_geo.replication.worker import Worker
 
 _GATHER_SECONDS = 0.05
+_RETRY_SECONDS = 2.0
 
 Connect = Callable[[str, Address], PeerClient]
 """Returns a client of a site's agent at an address."""
@@ -47,10 +48,12 @@ class NodeClients:
         """Records came here: let the other nodes of this site know."""
         self.worker.wake()
 
-    def _hint(self) -> None:
+    def _hint(self) -> float | None:
         self.worker.errors.clear()
         for node, peer in self.beside().items():
             self.worker.attempt(f'Hint for node {node}', peer.hint)
+        # A node counts as unreachable until a call to it succeeds.
+        return _RETRY_SECONDS if self.worker.errors else None
 
     def beside(self) -> dict[NodeName, PeerClient]:
         """Return the other nodes of this site that run."""

@@ -9,7 +9,7 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.copies import Copies, have_parts, of_image
 from glance_geo.core.images.bits import holdings, image_bits
-from glance_geo.core.images.holdings import ended
+from glance_geo.core.images.holdings import ended, few_words
 from glance_geo.core.interfaces.records import RecordLog, RecordReader
 from glance_geo.core.records import holding_pages, validation, vectors
 from glance_geo.core.records.record import REVOKED, Context, Record
@@ -94,7 +94,9 @@ def also_holds(lost: Sequence[OnlyCopy]) -> str:
     """Return, for the end of a refusal, what a site alone holds."""
     if not lost:
         return ''
-    named = ', '.join(f'{copy.image} ({copy.name})' for copy in lost[:_NAMED])
+    named = ', '.join(
+        f'{copy.image} ({few_words(str(copy.name))})' for copy in lost[:_NAMED]
+    )
     more = ', …' if len(lost) > _NAMED else ''
     return f'. It alone holds {len(lost)} images: {named}{more}'
 

@@ -1,0 +1,36 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds options that name a site or a zone which does not exist.
+
+These options cannot be checked at startup, because sites join later.
+"""
+
+from collections.abc import Iterator, Mapping
+
+from oslo_config import cfg
+
+from glance_geo.conf import placement_options, transfer_options
+from glance_geo.core.placement import policy
+
+
+def unmatched(conf: cfg.ConfigOpts, zones: Mapping[str, str]) -> Iterator[str]:
+    """Yield one sentence for each name in the options that matches nothing.
+
+    :param zones: site -> zone for all member sites; '' if it has no zone
+    :raises ConfigurationInvalid: an option is malformed
+    """
+    _, rates_by_site = transfer_options.transfer_rates(conf)
+    for site in sorted(rates_by_site.keys() - zones.keys()):
+        yield f'site_transfer_rate names the unknown site {site}'
+    for rule in placement_options.default_placement(conf):
+        for site in policy.parse_list(rule.sets.get('geo_sites')):
+            if site not in zones:
+                yield f'default_placement names the unknown site {site}'
+        for pattern in policy.parse_list(rule.sets.get('geo_zones')):
+            if not any(
+                policy.is_within([pattern], site, zone)
+                for site, zone in zones.items()
+            ):
+                yield (
+                    f'default_placement has geo_zones={pattern}, which '
+                    f'matches no zone or site'
+                )
