@@ -60,6 +60,7 @@ class Site:
 
     node, shares = None, False
     agent = None
+    trash_days = 0
 
     def __init__(self, name, folder, authority, node=None, engine=None):
         self.name = name
@@ -100,7 +101,7 @@ class Site:
             self.store,
             [self.client(peer.name, peer.port) for peer in peers],
             _INTERVALS,
-            HoldingRules(collect_interval=3600, trash_days=0),
+            HoldingRules(collect_interval=3600, trash_days=self.trash_days),
             address=self.address,
             connect=(
                 (lambda site, at: self.client(site, at.port))

@@ -70,6 +70,11 @@ SHARDS = (
     Shard('glance', "Glance's own suites on every backend", ('glance/',)),
     Shard('hostile', 'malicious tenants and sites', ('hostile/',)),
     Shard('integration', 'agents and simulated clouds', ('integration/',)),
+    Shard(
+        'feature-mix',
+        'drain, eviction, trash, backup and adoption in random order',
+        ('integration/test_feature_mix.py',),
+    ),
     Shard('functional', 'labs of real processes', ('functional/',)),
     Shard('storage-faults', 'kills, power cuts and damage', ('faults/',)),
     Shard(

@@ -1,0 +1,440 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Faults between features, tried through HTTP and the real commands."""
+
+import contextlib
+import json
+import uuid
+
+import pytest
+
+from glance_geo.db.engines import open_engine
+from glance_geo.db.records.record_store import RecordStore
+from tests.support import forgery, geo_api
+from tests.support.labs import (
+    Client,
+    Lab,
+    ask_agent,
+    collect,
+    command,
+    figures,
+    wait,
+)
+from tests.support.packs import flip_data
+
+SITES = ('paris', 'rennes', 'nantes')
+_OCTETS = {'Content-Type': 'application/octet-stream'}
+
+
+@pytest.fixture(scope='module')
+def running_lab(tmp_path_factory):
+    made = Lab(tmp_path_factory.mktemp('safety') / 'lab')
+    made.up(SITES, extra=['[geo]', 'geo_scrub_rate = 0'])
+    yield made
+    made.down()
+
+
+@pytest.fixture
+def lab(running_lab):
+    yield running_lab
+    running_lab.heal()
+
+
+@pytest.fixture
+def sites(lab):
+    """An administrator at each site."""
+    return [Client(lab, site, 'root:demo:admin') for site in SITES]
+
+
+def geo(lab, site, *arguments):
+    return command(lab, site, 'glance-geo', *map(str, arguments), check=False)
+
+
+def configure(lab, site, folder, *lines):
+    """Return the arguments that give a command further options."""
+    extra = folder / 'extra.conf'
+    extra.write_text('\n'.join(['[glance_geo]', *lines]))
+    own = lab.folder / site / 'etc' / 'glance-api.conf'
+    return '--config-file', own, '--config-file', extra
+
+
+def stage(user, image):
+    return user.http.put(
+        f'/v2/images/{image}/stage', content=b'data', headers=_OCTETS
+    )
+
+
+def records_of(lab, site):
+    url = f'sqlite:///{lab.folder / site}/metadata.db'
+    return contextlib.closing(open_engine(url))
+
+
+def has_replica(user, image, site):
+    replica = geo_api.replicas(user, image).get(site)
+    return replica is not None and replica['state'] == 'whole'
+
+
+def in_conflict(lab, paris, rennes, image, one, other):
+    wait(lambda: rennes.show(image))
+    lab.isolate('rennes')
+    paris.set(image, **one)
+    rennes.set(image, **other)
+    lab.heal()
+    wait(lambda: 'geo_conflicts' in paris.show(image), 60)
+
+
+# -- data loss ---------------------------------------------------------------
+def backup(lab, folder):
+    done = geo(lab, 'paris', 'backup', 'create', folder, '-f', 'json')
+    assert done.stdout, done.stderr
+    return done.returncode, json.loads(done.stdout)
+
+
+def test_p1_a_backup_is_repaired_and_keeps_what_the_node_lost(
+    lab, sites, rng, tmp_path
+):
+    paris, rennes, _ = sites
+    data = rng.randbytes(1_500_000)
+    image = paris.create(data=data, geo_policy='local')
+    remote = rennes.create(data=b'remote')
+    paris.wait_active(remote)
+    (tmp_path / 'lost+found').mkdir()
+    status, first = backup(lab, tmp_path)
+    assert status == 0 and remote in first['not_covered']
+    assert image not in first['not_covered']
+
+    flip_data(tmp_path / 'packs', data, 700_000)
+    status, second = backup(lab, tmp_path)
+    assert status == 0 and len(second['repaired_packs']) == 1
+
+    for pack in (lab.folder / 'paris' / 'chunks' / 'packs').iterdir():
+        if data[700_000:700_032] in pack.read_bytes():
+            pack.unlink()
+    geo(lab, 'paris', 'store', 'collect')
+    status, third = backup(lab, tmp_path)
+    assert (status, third['damaged_images']) == (1, [image])
+    assert image not in third['not_covered']
+
+    for role in ('glance-api', 'agent'):
+        lab.kill('paris', role)
+    restored = geo(
+        lab, 'paris', 'backup', 'restore', tmp_path, '--no-metadata', '--merge'
+    )
+    for role in ('agent', 'glance-api'):
+        lab.start('paris', role)
+    assert restored.returncode == 0, restored.stderr
+    assert paris.read(image).content == data
+
+
+def trash(lab, sites, image):
+    """Delete an image at paris while the disconnected nantes changes it."""
+    paris, rennes, nantes = sites
+    nantes.wait_active(image)
+    before = figures(lab, 'paris').images
+    lab.isolate('nantes')
+    assert paris.delete(image).status_code == 204
+    wait(lambda: figures(lab, 'paris').images < before)
+    nantes.set(image, note='still in use')
+    lab.heal()
+    for user in sites:
+        wait(lambda at=user: image in at.http.get('/v2/geo/trash').text, 60)
+
+
+def test_p8_a_restored_image_keeps_its_data_at_another_site(lab, sites, rng):
+    paris, rennes, nantes = sites
+    data = rng.randbytes(500_000)
+    image = paris.create(data=data, tags=['red'])
+    nantes.wait_active(image)
+    assert nantes.read(image).content == data
+    wait(lambda: has_replica(rennes, image, 'nantes'), 60)
+    trash(lab, sites, image)
+    restored = geo_api.ask(rennes, f'POST /trash/{image}/restore', {})['id']
+    nantes.wait_active(restored)
+    assert nantes.show(restored)['tags'] == ['red']
+    assert 'geo_conflicts' not in nantes.show(restored)
+
+    with records_of(lab, 'nantes') as engine:
+        expired = {'status': 'deleted', 'deleted': True, 'deleted_at': 1}
+        RecordStore(engine, 'nantes').update(
+            'image', image, lambda present: {'deletion': expired}
+        )
+    for site in SITES:
+        collect(lab, site)
+    for user in sites:
+        user.wait_active(restored)
+        assert user.read(restored).content == data
+
+
+def test_p8_an_image_that_no_site_has_is_not_restored(lab, sites):
+    paris, rennes, _ = sites
+    image = paris.create(data=b'only at paris')
+    rennes.wait_active(image)
+    wait(lambda: has_replica(rennes, image, 'paris'), 60)
+    trash(lab, sites, image)
+    refusal = geo_api.ask(paris, f'POST /trash/{image}/restore', {}, 409)
+    assert 'no site reports a complete replica' in refusal
+
+
+def test_p8_a_download_outlasts_delete_and_collection(lab, sites, rng):
+    paris = sites[0]
+    data = rng.randbytes(50_000_000)
+    image = paris.create(data=data)
+    before = figures(lab, 'paris')
+    with paris.http.stream('GET', f'/v2/images/{image}/file') as answer:
+        pieces = answer.iter_bytes()
+        first = next(pieces)
+        assert paris.delete(image).status_code == 204
+        collect(lab, 'paris')
+        ask_agent(lab, 'paris', '/compact')
+        assert figures(lab, 'paris').images < before.images
+        assert first + b''.join(pieces) == data
+    wait(
+        lambda: (
+            collect(lab, 'paris')
+            and figures(lab, 'paris').stored_bytes
+            <= before.stored_bytes - len(data)
+        )
+    )
+
+
+# -- entrances ---------------------------------------------------------------
+@pytest.mark.parametrize('value', ['NaN', '1e999', '[' * 40 + ']' * 40])
+def test_p4_an_import_that_peers_would_reject_is_refused(sites, value):
+    paris = sites[0]
+    image = paris.create()
+    assert stage(paris, image).status_code == 204
+
+    def start(value):
+        return paris.http.post(
+            f'/v2/images/{image}/import',
+            content=f'{{"method": {{"name": "glance-direct"}}, "x": {value}}}',
+            headers={'Content-Type': 'application/json'},
+        )
+
+    assert start(value).status_code == 400
+    assert start('1').status_code == 202
+    paris.wait_active(image)
+
+
+def test_a_conflict_is_not_resolved_to_a_value_that_glance_rejects(lab, sites):
+    paris, rennes, _ = sites
+    image = paris.create(visibility='public')
+    in_conflict(
+        lab,
+        paris,
+        rennes,
+        image,
+        {'min_ram': 1, 'name': 'a', 'geo_policy': 'local'},
+        {'min_ram': 2, 'name': 'b', 'geo_policy': 'everywhere'},
+    )
+    for field, value in [
+        ('min_ram', -1),
+        ('min_ram', 2**31),
+        ('name', 'x' * 256),
+        ('geo_policy', 'lokal'),
+    ]:
+        body = {'id': image, 'field': field, 'value': value}
+        geo_api.ask(paris, 'POST /conflicts/resolve', body, 409)
+    body = {'id': image, 'field': 'min_ram', 'value': 3}
+    geo_api.ask(paris, 'POST /conflicts/resolve', body)
+    assert paris.listed()[image]['min_ram'] == 3
+
+
+_LOCATION = {
+    'url': 'http://example.org/image',
+    'metadata': '{}',
+    'status': 'active',
+    'removed': False,
+    'order': [0, 0],
+    'site': None,
+}
+# Odd values that the validator accepts from a peer.
+ODD_VALUES = [
+    *((name, None) for name in ('visibility', 'min_ram', 'created_at')),
+    *((name, None) for name in ('updated_at', 'protected', 'owner', 'home')),
+    ('name', '\U0001f600' * 1024),
+    ('disk_format', 'unknown'),
+    ('created_at', -62_135_596_800_000_000),
+    ('data', {}),
+    ('data', {'status': 'deleted'}),
+    ('data', {'status': 'active', 'size': 2**62}),
+    ('prop:id', {'value': None, 'removed': False}),
+    ('prop:geo_zones', {'value': '[', 'removed': False}),
+    ('tag:', []),
+    ('loc:1', {**_LOCATION, 'url': 'geo://geo/malformed'}),
+    ('loc:1', {**_LOCATION, 'url': 'unknown://x'}),
+]
+
+
+@pytest.mark.parametrize(
+    ('field', 'value'), ODD_VALUES, ids=range(len(ODD_VALUES))
+)
+def test_a_stored_image_can_be_listed_shown_and_deleted(
+    lab, sites, field, value
+):
+    paris = sites[0]
+    image = paris.create()
+    with records_of(lab, 'paris') as engine:
+        RecordStore(engine, 'paris').update(
+            'image', image, lambda present: {field: value}
+        )
+    try:
+        paris.listed()
+        assert paris.show(image)
+    finally:
+        assert paris.delete(image).status_code == 204
+
+
+def test_p1_the_agent_completes_an_interrupted_deletion(lab, sites, rng):
+    paris = sites[0]
+    image = paris.create(data=rng.randbytes(1000))
+    with records_of(lab, 'paris') as engine:
+        RecordStore(engine, 'paris').update(
+            'image', image, lambda present: {'deletion': {'status': 'deleted'}}
+        )
+    wait(lambda: image not in paris.listed())
+    assert paris.show(image) is None
+
+
+def test_p9_a_site_reports_and_can_delete_an_invalid_image(lab, sites):
+    """An earlier version of the validator accepted the value."""
+    paris, rennes, _ = sites
+    image = paris.create(visibility='public')
+    wait(lambda: rennes.show(image))
+    with records_of(lab, 'paris') as engine, forgery.without_validation():
+        RecordStore(engine, 'paris').update(
+            'image', image, lambda present: {'min_disk': -1}
+        )
+    wait(lambda: ask_agent(lab, 'paris', '/status')['invalid_records'])
+    assert image in geo(lab, 'paris', 'check').stdout
+    assert image in paris.listed() and image in rennes.listed()
+    assert paris.delete(image).status_code == 204
+    wait(lambda: not rennes.show(image))
+    assert not ask_agent(lab, 'paris', '/status')['invalid_records']
+
+
+def test_p7_zones_apply_to_uploads_imports_and_local_replicas(sites):
+    paris, rennes, _ = sites
+    wait(lambda: len(geo_api.listed(paris, '/sites', 'sites')) == len(SITES))
+    image = paris.create(geo_zones='rennes,nantes')
+    download = {
+        'method': {'name': 'web-download', 'uri': 'http://192.0.2.1/image'}
+    }
+    for answer in (
+        paris.upload(image, b'data'),
+        stage(paris, image),
+        paris.http.post(f'/v2/images/{image}/import', json=download),
+    ):
+        assert answer.status_code == 403, answer.text
+    assert paris.show(image)['status'] == 'queued'
+
+    wait(lambda: rennes.show(image))
+    assert rennes.upload(image, b'data').status_code == 204
+    assert rennes.read(image).content == b'data'
+    rennes.set(image, geo_zones='paris')
+    refused = rennes.read(image)
+    assert refused.status_code == 403 and 'geo_zones' in refused.text
+    wait(lambda: paris.show(image)['geo_zones'] == 'paris')
+    assert paris.read(image).content == b'data'
+
+
+def test_an_id_may_have_capital_letters(sites):
+    paris, rennes, _ = sites
+    image = f'ABCDEF{str(uuid.uuid4())[6:].upper()}'
+    assert paris.create(id=image, data=b'data') == image
+    rennes.wait_active(image)
+    assert rennes.read(image).content == b'data'
+    wait(lambda: has_replica(paris, image, 'rennes'), 60)
+
+
+def test_conflicts_are_bounded_and_outside_the_property_quota(lab, sites):
+    paris, rennes, _ = sites
+    image = paris.create()
+    names = [f'property-{number}' for number in range(127)]
+    one, other = (dict.fromkeys(names, letter * 300) for letter in 'é€')
+    in_conflict(lab, paris, rennes, image, one, other)
+    text = paris.show(image)['geo_conflicts']
+    shown = json.loads(text)
+    assert len(text.encode()) <= 16 * 1024
+    assert shown.pop('geo_omitted') + len(shown) == len(names)
+    paris.set(image, last='fits')
+    too_many = paris.patch(image, {'op': 'add', 'path': '/x', 'value': 'x'})
+    assert too_many.status_code == 413
+
+
+# -- commands ----------------------------------------------------------------
+def test_p7_names_do_not_control_the_terminal(lab, sites):
+    paris, _, nantes = sites
+    name = 'evil\x1b[2J\x9b\r\nforged'
+    image = nantes.create(name, b'data')
+    paris.wait_active(image)
+    for arguments in (
+        ('image', 'list'),
+        ('image', 'list', '-f', 'value'),
+        ('site', 'retire', 'nantes'),
+    ):
+        done = geo(lab, 'paris', *arguments)
+        text = done.stdout + done.stderr
+        assert 'evil' in text and '\nforged' not in text
+        assert not {'\x1b', '\x9b'} & set(text)
+    assert nantes.delete(image).status_code == 204
+
+
+def test_a_batch_skips_and_names_an_image(lab):
+    user = Client(lab, 'paris', 'bob:batch:member')
+    usual = user.create(data=b'usual')
+    local = user.create(data=b'local', geo_policy='local')
+    done = geo(
+        lab,
+        'paris',
+        *(
+            'stage',
+            '--project',
+            user.show(usual)['owner'],
+            '--sites',
+            'rennes',
+        ),
+        *('--wait', '-f', 'json'),
+    )
+    assert done.returncode == 1 and f'Skipped: image {local}' in done.stderr
+    (row,) = json.loads(done.stdout)
+    assert (row['image'], row['state']) == (usual, 'whole')
+
+
+def test_a_drain_ends_at_a_staged_image(lab, sites):
+    nantes = sites[2]
+    image = nantes.create()
+    assert stage(nantes, image).status_code == 204
+    try:
+        done = geo(lab, 'nantes', 'site', 'drain', '-f', 'json')
+    finally:
+        ask_agent(lab, 'nantes', '/stay')
+    assert done.returncode == 1
+    assert 'import the image' in json.loads(done.stdout)['stuck'][image]
+
+
+def test_check_names_options_that_match_nothing(lab, tmp_path):
+    options = configure(
+        lab,
+        'paris',
+        tmp_path,
+        'site_transfer_rate = renes 2M,nantes 2M',
+        'default_placement = geo_policy=sites geo_sites=lyon,rennes',
+        'default_placement = geo_zones=eu-*,paris',
+    )
+    done = geo(lab, 'paris', *options, 'check')
+    assert done.returncode != 0
+    assert done.stdout.count('unknown site') == 2
+    for name in ('site renes', 'site lyon', 'geo_zones=eu-*'):
+        assert name in done.stdout
+
+
+def test_an_audit_that_fails_for_a_peer_exits_with_1(lab):
+    assert geo(lab, 'paris', 'audit').returncode == 0
+    lab.isolate('nantes')
+    done = geo(lab, 'paris', 'audit')
+    assert done.returncode == 1 and 'failed for: nantes' in done.stderr
+
+
+def test_a_misspelt_site_is_not_admitted(lab):
+    done = geo(lab, 'paris', 'site', 'admit', 'renes')
+    assert done.returncode == 1 and 'Did you mean rennes?' in done.stderr

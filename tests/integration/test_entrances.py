@@ -1,0 +1,375 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Every way into a site, against every invariant of its records.
+
+``TABLE`` has one cell for each pair. A cell either generates a test, names the
+existing test that covers it, or says why the pair cannot occur. A generated
+test first lets a valid record in, so that it cannot pass by accident.
+"""
+
+import contextlib
+import dataclasses
+import datetime
+import json
+import uuid
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+import sqlalchemy as sa
+import webob.exc
+from glance.common import exception
+from glance.db.sqlalchemy import models, models_metadef
+
+from glance_geo.core import errors
+from glance_geo.core.records import codec, image_fields
+from glance_geo.core.records.aside import DROPPED
+from glance_geo.core.records.resolution import shown
+from glance_geo.db import api
+from glance_geo.db.moving.copying import RecordSource
+from glance_geo.db.moving.opening import open_source
+from glance_geo.db.records import set_aside
+from glance_geo.operations import (
+    backups,
+    conflicts,
+    metadata,
+    restoring,
+    review,
+)
+from glance_geo.operations.adoption import copying
+from glance_geo.replication.sync.intake import Intake
+from tests.support import agents, bundles, forgery
+from tests.support.callers import ADMIN
+
+authority = agents.authority  # a fixture
+sites = bundles.sites  # a fixture
+_AT = datetime.datetime(2026, 1, 2)
+_REFUSALS = (errors.GeoError, exception.GlanceException, webob.exc.HTTPError)
+
+
+@dataclasses.dataclass(frozen=True)
+class Offer:
+    """An image or a task that is offered to a site.
+
+    :ivar values: columns, as Glance's data API takes them
+    """
+
+    kind: str
+    values: dict
+    id: str = dataclasses.field(default_factory=lambda: str(uuid.uuid4()))
+
+    @property
+    def columns(self):
+        usual = (
+            {'status': 'queued', 'visibility': 'public', 'min_disk': 0}
+            if self.kind == 'image'
+            else {'status': 'pending', 'type': 'import'}
+        )
+        return {'id': self.id, 'owner': 'offering', **usual, **self.values}
+
+    @property
+    def fields(self):
+        if self.kind == 'image':
+            return image_fields.image_changes({}, self.columns)
+        return {'owner': 'offering', 'input': json.dumps(self.values['input'])}
+
+
+@dataclasses.dataclass
+class World:
+    """The site under test, a hostile site, and a directory."""
+
+    site: agents.Site
+    other: agents.Site
+    folder: Path
+
+    @property
+    def data_api(self):
+        return api.DataAPI(self.site.records, api.NoAgent())
+
+    def forge(self, offer):
+        """Store the offer at the other site; return its record."""
+        with forgery.without_validation():
+            return self.other.records.create(
+                offer.kind, offer.id, lambda present: offer.fields
+            )
+
+    def has(self, offer):
+        record = self.site.records.get(offer.kind, offer.id)
+        values = {} if record is None else shown(record)
+        return values.get('owner') == 'offering' and all(
+            values.get(name) == offer.fields[name] for name in offer.values
+        )
+
+
+# -- entrances ---------------------------------------------------------------
+def glance_api(world, offer):
+    create = getattr(world.data_api, f'{offer.kind}_create')
+    create(ADMIN, offer.columns)
+
+
+def conflict_resolution(world, offer):
+    """``/v2/geo`` and ``glance-geo conflicts resolve`` share the operation."""
+    ((field, value),) = offer.values.items()
+    usual = {'owner': 'offering', field: 1 if field == 'min_ram' else 'a'}
+    records = world.site.records
+    created = records.create('image', offer.id, lambda present: usual)
+    world.other.records.absorb(created)
+    for each in (records, world.other.records):
+        concurrent = {field: usual[field] * (2 if each is records else 3)}
+        changed = each.update('image', offer.id, lambda _, c=concurrent: c)
+    records.absorb(changed)
+    conflicts.resolve(
+        records, 'image', offer.id, field, conflicts.Other(value)
+    )
+
+
+def review_restore(world, offer):
+    record, records = world.forge(offer), world.site.records
+    records.set_aside(DROPPED, record.key, 'a test', codec.encode(record))
+    (entry,) = (each for each in records.aside() if each.key == record.key)
+    review.restore(records, entry.id)
+
+
+def sql_database(folder, offer, **more):
+    """Return the URL of a new Glance database that holds the offer."""
+    url = f'sqlite:///{folder}/{uuid.uuid4()}.db'
+    engine = sa.create_engine(url)
+    models.BASE.metadata.create_all(engine)
+    models_metadef.BASE_DICT.metadata.create_all(engine)
+    row = {**offer.columns, 'created_at': _AT, 'updated_at': _AT, **more}
+    with engine.begin() as connection:
+        if offer.kind == 'task':
+            info = {'task_id': offer.id, 'input': row.pop('input')}
+            connection.execute(models.Task.__table__.insert(), row)
+            connection.execute(models.TaskInfo.__table__.insert(), info)
+        else:
+            connection.execute(models.Image.__table__.insert(), row)
+    engine.dispose()
+    return url
+
+
+def adoption(world, offer, **more):
+    url = sql_database(world.folder, offer, **more)
+    with contextlib.closing(open_source(url, world.site.name)) as source:
+        copying.migrate(source, world.site.records)
+
+
+def migration(world, offer):
+    world.forge(offer)
+    metadata.migrate(RecordSource(world.other.records), world.site.records)
+
+
+def metadata_import(world, offer):
+    world.forge(offer)
+    path = str(world.folder / 'export')
+    metadata.export(world.other.records, path)
+    metadata.take_in(world.site.records, path)
+
+
+def backup_restore(world, offer):
+    world.forge(offer)
+    folder = world.folder / 'backup'
+    backups.create(folder, 'other', 'node', world.other.records, None)
+    node = restoring.Node('node', '', '', lambda: world.site.records, None)
+    restoring.restore(folder, restoring.chosen(folder, True, False), node)
+
+
+def bundle_import(world, offer):
+    world.forge(offer)
+    folder = world.folder / offer.id
+    bundles.make(world.other, world.site, folder)
+    bundles.take(world.site, folder, world.other.name, tell=False)
+
+
+def replication(world, offer):
+    intake = Intake(world.site.records, world.other.name)
+    intake.take(codec.encode(world.forge(offer)))
+
+
+def agent_write(world, offer):
+    world.site.records.update(offer.kind, offer.id, lambda _: offer.fields)
+
+
+# -- invariants --------------------------------------------------------------
+def _refuses(kind, field, valid, invalid):
+    def check(world, enter):
+        good, bad = (Offer(kind, {field: each}) for each in (valid, invalid))
+        enter(world, good)
+        assert world.has(good)
+        with contextlib.suppress(*_REFUSALS):
+            enter(world, bad)
+        assert not world.has(bad)
+
+    return check
+
+
+def _never_reuses_an_id(world, enter):
+    good, bad = (Offer('image', {'name': 'new'}) for _ in range(2))
+    world.data_api.image_create(ADMIN, {'id': bad.id, 'status': 'queued'})
+    world.data_api.image_destroy(ADMIN, bad.id)
+    enter(world, good)
+    assert world.has(good)
+    with contextlib.suppress(*_REFUSALS):
+        enter(world, bad)
+    with pytest.raises(exception.ImageNotFound):
+        world.data_api.image_get(ADMIN, bad.id)
+
+
+INVARIANTS = {
+    'valid for peers': _refuses('task', 'input', [1.5], [float('nan')]),
+    'valid for Glance': _refuses('image', 'min_ram', 7, -1),
+    'size limits': _refuses('image', 'name', 'x' * 255, 'x' * 2000),
+    'ids never reused': _never_reuses_an_id,
+    'zones': None,
+    'placement rights': None,
+}
+
+
+# -- the table ---------------------------------------------------------------
+class Covered(NamedTuple):
+    """An existing test checks the cell."""
+
+    file: str
+    test: str
+
+
+class Impossible(NamedTuple):
+    """The entrance cannot break the invariant."""
+
+    reason: str
+
+
+GENERATED = 'generated'
+_RECORDS = (GENERATED,) * 4
+_NO_DATA = Impossible('it stores no image data')
+_OPERATOR = Impossible('only an operator can use it')
+_NO_TASKS = Impossible('tasks have no conflicts')
+_NO_IDS = Impossible('it creates no images')
+_ZONES = Covered(
+    'functional/test_data_safety.py',
+    'test_p7_zones_apply_to_uploads_imports_and_local_replicas',
+)
+# The columns are in the order of ``INVARIANTS``.
+TABLE = {
+    glance_api: (
+        *_RECORDS,
+        _ZONES,
+        Covered(
+            'hostile/test_placement_rights.py',
+            'test_whom_the_rule_refuses_is_told_403_and_nothing_is_written',
+        ),
+    ),
+    conflict_resolution: (
+        *(_NO_TASKS, GENERATED, GENERATED, _NO_IDS),
+        *(_NO_DATA, _OPERATOR),
+    ),
+    review_restore: (*_RECORDS, _NO_DATA, _OPERATOR),
+    adoption: (
+        *_RECORDS,
+        Covered(
+            'integration/test_adoption_safety.py',
+            'test_p7_data_is_not_adopted_outside_its_zones',
+        ),
+        _OPERATOR,
+    ),
+    migration: (*_RECORDS, _NO_DATA, _OPERATOR),
+    metadata_import: (*_RECORDS, _NO_DATA, _OPERATOR),
+    # A restore brings back the node's own replicas, which are not served.
+    backup_restore: (*_RECORDS, _ZONES, _OPERATOR),
+    bundle_import: (
+        *_RECORDS,
+        Covered(
+            'integration/test_entrances.py',
+            'test_p7_a_bundle_brings_no_data_outside_its_zones',
+        ),
+        _OPERATOR,
+    ),
+    replication: (
+        *_RECORDS,
+        Covered(
+            'integration/test_zones.py',
+            'test_p7_bits_come_to_sites_in_their_zones_alone',
+        ),
+        Impossible("the site that took the user's request checked the rights"),
+    ),
+    agent_write: (
+        *_RECORDS,
+        Covered(
+            'integration/test_zones.py',
+            'test_no_other_policy_brings_them_elsewhere',
+        ),
+        Impossible('no user is involved'),
+    ),
+}
+CELLS = [
+    (entrance, invariant, cell)
+    for entrance, row in TABLE.items()
+    for invariant, cell in zip(INVARIANTS, row, strict=True)
+]
+
+
+@pytest.fixture
+def world(sites, tmp_path):
+    return World(*sites, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ('entrance', 'invariant'),
+    [(entrance, name) for entrance, name, cell in CELLS if cell is GENERATED],
+)
+def test_an_entrance_keeps_an_invariant(world, entrance, invariant):
+    INVARIANTS[invariant](world, entrance)
+
+
+def test_the_table_names_tests_that_exist():
+    for *_, cell in CELLS:
+        if isinstance(cell, Covered):
+            source = (Path(__file__).parents[1] / cell.file).read_text()
+            assert f'def {cell.test}(' in source
+
+
+def test_an_id_that_was_deleted_before_the_adoption_stays_taken(world):
+    offer = Offer('image', {'status': 'deleted'})
+    adoption(world, offer, deleted=True, deleted_at=_AT)
+    with pytest.raises(exception.Duplicate):
+        world.data_api.image_create(
+            ADMIN, {'id': offer.id, 'status': 'queued'}
+        )
+    assert not world.data_api.image_get_all(ADMIN, {'deleted': False})
+
+
+def test_a_restore_finishes_and_names_an_invalid_record(world):
+    good, bad = (Offer('image', {'min_ram': each}) for each in (1, -1))
+    world.forge(bad)
+    backup_restore(world, good)
+    assert world.has(good)
+    assert [each.key for each in world.site.records.aside()] == [
+        f'image/{bad.id}'
+    ]
+
+
+def test_p4_a_quarantined_record_holds_the_vector_for_a_limited_time(
+    world, monkeypatch
+):
+    frame = codec.encode(world.forge(Offer('task', {'input': float('nan')})))
+    theirs = world.other.records.vector()
+
+    def counted_as_seen():
+        intake = Intake(world.site.records, world.other.name)
+        intake.take(frame)
+        return intake.seen(theirs, world.site.name)
+
+    assert counted_as_seen() != theirs
+    later = set_aside.wall_ms() + set_aside.HOLD_MS
+    monkeypatch.setattr(set_aside, 'wall_ms', lambda: later)
+    assert counted_as_seen() == theirs
+    assert len(list(world.site.records.aside())) == 1
+
+
+def test_p7_a_bundle_brings_no_data_outside_its_zones(world):
+    site, other, image = world.site, world.other, agents.IMAGE
+    bundles.create(other, image, b'data', geo_policy='everywhere')
+    assert bundles.make(other, site, world.folder / 'bundle').images
+    site.records.absorb(other.records.get('image', image))
+    site.place(geo_zones=other.name)
+    bundles.take(site, world.folder / 'bundle', other.name, tell=False)
+    assert not site.store.copies()
