@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from glance_geo.core.decisions import Placement
     from glance_geo.core.images.bits import ImageBits
     from glance_geo.core.interfaces.chunks import LocalChunks
+    from glance_geo.core.records.record import Record
     from glance_geo.store.chunks.chunkstore import ChunkStore
 
 
@@ -88,6 +89,9 @@ def _known_images(
 ) -> Iterator[tuple[ImageBits, Placement]]:
     """Yield the images whose locations may name an id, with their placement.
 
+    The image with that id is first. Finding the others takes an index query,
+    which a caller avoids by stopping early.
+
     Yields nothing if the site has no records (Glance's SQL without an agent).
     """
     from glance_geo.core.decisions import Placement
@@ -97,7 +101,15 @@ def _known_images(
         known = records(conf)
     except errors.ConfigurationInvalid:
         return
-    for bits in map(image_bits, known.images_of(image)):
+
+    def candidates() -> Iterator[Record]:
+        if record := known.get('image', image):
+            yield record
+        yield from (
+            each for each in known.images_of(image) if each.id != image
+        )
+
+    for bits in map(image_bits, candidates()):
         yield bits, Placement(known, bits, staged=False)
 
 
@@ -121,7 +133,9 @@ def check_read_zone(conf: cfg.ConfigOpts, image: str, manifest: bytes) -> None:
     """
     site = conf[options.GROUP].site_name
     for bits, placement in _known_images(conf, image):
-        if manifest in bits.manifests and not placement.is_in_zones(site):
+        if bits.ready and manifest in bits.manifests:
+            if placement.is_in_zones(site):
+                return
             raise telling.not_readable(image, site, placement.at(site).why)
 
 
@@ -135,6 +149,7 @@ def check_upload_zone(conf: cfg.ConfigOpts, image: str) -> None:
     for bits, placement in _known_images(conf, image):
         if bits.image == image:
             placement.check_upload(conf[options.GROUP].site_name)
+            return
 
 
 def is_local(conf: cfg.ConfigOpts, bits: ImageBits) -> bool:

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from glance_geo.core import errors
+from glance_geo.core.images.bits import image_bits
 from glance_geo.core.records import (
     codec,
     collisions,
@@ -170,12 +171,11 @@ def _target(
     target = f'{record.kind}/{uuid.uuid4()}'
     if record.kind != 'image':
         return target, {}
-    # Its locations were issued under the id that it had.
-    return target, {
-        collisions.MOVED_FROM: record.extra.get(
-            collisions.MOVED_FROM, record.id
-        )
-    }
+    # Nodes keep the data under the id for which the locations were issued.
+    bits = image_bits(record)
+    issued_for = (each.image for each in (*bits.locations, *bits.files))
+    earlier = record.extra.get(collisions.MOVED_FROM, record.id)
+    return target, {collisions.MOVED_FROM: min(issued_for, default=earlier)}
 
 
 def discard(records: RecordStore, id: str) -> Aside:

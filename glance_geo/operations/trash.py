@@ -102,30 +102,58 @@ def restore(
             f'image {image} has no bits in a store of ours'
         )
     fresh = _fresh_id(records, record)
-    fields = _restored_fields(
-        records, record, bits, _choose_home(records, bits, is_local)
-    )
+    origin, bits, home = _choose_source(records, bits, is_local)
+    fields = _restored_fields(records, record, bits, home)
     administrator = RequestContext(is_admin=True, overwrite=False)
     fields |= data_api.placement.follows(administrator, fresh, {}, fields)
     return records.create(
         'image',
         fresh,
         lambda present: fields if present is None else None,
-        {MOVED_FROM: record.extra.get(MOVED_FROM, image)},
+        {MOVED_FROM: origin},
     )
 
 
-def _choose_home(
+def _choose_source(
     records: RecordStore, bits: ImageBits, is_local: IsLocal
-) -> str:
-    """Return a site that has an image's data; this site if it does.
+) -> tuple[str, ImageBits, str]:
+    """Choose the locations to restore, and the home of the new image.
 
+    A record can name only one earlier id, so all chosen locations were issued
+    for the same id.
+
+    :returns: that id, the image with only those locations, and the home site
     :raises ConfigurationInvalid: no site is known to have the data
     """
-    if is_local(bits):
-        return records.site
+    for origin in sorted(
+        {each.image for each in (*bits.locations, *bits.files)}
+    ):
+        chosen = dataclasses.replace(
+            bits,
+            locations=frozenset(
+                each for each in bits.locations if each.image == origin
+            ),
+            files=frozenset(
+                each for each in bits.files if each.image == origin
+            ),
+        )
+        home = records.site if is_local(chosen) else _holder(records, chosen)
+        if home is not None:
+            return origin, chosen, home
+    raise errors.ConfigurationInvalid(
+        f'image {bits.image} can not be restored: no site reports a complete '
+        f'replica of its data. If a disconnected or drained site has one, '
+        f'restore the image there'
+    )
+
+
+def _holder(records: RecordStore, bits: ImageBits) -> str | None:
+    """Return a site that reports an image's data; this site if it does."""
+    # A drained site may have been switched off since its last report.
     sites = [
-        site for site in records.list('site') if not membership.retired(site)
+        site
+        for site in records.list('site')
+        if not membership.retired(site) and not membership.leaving(site)
     ]
     reports = [
         told.holding
@@ -134,13 +162,7 @@ def _choose_home(
     complete = {report['site'] for report in reports if is_whole(report)}
     if complete:
         return min(complete, key=lambda site: (site != records.site, site))
-    if copies.have_parts(records, bits, reports):
-        return records.site
-    raise errors.ConfigurationInvalid(
-        f'image {bits.image} can not be restored: no site reports a complete '
-        f'replica of its data. If a disconnected site has one, try again '
-        f'when that site is back'
-    )
+    return records.site if copies.have_parts(records, bits, reports) else None
 
 
 def _fresh_id(records: RecordStore, record: Record) -> str:

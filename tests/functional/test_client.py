@@ -3,6 +3,7 @@
 
 import pytest
 
+from tests.support import geo_api
 from tests.support.labs import wait
 from tests.support.users import PATIENT, User
 
@@ -63,6 +64,11 @@ def test_what_a_partition_left_is_settled(keystone_lab):
     admin = User(keystone_lab, 'admin')
     paris, nantes = admin.at['paris'], admin.at['nantes']
     renamed, deleted = admin.image('renamed'), admin.image('deleted')
+    # Paris frees its replica when it deletes the image.
+    assert nantes.read(deleted).content == b'data'
+    wait(
+        lambda: geo_api.replicas(paris, deleted)['nantes']['state'] == 'whole'
+    )
     keystone_lab.isolate('nantes')
     paris.set(renamed, name='by paris')
     paris.delete(deleted)
@@ -83,4 +89,4 @@ def test_what_a_partition_left_is_settled(keystone_lab):
     assert nantes.show(renamed)['name'] == 'by paris'
     assert deleted in admin.run('image trash list').stdout
     back = admin.json(f'image trash restore {deleted} {PATIENT}', OS_SCOPE='*')
-    assert nantes.show(back['id'])['status'] == 'active'
+    assert nantes.read(back['id']).content == b'data'

@@ -279,9 +279,11 @@ def test_p4_bits_of_a_deletion_that_met_a_change_are_given_back(
     )
     command(lab, 'rennes', 'glance-geo', 'ipfs', 'collect')
     assert of(lab, 'rennes', image)
+    # Paris has no pin any more, and relies on the report of rennes.
+    wait(lambda: image in command(lab, 'paris', 'glance-geo', 'trash', 'list'))
     fresh = command(
         lab,
-        'rennes',
+        'paris',
         'glance-geo',
         'trash',
         'restore',
@@ -291,6 +293,7 @@ def test_p4_bits_of_a_deletion_that_met_a_change_are_given_back(
         '-c',
         'id',
     ).strip()
+    rennes.wait_active(fresh)
     assert rennes.read(fresh).content == data
     paris.wait_active(fresh)
     assert paris.read(fresh).content == data

@@ -206,12 +206,15 @@ def bits_under_id(
 def with_manifest(
     records: Iterable[Record], manifest: bytes
 ) -> ImageBits | None:
-    """Return the image, among some, that lists a manifest."""
-    for record in records:
-        bits = image_bits(record)
-        if manifest in bits.manifests:
-            return bits
-    return None
+    """Return the image, among some, that lists a manifest.
+
+    An active image is preferred: one that was restored from the trash shares
+    its manifest with the deleted one until the scrubber has run.
+    """
+    listing = [
+        bits for bits in map(image_bits, records) if manifest in bits.manifests
+    ]
+    return max(listing, key=lambda bits: bits.ready, default=None)
 
 
 def holding_id(image: str, node: str) -> str:

@@ -207,7 +207,9 @@ class PinHolder(Holder):
                 self._report(bits.image, each.cid, bits.size or 0)
         if here or not (bits.ready and decision.wanted):
             self.attempts.end(bits.image)
-        if not here:
+        # An image in the trash keeps its pin, and a restore needs the report.
+        is_in_trash = bits.deleted and any(map(self._kept, bits.removed))
+        if not here and not is_in_trash:
             self._telling.end(bits.image)
 
     def _kept(self, each: IPFSLocation) -> set[PinReference]:
