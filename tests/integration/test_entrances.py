@@ -373,3 +373,15 @@ def test_p7_a_bundle_brings_no_data_outside_its_zones(world):
     site.place(geo_zones=other.name)
     bundles.take(site, world.folder / 'bundle', other.name, tell=False)
     assert not site.store.copies()
+
+
+def test_an_image_whose_id_another_region_deleted_is_reported(world):
+    offer = Offer('image', {})
+    deleted = sql_database(world.folder, offer, deleted=True, deleted_at=_AT)
+    with contextlib.closing(open_source(deleted, 'other')) as source:
+        copying.migrate(source, world.other.records)
+    world.site.records.absorb(world.other.records.get('image', offer.id))
+    live = sql_database(world.folder, offer)
+    with contextlib.closing(open_source(live, world.site.name)) as source:
+        (problem,) = copying.migrate(source, world.site.records).problems
+    assert problem.image == offer.id and 'has deleted' in problem.detail

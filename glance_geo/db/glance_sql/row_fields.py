@@ -73,17 +73,16 @@ def image(
     return fields
 
 
-def deleted_image(owner: str | None, now_us: int) -> dict[str, Any]:
+def deleted_image(site: str, owner: str | None, now_us: int) -> dict[str, Any]:
     """Return the fields of a tombstone, which keeps an image's id taken."""
-    columns = {
+    columns: dict[str, Any] = {
         'owner': owner,
         'visibility': 'private',
         'status': 'deleted',
         'deleted': True,
     }
-    return image_fields.image_changes(
-        {}, columns | dict.fromkeys(image_fields.TIMES, now_us)
-    )
+    columns |= dict.fromkeys(image_fields.TIMES, now_us)
+    return {**image_fields.image_changes({}, columns), 'home': site}
 
 
 def task(

@@ -143,7 +143,9 @@ class GlanceSource:
     def _reserve_deleted_ids(self, target: RecordStore) -> None:
         for id, owner in self._source.deleted_images():
             if target.engine.get(f'image/{id}') is None:
-                fields = row_fields.deleted_image(owner, wall_ms() * 1000)
+                fields = row_fields.deleted_image(
+                    target.site, owner, wall_ms() * 1000
+                )
                 target.update('image', id, _if_absent(fields))
 
     def differing(self, target: RecordEntries, step: Step) -> Iterator[str]:

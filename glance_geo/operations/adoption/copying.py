@@ -58,17 +58,11 @@ def migrate(
         source.differing(records, stepping('compare', total, progress))
     )
     refused = dict(source.unreadable)
-    for key in keys:
-        kind, _, image = key.partition('/')
-        record = records.get(kind, image) if kind == 'image' else None
-        if record is None or has_adopted_replica(record, records.site):
-            continue
-        home = shown(record).get('home')
-        if home not in (None, records.site):
-            refused[key] = (
-                f'site {home} has an image with this id and another hash, or '
-                f'without a hash; upload the old copy under a new id'
-            )
+    for record in records.states([k for k in keys if k.startswith('image/')]):
+        if isinstance(record, Record) and (
+            why := _conflict(record, records.site)
+        ):
+            refused[record.key] = why
     return Migrated(
         created,
         [key for key in keys if key not in refused],
@@ -77,6 +71,22 @@ def migrate(
             for key, why in refused.items()
         ],
     )
+
+
+def _conflict(record: Record, site: str) -> str | None:
+    """Return why an existing record keeps a site's image from being adopted;
+    None if the record is that image."""
+    values = shown(record)
+    # A deletion marker has no fields.
+    owner = values.get('home') or (record.creation and record.creation.site)
+    if owner in (None, site) or has_adopted_replica(record, site):
+        return None
+    state = (
+        'has deleted an image with this id, and ids are never reused'
+        if record.is_marker or values.get('deletion')
+        else 'has an image with this id and another hash, or without a hash'
+    )
+    return f'site {owner} {state}; upload the old copy under a new id'
 
 
 def _nonce(record: Record) -> str:
