@@ -141,6 +141,15 @@ def _active(records: RecordReader | None, node: str) -> Iterator[_Replicas]:
             )
 
 
+def _is_readable(path: Path) -> bool:
+    """Return False for a file that a restore could not copy."""
+    try:
+        saved.digest(path)
+    except OSError:
+        return False
+    return True
+
+
 def check(
     folder: Path,
     current: Sequence[SavedFile],
@@ -169,7 +178,7 @@ def check(
                 incomplete.append(need)
         if incomplete:
             for path in sorted(set(folder.iterdir()) - paths):
-                if backups.is_pack(path.name):
+                if backups.is_pack(path.name) and _is_readable(path):
                     inventory.add(path)
         old, damaged = set[Path](), set()
         for need in incomplete:

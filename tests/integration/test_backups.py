@@ -544,3 +544,20 @@ def test_a_lost_pack_is_pruned_once_its_image_is_deleted(paris):
     paris.store.collect()
     done = paris.save()
     assert not done.damaged_images and done.pack_bytes < 1000
+
+
+def test_p1_a_pack_with_a_bad_sector_is_copied_again(paris, monkeypatch):
+    paris.create(IMAGE, data_of(200_000))
+    paris.save()
+    (bad,) = backups.packs_folder(paris.backup).iterdir()
+    inode, digest = bad.stat().st_ino, saved.digest
+
+    def read(path):
+        if path.stat().st_ino == inode:
+            raise OSError(errno.EIO, 'Input/output error')
+        return digest(path)
+
+    monkeypatch.setattr(saved, 'digest', read)
+    done = paris.save()
+    assert (done.repaired_packs, done.not_covered) == ([bad.name], [])
+    assert bad.stat().st_ino != inode

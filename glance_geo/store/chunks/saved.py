@@ -131,9 +131,13 @@ class _Saver:
         name = backups.pack_name(file, size)
         path = self._folder / name
         if name not in self._verified:
-            if not path.exists():
+            try:
+                actual = digest(path)
+            except FileNotFoundError:
                 return None
-            actual = digest(path)
+            except OSError:  # a bad sector: the new copy replaces the file
+                self.repaired.append(name)
+                return None
             if path.stat().st_size != size or actual != self._known.get(
                 name, actual
             ):
