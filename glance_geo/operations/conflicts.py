@@ -5,7 +5,7 @@ import dataclasses
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from glance_geo.core import errors
+from glance_geo.core import decisions, errors
 from glance_geo.core.interfaces.records import RecordReader, RecordWriter
 from glance_geo.core.placement import policy
 from glance_geo.core.records import clock, collisions, fields, image_fields
@@ -114,12 +114,14 @@ def resolve(
     if field == 'id' and image_fields.is_aside(record):
         change = {'accepted': True}  # it stays under its new id
     else:
-        change = _change(record, field, by)
+        change = _change(
+            record, field, by, decisions.zones(records.list('site'))
+        )
     records.update(kind, id, lambda present: change)
 
 
 def _change(
-    record: Record, name: str, by: Choice | Other
+    record: Record, name: str, by: Choice | Other, zones: Mapping[str, str]
 ) -> Mapping[str, Any]:
     found = {
         PROPERTIES.name(field): (field, values)
@@ -132,7 +134,7 @@ def _change(
         )
     field, values = found[name]
     if isinstance(by, Other):
-        return {field: _checked(record, name, field, by.value)}
+        return {field: _checked(record, name, field, by.value, zones)}
     if by.site is None:
         return {field: values[0]['value']}
     written = {
@@ -147,18 +149,21 @@ def _change(
     return {field: written[by.site]}
 
 
-def _checked(record: Record, name: str, field: str, value: Any) -> Any:
+def _checked(
+    record: Record, name: str, field: str, value: Any, zones: Mapping[str, str]
+) -> Any:
     """Return the stored form of a value that an operator has typed.
 
     The value must pass the checks that Glance applies to its own users.
 
     :param name: of the field, as users know it
+    :param zones: site -> zone for all member sites
     :raises ConfigurationInvalid: the field cannot have the value
     """
     why = None
     if PROPERTIES.has(field):
         text = None if value is None else str(value)
-        why = policy.misspelt({name: text} if text else {}, {})
+        why = policy.misspelt({name: text} if text else {}, zones)
         stored = {'value': text, 'removed': text is None}
     else:
         stored = value

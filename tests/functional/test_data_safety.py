@@ -223,14 +223,25 @@ def test_a_conflict_is_not_resolved_to_a_value_that_glance_rejects(lab, sites):
         paris,
         rennes,
         image,
-        {'min_ram': 1, 'name': 'a', 'geo_policy': 'local'},
-        {'min_ram': 2, 'name': 'b', 'geo_policy': 'everywhere'},
+        {
+            'min_ram': 1,
+            'name': 'a',
+            'geo_policy': 'local',
+            'geo_zones': 'paris',
+        },
+        {
+            'min_ram': 2,
+            'name': 'b',
+            'geo_policy': 'everywhere',
+            'geo_zones': 'rennes',
+        },
     )
     for field, value in [
         ('min_ram', -1),
         ('min_ram', 2**31),
         ('name', 'x' * 256),
         ('geo_policy', 'lokal'),
+        ('geo_zones', 'ue-*'),
     ]:
         body = {'id': image, 'field': field, 'value': value}
         geo_api.ask(paris, 'POST /conflicts/resolve', body, 409)
@@ -307,6 +318,15 @@ def test_p9_a_site_reports_and_can_delete_an_invalid_image(lab, sites):
     wait(lambda: ask_agent(lab, 'paris', '/status')['invalid_records'])
     assert image in geo(lab, 'paris', 'check').stdout
     assert image in paris.listed() and image in rennes.listed()
+    ask_agent(lab, 'paris', '/drain')
+    try:
+        wait(
+            lambda: (
+                'reject its record' in str(ask_agent(lab, 'paris', '/drained'))
+            )
+        )
+    finally:
+        ask_agent(lab, 'paris', '/stay')
     assert paris.delete(image).status_code == 204
     wait(lambda: not rennes.show(image))
     assert not ask_agent(lab, 'paris', '/status')['invalid_records']

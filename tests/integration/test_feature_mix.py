@@ -277,7 +277,7 @@ class Cloud:
 
     def backup(self):
         """Back up a node, hide a pack, back up again, and restore."""
-        node = self.rng.choice([n for n in self.nodes if n.store.copies()])
+        node = self.rng.choice([n for n in self.nodes if n.store.pack_files()])
         name = node.agent.node
         folder = self.folder / f'backup-{name.replace("/", "-")}'
 

@@ -66,6 +66,7 @@ _TOGETHER, _AT_ONCE = 500, 8
 _ASKED, _TRIES, _TRY_SECONDS = 4, 10, 0.5
 # How fast it goes is said as of the last minute.
 _RATE_SECONDS = 60.0
+_REJECTED = 'other sites reject its record as invalid: correct or delete it'
 
 
 class Departure:
@@ -256,6 +257,7 @@ class Departure:
             bits = image_bits(record)
             if not bits.deleted and (
                 bits.home == self._site
+                or self._is_rejected(record)
                 or any(its.site == self._site for its in bits.own)
                 or not copies.isdisjoint(
                     itertools.product(bits.names, bits.manifests)
@@ -263,6 +265,15 @@ class Departure:
                 or any(holding['total'] for holding in self._held(bits, own))
             ):
                 yield bits
+
+    def _is_rejected(self, record: Record | None) -> bool:
+        """Return True if peers quarantine a record. Their version vectors
+        pass such a record, although they lack its latest changes."""
+        return (
+            record is not None
+            and not self._log.replicates
+            and bool(validation.invalid_fields(record))
+        )
 
     def _still_left(self, known: HandingOn) -> Iterator[ImageBits]:
         """Yield the images that are left as they are now."""
@@ -315,6 +326,9 @@ class Departure:
 
         def hand_on(bits: ImageBits) -> None:
             if self.worker.stopping:
+                return
+            if self._is_rejected(self._log.get('image', bits.image)):
+                found.stick(bits.image, _REJECTED)
                 return
             held = self._held(bits, nodes)
             try:
