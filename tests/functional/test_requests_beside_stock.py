@@ -780,3 +780,19 @@ def test_requests_are_answered_as_by_a_stock_glance(rng):
 def test_many_requests_are_answered_as_by_a_stock_glance(rng):
     for _ in range(30):
         compare(rng.getrandbits(32), 300)
+
+
+def test_a_member_that_is_not_a_string_is_no_server_error():
+    script, image = Script(0), '00000000-0000-4000-8000-000000000003'
+    members = f'/v2/images/{image}/members'
+    requests = [
+        script.json('POST', '/v2/images', {'id': image}),
+        *(
+            script.json('POST', members, {'member': value})
+            for value in (5, True, ['a'])
+        ),
+        ('GET', members, {}, None),
+    ]
+    *created, listed = answers(Ours, requests)
+    assert [status for status, _ in created] == [201, 200, 200, 400]
+    assert listed == (200, ['1', '5'])

@@ -38,6 +38,16 @@ def _format(member: Row | None) -> Row:
     )
 
 
+def _member_id(value: Any) -> str:
+    """Return a member id as SQL stores it; Glance passes any JSON value on.
+
+    :raises Invalid: the value is a list or an object
+    """
+    if isinstance(value, list | dict):
+        raise exception.Invalid('The member must be a project id.')
+    return str(int(value) if isinstance(value, bool) else value)
+
+
 class MemberCalls(Calls):
     """``image_member_*``."""
 
@@ -72,7 +82,7 @@ class MemberCalls(Calls):
 
     def image_member_create(self, context, values):
         check_4byte(dict(values))
-        image_id, member = values['image_id'], values['member']
+        image_id, member = values['image_id'], _member_id(values['member'])
 
         def change(present: Any) -> dict[str, Any]:
             if present is None:
