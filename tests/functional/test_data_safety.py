@@ -175,7 +175,8 @@ def test_p8_an_image_that_no_site_has_is_not_restored(lab, sites):
 
 
 def test_p8_a_download_outlasts_delete_and_collection(lab, sites, rng):
-    paris = sites[0]
+    # In a project of its own, the image shares no chunks with other tests.
+    paris = Client(lab, 'paris', 'carol:download:member')
     data = rng.randbytes(50_000_000)
     image = paris.create(data=data)
     before = figures(lab, 'paris')
