@@ -10,6 +10,7 @@ from glance.db.sqlalchemy import models
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import shown
 from glance_geo.operations import nodes
+from glance_geo.replication.holding import places
 from glance_geo.replication.sync.membership import nodes_of
 from tests.support import agents, cockroach, engines
 from tests.support.agents import IMAGE
@@ -186,8 +187,12 @@ def test_p8_no_node_of_a_drained_site_grants_a_lease(make, redis):
     )
     until(lambda: len(nodes_of_paris(rennes)) == 2, 60)
     assert rennes.read(manifest) == b'data'
+    # Without this report, the drain would make rennes the image's home.
+    until(
+        lambda: 'rennes' in places.whole_at(first.records).get(IMAGE, ()), 60
+    )
     command(first.configure(), 'site', 'drain')
-    with pytest.raises(errors.CopyNeeded):
+    with pytest.raises(errors.CopyNeeded, match='about to leave'):
         rennes.agent.call('/evict', {'of': IMAGE})
     # A drain that one node started is cancelled at the other.
     second.agent.call('/stay', {})
