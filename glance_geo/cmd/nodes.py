@@ -24,8 +24,8 @@ class NodeList(output.Lister):
 class NodeRemove(output.ShowOne):
     """Strike out a node of this site that will not return.
 
-    What it held counts as lost. Images that it alone had are listed, and are
-    given up with --force only.
+    What it held counts as lost. The command lists the images whose only
+    replica may be on the node, and then refuses unless --force is given.
     """
 
     examples = ('node remove b',)

@@ -24,7 +24,7 @@ They know no command line, option or page: whoever asks shows the answer.
 - ``adoption``: taking over the images of an existing Glance
 - ``ipfs``, ``ipfs_setup``: the node of IPFS, and making one
 - ``backups`` of a node; ``backup_coverage``: which images a backup can
-  restore; ``restoring``: making the node anew from one
+  restore; ``restoring``: restoring a node from a backup
 - ``bundles``: what another site lacks (``lacking``), in a folder that a person
   carries there; ``unbundling``: taking it in, with its ``bundled_bits``;
   ``bundle_files``: what it consists of; ``site_chunks``: a list of what a

@@ -26,7 +26,7 @@ from glance_geo.store.chunks.inventory import Inventory
 
 
 class Need(NamedTuple):
-    """What a backup has to do for one manifest of one image.
+    """The backup requirements of one manifest of one image.
 
     :ivar is_active: users can download the image
     :ivar is_expected: the node should have a complete replica
@@ -59,7 +59,8 @@ class Coverage:
 def needs(
     records: RecordReader | None, store: ChunkStore, node: str
 ) -> list[Need]:
-    """Return the needs of all active images and of all other references.
+    """Return the backup requirements of all active images, and of any other
+    data that the store references.
 
     :param records: None if the site's metadata cannot be read from here
     """
@@ -104,7 +105,7 @@ def needs(
 
 
 class _Replicas(NamedTuple):
-    """What the nodes report about one manifest of an active image."""
+    """The reported replicas of one manifest of an active image."""
 
     bits: ImageBits
     manifest: bytes

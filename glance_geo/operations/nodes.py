@@ -58,7 +58,7 @@ def remove(
     lost = _only_there(records, node, force)
     if lost and not force:
         raise errors.PeerRefused(
-            f'node {node} may have what no other node has'
+            f'node {node} may have the only replica of some images'
             f'{retirement.also_holds(lost)}. Start it until other nodes have '
             f'them, or give them up with --force'
         )

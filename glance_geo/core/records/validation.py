@@ -3,8 +3,8 @@
 
 Every record passes it before it is stored. ``record`` checks a complete record
 from a peer, a bundle, a file or another database. ``write`` applies the same
-field rules to a local write, so that a site never stores a record that its
-peers would reject. Fields of newer releases are accepted unchanged.
+rules for names and values to a local write. Only ``record`` also checks which
+site wrote a field. Fields of newer releases are accepted unchanged.
 """
 
 import re

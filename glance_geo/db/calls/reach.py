@@ -91,9 +91,11 @@ def _readers(values: Mapping[str, Any], site: str, members: set[str]) -> bool:
 def removes_last(
     record: Record, changes: Mapping[str, Any], site: str
 ) -> bool:
-    """Return True if changes leave an active image without any location, and
-    the data still exists: in a shared store, which frees data later. Reverting
-    an import does not count."""
+    """Return True if changes remove the last location of an active image.
+
+    Only locations that all sites can use count, because Glance has already
+    deleted the data of a site-local one. Reverting an import does not count.
+    """
     before = shown(record)
     after = {**before, **changes}
     return (

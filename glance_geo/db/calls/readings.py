@@ -28,6 +28,7 @@ class Reading:
     def __init__(self, image_id: str):
         self.image_id = image_id
         self.tags: set[str] | None = None
+        # The last save has deleted the image; see ``image_update``.
         self.is_destroyed = False
         self.forget()
 

@@ -66,7 +66,9 @@ _TOGETHER, _AT_ONCE = 500, 8
 _ASKED, _TRIES, _TRY_SECONDS = 4, 10, 0.5
 # How fast it goes is said as of the last minute.
 _RATE_SECONDS = 60.0
-_REJECTED = 'other sites reject its record as invalid: correct or delete it'
+_REJECTED = (
+    'other sites reject its record as invalid: correct or delete the image'
+)
 
 
 class Departure:

@@ -50,7 +50,7 @@ class Collected:
 
 @dataclasses.dataclass
 class _Start:
-    """What a collection read in the one step that begins it.
+    """The state that a garbage collection reads in its first transaction.
 
     :ivar downloads: manifests that have no reference, and are being read
     """
@@ -186,7 +186,10 @@ def _begin(store: OpenStore) -> _Start:
             store.index.more_garbage(connection)
         return _Start(
             refs,
-            [Kept(name, '', domain, True, None) for name, domain in downloads],
+            [
+                Kept(name, image='', domain=domain, is_copy=True, entry=None)
+                for name, domain in downloads
+            ],
             before,
             garbage,
             unlocked_packs(store),
