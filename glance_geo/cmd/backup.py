@@ -23,7 +23,7 @@ class _OnFolder(output.ShowOne):
         parser = super().get_parser(prog_name)
         parser.add_argument('folder', metavar='FOLDER', type=Path)
         parser.add_argument(
-            '--bits',
+            '--data',
             choices=('packs', 'none'),
             default='packs',
             help=self.bits_help,
@@ -43,9 +43,9 @@ class _OnFolder(output.ShowOne):
         registration.register(conf)
         options.check_site(conf)
         if parsed_args.no_metadata:
-            if parsed_args.bits == 'none':
+            if parsed_args.data == 'none':
                 raise errors.ConfigurationInvalid(
-                    '--no-metadata --bits none leaves nothing to do'
+                    '--no-metadata --data none leaves nothing to do'
                 )
         elif conf[options.GROUP].metadata_backend == options.SQL:
             raise errors.ConfigurationInvalid(
@@ -78,11 +78,11 @@ class BackupCreate(_OnFolder):
 
     def take_action(self, parsed_args):
         conf = self._conf(parsed_args)
-        with_packs = parsed_args.bits == 'packs'
+        with_packs = parsed_args.data == 'packs'
         if with_packs and store_options.geo_store(conf) is None:
             raise errors.ConfigurationInvalid(
                 'enabled_backends names no store of type geo, whose packs '
-                'could be saved: --bits none saves metadata alone'
+                'could be saved: --data none saves metadata alone'
             )
         store = stores.chunk_store(conf) if with_packs else None
         try:
@@ -193,7 +193,7 @@ class BackupRestore(_OnFolder):
         conf = self._conf(parsed_args)
         folder = parsed_args.folder
         backup = restoring.chosen(
-            folder, not parsed_args.no_metadata, parsed_args.bits == 'packs'
+            folder, not parsed_args.no_metadata, parsed_args.data == 'packs'
         )
         if not parsed_args.dry_run:
             local.refuse_running_agent(conf)
@@ -221,7 +221,7 @@ class BackupRestore(_OnFolder):
             self.exit_code = 1
             self.say(
                 f'{len(done.rejected)} invalid records were not restored '
-                f'({output.named(done.rejected)}): see "glance-geo review '
+                f'({output.named(done.rejected)}): see "glance-geo quarantine '
                 f'list". Everything else was restored.'
             )
         if done.waits:

@@ -30,7 +30,7 @@ class BundleCreate(_OnFolder):
 
     Records, and the chunks of the images that placement wants there, without
     those that it has: by what it told last, or by the list that "bundle
-    holdings" wrote there. The folder is signed by this site, and holds images
+    inventory" wrote there. The folder is signed by this site, and holds images
     of all projects: keep it private. Repeated on the same folder, it goes on
     where it was cut off, or brings it up to date.
     """
@@ -57,10 +57,10 @@ class BundleCreate(_OnFolder):
             'want: its id, or its name where one image has it (repeatable)',
         )
         parser.add_argument(
-            '--holdings',
+            '--inventory',
             type=Path,
             metavar='FILE',
-            help='what the site has, as "bundle holdings" wrote it there',
+            help='what the site has, as "bundle inventory" wrote it there',
         )
         parser.add_argument(
             '--fetch',
@@ -90,8 +90,8 @@ class BundleCreate(_OnFolder):
     def _make(self, conf, maker, parsed_args):
         """Make the bundle, or say how large it would be."""
         site, listed = parsed_args.site, None
-        if parsed_args.holdings is not None:
-            listed = site_chunks.read(parsed_args.holdings, site)
+        if parsed_args.inventory is not None:
+            listed = site_chunks.read(parsed_args.inventory, site)
         others = [
             images.find(
                 metadata.records(conf), wanted, conf[options.GROUP].site_name
@@ -203,13 +203,13 @@ def _trouble(done):
 
 
 class BundleHoldings(output.ShowOne):
-    """Write what this site has to a file, for "bundle create --holdings".
+    """Write what this site has to a file, for "bundle create --inventory".
 
     For a site of which others have not heard for long: the bundle that they
     make has exactly what it lacks then.
     """
 
-    examples = ('bundle holdings /media/usb/rennes.has',)
+    examples = ('bundle inventory /media/usb/rennes.has',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)

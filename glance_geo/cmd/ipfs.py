@@ -150,7 +150,7 @@ class IPFSCollect(output.Lister):
     What no image refers to any more is unpinned before, if the agent runs.
     """
 
-    examples = ('ipfs collect',)
+    examples = ('ipfs gc',)
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()

@@ -45,7 +45,7 @@ class ReviewList(output.Lister):
     it is here, and no other site has given a readable one yet.
     """
 
-    examples = ('review list',)
+    examples = ('quarantine list',)
 
     def take_action(self, parsed_args):
         records = metadata.records(self.app.configuration())
@@ -69,7 +69,7 @@ class _OnOne(output.Command):
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
-            'id', metavar='ID', help='as "review list" shows it'
+            'id', metavar='ID', help='as "quarantine list" shows it'
         )
         return parser
 
@@ -77,7 +77,7 @@ class _OnOne(output.Command):
 class ReviewShow(_OnOne, output.ShowOne):
     """Show something that was set aside, with the record's values."""
 
-    examples = ('review show $ID',)
+    examples = ('quarantine show $ID',)
 
     def take_action(self, parsed_args):
         its = review.details(
@@ -107,7 +107,7 @@ def _bytes(its):
 class ReviewRestore(_OnOne, output.ShowOne):
     """Write a record that was set aside anew, for every site."""
 
-    examples = ('review restore $ID',)
+    examples = ('quarantine restore $ID',)
 
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
@@ -122,7 +122,7 @@ class ReviewDiscard(_OnOne, output.ShowOne):
     removed here, and comes back if another site has it.
     """
 
-    examples = ('review discard $ID',)
+    examples = ('quarantine discard $ID',)
 
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
@@ -189,7 +189,7 @@ def _notes(records, found):
         )
     if records.unreadable:
         yield (
-            f'{len(records.unreadable)} records can not be read: see "review '
+            f'{len(records.unreadable)} records can not be read: see "quarantine '
             f'list".'
         )
 
@@ -198,13 +198,13 @@ class ReviewWrittenBy(_WrittenBySite):
     """List what a site wrote that is there still.
 
     For a site that was hostile, or whose keys somebody had. "Once dropped"
-    says what "review drop" makes of each value: "deleted", the whole record,
+    says what "site revert" makes of each value: "deleted", the whole record,
     which that site alone wrote; "removed"; "replaced", by another site's value
     or one that does no harm; "stays". What was written over since, or was
     deleted and is forgotten, is not found.
     """
 
-    examples = ('review written-by lyon --since 2026-12-17T08:30',)
+    examples = ('site writes lyon --since 2026-12-17T08:30',)
 
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
@@ -227,12 +227,12 @@ def _keys(parsed_args):
 class ReviewDrop(_WrittenBySite):
     """Take what a site wrote out of the records, at every site.
 
-    Values of other sites stay. It can't be undone; "review written-by" or
+    Values of other sites stay. It can't be undone; "site writes" or
     --dry-run show before what goes. May be repeated: what a site had that was
     cut off meanwhile comes later.
     """
 
-    examples = ('review drop lyon --since 2026-12-17T08:30 --all --dry-run',)
+    examples = ('site revert lyon --since 2026-12-17T08:30 --all --dry-run',)
     shows_elapsed = False
 
     def get_parser(self, prog_name):
@@ -248,8 +248,7 @@ class ReviewDrop(_WrittenBySite):
             '--record',
             action='append',
             metavar='RECORD',
-            help='from this record, as "review written-by" '
-            'names it (repeatable)',
+            help='from this record, as "site writes" names it (repeatable)',
         )
         which.add_argument(
             '--all', action='store_true', help='from all records'

@@ -180,7 +180,7 @@ class Stage(_OnImages):
     """
 
     examples = (
-        "stage --image ubuntu-26.04 --sites 'edge-*,paris' --by 06:00",
+        "prefetch --image ubuntu-26.04 --sites 'edge-*,paris' --by 06:00",
     )
 
     def get_parser(self, prog_name):
@@ -241,8 +241,8 @@ class Stage(_OnImages):
 class ImagePull(Stage):
     """Bring images to this site now, and keep them for some days.
 
-    This is "stage" for this site: "stage list" shows how far they are, and
-    "stage cancel" takes it back.
+    This is "prefetch" for this site: "prefetch list" shows how far they are, and
+    "prefetch cancel" takes it back.
     """
 
     examples = ('image pull debian-13 --wait',)
@@ -270,7 +270,7 @@ class StageList(_OnImages):
     Held is as "image show" has it.
     """
 
-    examples = ('stage list --sites paris',)
+    examples = ('prefetch list --sites paris',)
 
     def take_action(self, parsed_args):
         self._open()
@@ -279,12 +279,12 @@ class StageList(_OnImages):
 
 
 class StageCancel(_OnImages):
-    """Take back what was asked for with "stage".
+    """Take back what was asked for with "prefetch".
 
     What is under way ends. What is there stays until its room is needed.
     """
 
-    examples = ('stage cancel --image ubuntu-26.04',)
+    examples = ('prefetch cancel --image ubuntu-26.04',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)

@@ -16,7 +16,7 @@ _FINDINGS = ('Kind', 'What', 'Problem', 'State')
 _UNKNOWN = (
     '{} images are here that metadata does not list, or whose records can not '
     'be read. They stay until their records come, or "glance-geo store '
-    'collect" learns that they are deleted.'
+    'gc" learns that they are deleted.'
 )
 
 
@@ -38,7 +38,7 @@ class StoreCollect(output.ShowOne):
     stay that should make room.
     """
 
-    examples = ('store collect', 'store collect --compact')
+    examples = ('store gc', 'store gc --compact')
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)

@@ -114,7 +114,7 @@ def _metadata(status: Mapping[str, Any]) -> Iterator[Finding]:
         yield Finding(
             Level.CRITICAL,
             f'{len(status["unreadable"])} records '
-            f'can not be read ("glance-geo review list")',
+            f'can not be read ("glance-geo quarantine list")',
         )
     if invalid := status.get('invalid_records'):
         key, why = next(iter(invalid.items()))
@@ -127,7 +127,7 @@ def _metadata(status: Mapping[str, Any]) -> Iterator[Finding]:
         yield Finding(
             Level.WARNING,
             f'{len(status["set_aside"])} records '
-            f'were set aside ("glance-geo review list")',
+            f'were set aside ("glance-geo quarantine list")',
         )
 
 
@@ -249,7 +249,7 @@ def _bits(status: Mapping[str, Any]) -> Iterator[Finding]:
         yield Finding(
             Level.WARNING,
             f'{status["late"]} images will be here later than was asked for '
-            f'("glance-geo stage list")',
+            f'("glance-geo prefetch list")',
         )
     if status['not_freed']:
         yield Finding(

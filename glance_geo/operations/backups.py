@@ -250,7 +250,7 @@ def _with_metadata(
         raise errors.MigrationIncomplete(
             f'{error}. No backup was made, and one that was in {folder} '
             f'stays: "glance-geo audit" brings such records from other sites, '
-            f'"glance-geo review list" shows the rest'
+            f'"glance-geo quarantine list" shows the rest'
         ) from error
     return dataclasses.replace(
         backup,

@@ -60,7 +60,7 @@ def find(records: RecordStore, id: str) -> Aside:
         if one.id == id:
             return one
     raise errors.ReviewMissing(
-        f'nothing is kept for review under {id}: "glance-geo review list" '
+        f'nothing is kept for review under {id}: "glance-geo quarantine list" '
         f'shows what is'
     )
 

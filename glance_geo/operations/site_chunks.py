@@ -113,7 +113,7 @@ def read(path: Path, site: str) -> SiteChunks:
         or not fields.is_name(head.get('site'))
     ):
         raise errors.BundleInvalid(
-            f'{path} is no file of "glance-geo bundle holdings" of this '
+            f'{path} is no file of "glance-geo bundle inventory" of this '
             f'release'
         )
     if head['site'] != site:

@@ -3,7 +3,7 @@ upgrade:
   - |
     ``glance-geo site admit`` needs ``--new`` for a site that no other site
     knows. ``glance-geo audit`` exits with status 1 if the audit of any site
-    failed. ``glance-geo stage`` skips the images that it cannot request, names
+    failed. ``glance-geo prefetch`` skips the images that it cannot request, names
     them, and exits with status 1.
   - |
     ``glance-geo backup create`` reads and verifies the whole backup in each

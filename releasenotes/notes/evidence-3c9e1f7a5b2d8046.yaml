@@ -1,7 +1,7 @@
 ---
 features:
   - |
-    ``glance-geo review list``, ``show``, ``restore`` and ``discard``: records
+    ``glance-geo quarantine list``, ``show``, ``restore`` and ``discard``: records
     that peers sent and that can't be meant, that were damaged here, or that an
     audit removed. ``glance-geo status`` names them, and the records that can't
     be read.

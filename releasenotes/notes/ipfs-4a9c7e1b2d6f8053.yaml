@@ -9,7 +9,7 @@ features:
     (``[geo] geo_ipfs_api``, ``geo_ipfs_publish``, ``geo_ipfs_prefer``).
   - |
     ``glance-geo ipfs init`` makes a Kubo for a private network of the
-    operator's sites; ``ipfs show`` and ``ipfs collect`` look after it.
+    operator's sites; ``ipfs show`` and ``ipfs gc`` look after it.
   - |
     An agent works at a node that has no geo store.
 upgrade:

@@ -26,7 +26,7 @@ fixes:
     A site that wants what no site has, or can give, asks less and less often,
     and again at once when there is news.
   - |
-    ``glance-geo store collect`` exits with 1 when something is in its way, and
+    ``glance-geo store gc`` exits with 1 when something is in its way, and
     names the image.
   - |
     On a full disk metadata can still be deleted: what adds to it is refused

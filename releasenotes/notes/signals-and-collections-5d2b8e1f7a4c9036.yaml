@@ -4,7 +4,7 @@ fixes:
     An agent that was told to end in the moment in which it had started could
     hang, and systemd had to kill it.
   - |
-    ``glance-geo store collect`` failed while the agent collected or compacted
+    ``glance-geo store gc`` failed while the agent collected or compacted
     by itself. It waits for that, up to a minute, and a slow compaction makes
     way for it.
   - |
@@ -12,7 +12,7 @@ fixes:
     forgotten was lost at every site.
   - |
     With ``metadata_backend = sql``, commands that change or list deleted
-    images (``trash list``, ``review drop``) did so in tables that nobody
+    images (``trash list``, ``site revert``) did so in tables that nobody
     reads. They say now that Glance's own database has them.
 other:
   - |

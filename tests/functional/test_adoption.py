@@ -167,7 +167,7 @@ def test_p1_a_stock_glance_is_adopted_though_the_command_is_killed(lab, rng):
     )
     assert adopt(lab, '--delete-old') == (0, dict.fromkeys(_BAD, 'deleted'))
     assert not list(files.iterdir())
-    command(lab, 'paris', 'glance-geo', 'store', 'collect')
+    command(lab, 'paris', 'glance-geo', 'store', 'gc')
     assert paris.read(ids['deactivated']).status_code == 403
     assert serves(Client(lab, 'paris', _ADMIN), data)
     wait(lambda: serves(Client(lab, 'rennes', _ADMIN), data), 120)

@@ -38,8 +38,8 @@ def test_p5_a_cut_site_boots_what_was_carried_there(lab, tmp_path, rng):
     assert paris.delete(gone).status_code == 204
     usb, has = str(tmp_path / 'usb'), str(tmp_path / 'has.geo')
 
-    assert bundle(lab, 'rennes', 'holdings', has)['images'] == 1
-    wanted = ('--for', 'rennes', '--holdings', has, usb)
+    assert bundle(lab, 'rennes', 'inventory', has)['images'] == 1
+    wanted = ('--for', 'rennes', '--inventory', has, usb)
     planned = bundle(lab, 'paris', 'create', '--dry-run', *wanted)
     made = bundle(lab, 'paris', 'create', *wanted)
     assert planned['images'] == made['images'] == 3

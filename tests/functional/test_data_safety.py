@@ -109,7 +109,7 @@ def test_p1_a_backup_is_repaired_and_keeps_what_the_node_lost(
     for pack in (lab.folder / 'paris' / 'chunks' / 'packs').iterdir():
         if data[700_000:700_032] in pack.read_bytes():
             pack.unlink()
-    geo(lab, 'paris', 'store', 'collect')
+    geo(lab, 'paris', 'store', 'gc')
     status, third = backup(lab, tmp_path)
     assert (status, third['damaged_images']) == (1, [image])
     assert image not in third['not_covered']
@@ -408,7 +408,7 @@ def test_a_batch_skips_and_names_an_image(lab):
         lab,
         'paris',
         *(
-            'stage',
+            'prefetch',
             '--project',
             user.show(usual)['owner'],
             '--sites',

@@ -27,7 +27,7 @@ def test_a_site_with_only_an_ipfs_store(tmp_path):
             == hashlib.md5(data).digest()
         )
         wait(lambda: held(made, 'lyon', image)['metz'] == 'whole')
-        for words in (['store', 'collect'], ['status'], ['image', 'list']):
+        for words in (['store', 'gc'], ['status'], ['image', 'list']):
             command(made, 'lyon', 'glance-geo', *words)
         shown = command(
             made, 'lyon', 'glance-geo', 'store', 'show', check=False

@@ -203,7 +203,7 @@ def test_a_node_that_is_down_is_one_clear_error(lab, paris, rennes, mended):
     lab.start('paris', 'ipfs')
     wait(
         lambda: (
-            command(lab, 'paris', 'glance-geo', 'ipfs', 'collect'),
+            command(lab, 'paris', 'glance-geo', 'ipfs', 'gc'),
             not of(lab, 'paris', image),
         )[1]
     )
@@ -251,13 +251,13 @@ def test_p8_two_images_of_one_cid(lab, paris):
     assert len(rows) == 2 and len({row['cid'] for row in rows}) == 1
     assert paris.delete(first).status_code == 204
     wait(lambda: not of(lab, 'paris', first))
-    command(lab, 'paris', 'glance-geo', 'ipfs', 'collect')
+    command(lab, 'paris', 'glance-geo', 'ipfs', 'gc')
     assert paris.read(second).content == data
     assert all(row['pinned'] for row in of(lab, 'paris', second))
     assert paris.delete(second).status_code == 204
     wait(lambda: not of(lab, 'paris', second))
     freed = json.loads(
-        command(lab, 'paris', 'glance-geo', 'ipfs', 'collect', '-f', 'json')
+        command(lab, 'paris', 'glance-geo', 'ipfs', 'gc', '-f', 'json')
     )
     assert freed[0]['bytes_freed'] > 2_900_000
 
@@ -277,7 +277,7 @@ def test_p4_bits_of_a_deletion_that_met_a_change_are_given_back(
     wait(
         lambda: image in command(lab, 'rennes', 'glance-geo', 'trash', 'list')
     )
-    command(lab, 'rennes', 'glance-geo', 'ipfs', 'collect')
+    command(lab, 'rennes', 'glance-geo', 'ipfs', 'gc')
     assert of(lab, 'rennes', image)
     # Paris has no pin any more, and relies on the report of rennes.
     wait(lambda: image in command(lab, 'paris', 'glance-geo', 'trash', 'list'))

@@ -89,7 +89,7 @@ def test_p4_what_others_need_is_not_removed_by_what_one_site_sees(
     ]
     answer = root.patch(image, {'op': 'remove', 'path': f'/locations/{place}'})
     assert answer.status_code == 409, answer.text
-    command(lab, 'paris', 'glance-geo', 'store', 'collect')
+    command(lab, 'paris', 'glance-geo', 'store', 'gc')
     assert rennes.read(image).content == data
     # What is the site's own goes, and then the last one as with any store.
     assert root.http.delete(f'/v2/stores/file/{image}').status_code == 204

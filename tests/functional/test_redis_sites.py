@@ -97,7 +97,7 @@ def test_p4_a_deletion_that_met_a_change_can_be_taken_back(lab, sites):
     assert [(row['id'], row['name']) for row in rows] == [
         (image, 'still in use')
     ]
-    command(lab, 'rennes', 'glance-geo', 'store', 'collect')
+    command(lab, 'rennes', 'glance-geo', 'store', 'gc')
     fresh = command(
         lab,
         'rennes',

@@ -412,10 +412,12 @@ def test_local_bits_stay_and_the_refusal_names_the_site(sites):
 
 
 def test_p9_as_many_sites_hold_an_image_as_it_asks_for(lab, sites):
-    answer = sites[0].create(status=400, geo_policy='copies', geo_copies='two')
-    assert 'geo_copies=two is no number' in answer.text
+    answer = sites[0].create(
+        status=400, geo_policy='replicas', geo_replicas='two'
+    )
+    assert 'geo_replicas=two is no number' in answer.text
     image = sites[0].create(
-        data=data_of(600_000, 31), geo_policy='copies', geo_copies='2'
+        data=data_of(600_000, 31), geo_policy='replicas', geo_replicas='2'
     )
 
     def places():
@@ -430,7 +432,7 @@ def test_p9_as_many_sites_hold_an_image_as_it_asks_for(lab, sites):
     wait(lambda: [row['held'] for row in places()].count('whole') == 2, 60)
     chosen = {row['site'] for row in places() if row['placement'] == 'wanted'}
     assert len(chosen) == 2 and 'paris' in chosen
-    assert all('geo_copies=2: the far' in row['why'] for row in places())
+    assert all('geo_replicas=2: the far' in row['why'] for row in places())
 
 
 def test_image_show_says_who_holds_what_and_why(lab, sites):
@@ -506,9 +508,7 @@ def test_deleting_frees_the_bits_at_every_site(lab, sites, store):
         )
     if store == 'swarm':
         freed = json.loads(
-            command(
-                lab, 'rennes', 'glance-geo', 'ipfs', 'collect', '-f', 'json'
-            )
+            command(lab, 'rennes', 'glance-geo', 'ipfs', 'gc', '-f', 'json')
         )
         assert freed[0]['bytes_freed'] > 2_900_000
 

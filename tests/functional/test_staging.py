@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``glance-geo stage`` brings images to real sites before somebody asks for
+"""``glance-geo prefetch`` brings images to real sites before somebody asks for
 them there, also to one that was cut off when the operator asked."""
 
 import json
@@ -16,7 +16,7 @@ def test_p9_a_site_that_was_cut_off_gets_what_was_staged(lab, sites):
 
     def run(*arguments, check=True):
         done = command(
-            lab, 'paris', 'glance-geo', 'stage', *arguments, check=check
+            lab, 'paris', 'glance-geo', 'prefetch', *arguments, check=check
         )
         return done if not check else json.loads(done)
 

@@ -173,7 +173,7 @@ def test_bits_that_were_deleted_from_geo_are_freed(lab, paris, admin, rng):
     assert admin.http.delete(f'/v2/stores/geo/{image}').status_code == 204
 
     def freed():
-        command(lab, 'paris', 'glance-geo', 'store', 'collect', '--compact')
+        command(lab, 'paris', 'glance-geo', 'store', 'gc', '--compact')
         return figures(lab, 'paris').stored_bytes < before - 1_900_000
 
     wait(freed, 30)
@@ -337,5 +337,5 @@ def test_the_index_is_rebuilt_by_command(lab, paris, rennes, rng):
         assert paris.read(copy).content == data[::-1]
     finally:
         lab.heal()
-    command(lab, 'paris', 'glance-geo', 'store', 'collect')
+    command(lab, 'paris', 'glance-geo', 'store', 'gc')
     assert figures(lab, 'paris').images == before.images

@@ -51,7 +51,7 @@ def test_p8_a_pulled_copy_goes_only_when_nobody_wants_it(sites, run):
     run(ImagePull, rennes, IMAGE)
     rennes.agent.exchange.written()
     wait(lambda: whole(rennes, manifest) and not run(PullList, rennes))
-    for site, why in ((paris, 'its home'), (rennes, 'stage cancel')):
+    for site, why in ((paris, 'its home'), (rennes, 'prefetch cancel')):
         with pytest.raises(errors.CopyNeeded, match=why):
             run(ImageEvict, site, IMAGE)
     run(StageCancel, rennes, '--image', IMAGE)

@@ -172,7 +172,7 @@ def test_p8_the_end_of_the_disk_is_a_limit(sites, rng, monkeypatch):
 
 
 def collect(site, monkeypatch):
-    """What ``store collect`` says at a site: (exit code, text, errors)."""
+    """What ``store gc`` says at a site: (exit code, text, errors)."""
     monkeypatch.setattr(
         commands.local,
         'local_agent',

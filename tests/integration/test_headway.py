@@ -16,7 +16,7 @@ sites = agents.sites  # a fixture
 
 
 @pytest.mark.parametrize(
-    'words, what', [('audit', 'sites'), ('store collect', 'chunks')]
+    'words, what', [('audit', 'sites'), ('store gc', 'chunks')]
 )
 def test_a_command_has_a_bar_while_the_agent_works(
     sites, words, what, monkeypatch, tmp_path_factory

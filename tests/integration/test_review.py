@@ -81,7 +81,7 @@ def test_nothing_is_restored_over_what_is_there(store):
     assert shown(store.get('namespace', 'i'))['name'] == 'new'
     assert review.find(store, one.id) == one
     assert review.discard(store, one.id) == one
-    with pytest.raises(errors.ReviewMissing, match='review list'):
+    with pytest.raises(errors.ReviewMissing, match='quarantine list'):
         review.discard(store, one.id)
 
 
@@ -133,26 +133,28 @@ def test_the_commands_show_and_settle_what_is_kept(tmp_path):
     )
     listed = {
         row['what']: row
-        for row in json.loads(command(config, 'review', 'list', '-f', 'json'))
+        for row in json.loads(
+            command(config, 'quarantine', 'list', '-f', 'json')
+        )
     }
     assert listed['unreadable']['record'] == 'namespace/i'
     assert 'discard' in listed['unreadable']['what_can_be_done']
     shows = json.loads(
         command(
-            config, 'review', 'show', '-f', 'json', listed['dropped']['id']
+            config, 'quarantine', 'show', '-f', 'json', listed['dropped']['id']
         )
     )
     assert shows['values']['description'] == 'about k'
     done = command(
-        config, 'review', 'restore', listed['dropped']['id'], '-f', 'json'
+        config, 'quarantine', 'restore', listed['dropped']['id'], '-f', 'json'
     )
     assert json.loads(done) == {'kind': 'namespace', 'id': 'k'}
     assert (
         shown(made.records.get('namespace', 'k'))['description'] == 'about k'
     )
-    command(config, 'review', 'discard', listed['unreadable']['id'])
+    command(config, 'quarantine', 'discard', listed['unreadable']['id'])
     assert made.records.get('namespace', 'i') is None
-    assert not json.loads(command(config, 'review', 'list', '-f', 'json'))
+    assert not json.loads(command(config, 'quarantine', 'list', '-f', 'json'))
     made.close()
 
 

@@ -42,14 +42,14 @@ filesystem_store_datadir = {folder}/tasks
 driver = glance_geo
 site_name = paris
 metadata_backend = sqlite:///{folder}/metadata.db
-fence_folder = {folder}
+fence_dir = {folder}
 agent_socket = {folder}/agent.sock
 location_keys_file = {folder}/keys/location.keys
 ca_file = {folder}/keys/ca.crt
 cert_file = {folder}/keys/site.crt
 key_file = {folder}/keys/site.key
 listen = 127.0.0.1:{port}
-collect_interval = 1
+gc_interval = 1
 [geo]
 geo_store_datadir = {folder}/chunks
 """
@@ -113,7 +113,7 @@ PROGRAMS = {
         'import sys; from glance_geo.cmd.main import main; sys.exit(main())',
         '--config-file',
         'glance-api.conf',
-        'review',
+        'quarantine',
         'list',
     ],
     'agent': [
@@ -431,9 +431,7 @@ def command(site, *words):
 def test_p6_rates_change_while_it_runs_and_a_pause_outlives_it(site):
     text = site.conf.read_text()
     site.conf.write_text(
-        text.replace(
-            'collect_interval', 'transfer_rate = 10M\ncollect_interval'
-        )
+        text.replace('gc_interval', 'transfer_rate = 10M\ngc_interval')
     )
     process, agent = running(site)
 
@@ -485,7 +483,7 @@ def test_p3_a_disk_that_is_read_only_ends_no_start_and_is_told(site, disk):
     process, _ = running(site)
     end(process)
     open_api = functools.partial(
-        api.load, url, site='paris', fence_folder=str(site.folder)
+        api.load, url, site='paris', fence_dir=str(site.folder)
     )
     data_api = open_api()
     data_api.image_create(ADMIN, {'id': 'a', 'status': 'queued'})

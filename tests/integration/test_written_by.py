@@ -408,11 +408,7 @@ def operator(monkeypatch):
     def run(name, *arguments, says=''):
         monkeypatch.setattr('sys.stdin', io.StringIO(says))
         _, text = commands.run(
-            COMMANDS[f'review_{name}'].load(),
-            'nantes',
-            *arguments,
-            '-f',
-            'json',
+            COMMANDS[f'site_{name}'].load(), 'nantes', *arguments, '-f', 'json'
         )
         return json.loads(text)
 
@@ -421,7 +417,7 @@ def operator(monkeypatch):
 
 def test_the_commands_find_and_drop_what_a_site_wrote(operator):
     paris, run = operator
-    found = run('written-by')
+    found = run('writes')
     (name,) = [
         row
         for row in found
@@ -434,12 +430,12 @@ def test_the_commands_find_and_drop_what_a_site_wrote(operator):
         name['once_dropped'],
         name['value_then'],
     ) == (f'image/{HONEST}', 'one', 'evil', 'replaced', 'good')
-    assert run('drop', '--all', '--dry-run') == found
+    assert run('revert', '--all', '--dry-run') == found
     with pytest.raises(errors.ConfigurationInvalid, match='or say --yes'):
-        run('drop', '--all', says='n\n')
-    assert run('written-by') == found
+        run('revert', '--all', says='n\n')
+    assert run('writes') == found
     done = run(
-        'drop',
+        'revert',
         '--image',
         HOSTILE,
         '--image',
@@ -452,24 +448,24 @@ def test_the_commands_find_and_drop_what_a_site_wrote(operator):
         f'image/{HOSTILE}',
         f'image/{HONEST}',
     }
-    assert {row['record'] for row in run('written-by')} == {
+    assert {row['record'] for row in run('writes')} == {
         row['record'] for row in found
     } - {row['record'] for row in done}
-    run('drop', '--all', '--yes')
-    assert {row['once_dropped'] for row in run('written-by')} == {'stays'}
+    run('revert', '--all', '--yes')
+    assert {row['once_dropped'] for row in run('writes')} == {'stays'}
 
 
 def test_the_commands_say_what_is_wrong(operator, capsys):
     paris, run = operator
     with pytest.raises(SystemExit):
-        run('written-by', '--since', 'noon')
+        run('writes', '--since', 'noon')
     assert "'noon' is no time" in capsys.readouterr().err
     with pytest.raises(errors.ConfigurationInvalid, match='wrote nothing'):
-        run('drop', '--record', 'image/none')
+        run('revert', '--record', 'image/none')
     paris.records.update('site', 'nantes', lambda present: {'retired': None})
     with pytest.raises(errors.ConfigurationInvalid, match='site retire'):
-        run('drop', '--all', '--yes')
-    assert run('drop', '--all', '--yes', '--force')
+        run('revert', '--all', '--yes')
+    assert run('revert', '--all', '--yes', '--force')
 
 
 def test_a_site_is_known_by_what_it_wrote(sites):

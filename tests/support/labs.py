@@ -176,5 +176,5 @@ def ask_agent(lab, site, path):
 
 
 def collect(lab, site):
-    """Do what "glance-geo store collect" does, sooner."""
+    """Do what "glance-geo store gc" does, sooner."""
     return ask_agent(lab, site, '/collect')

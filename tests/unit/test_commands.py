@@ -129,8 +129,8 @@ def status(**changes):
             Level.OK,
             '0 peers',
         ),
-        ({'unreadable': {'image/a': 'x'}}, Level.CRITICAL, 'review list'),
-        ({'set_aside': [{}]}, Level.WARNING, 'review list'),
+        ({'unreadable': {'image/a': 'x'}}, Level.CRITICAL, 'quarantine list'),
+        ({'set_aside': [{}]}, Level.WARNING, 'quarantine list'),
         ({'transfers': {'paused': [{}]}}, Level.WARNING, 'transfer list'),
         (
             {'peers': [peer('rennes', reachable=False), peer('nantes')]},

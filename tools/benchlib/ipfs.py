@@ -114,7 +114,7 @@ class Site:
         _wait(lambda: status() == 'active', f'{image} at {self.name}')
 
     def has_no_chunks(self):
-        self.command('store', 'collect', '--compact')
+        self.command('store', 'gc', '--compact')
         return not json.loads(self.command('store', 'show', '-f', 'json'))[
             'chunks'
         ]
@@ -163,7 +163,7 @@ def _forget(kind, sites, images):
                 ),
                 'unpinning',
             )
-            site.command('ipfs', 'collect')
+            site.command('ipfs', 'gc')
 
 
 def _round(kind, lab, files):

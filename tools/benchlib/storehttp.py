@@ -118,9 +118,7 @@ def lab_collect(lab):
     """Let the next round begin with an empty store."""
     import subprocess
 
-    argv, environment = lab.command(
-        'bench', ['glance-geo', 'store', 'collect']
-    )
+    argv, environment = lab.command('bench', ['glance-geo', 'store', 'gc'])
     subprocess.run(
         argv,
         env=environment,

@@ -230,7 +230,7 @@ class Evictor:
             if decision.wanted:
                 raise errors.CopyNeeded(
                     f'{stays}: it is wanted here ({decision.why}). Change its '
-                    f'placement first, or "glance-geo stage cancel" its pull'
+                    f'placement first, or "glance-geo prefetch cancel" its pull'
                 )
             try:
                 return sum(

@@ -95,7 +95,7 @@ def check_room(node: IPFSNode, size: int) -> None:
         raise errors.StoreFull(
             f'IPFS node {node.address}: its repository takes {used >> 20} MiB '
             f'of the {most >> 20} that Datastore.StorageMax allows, and '
-            f'{size >> 20} more were to come; "glance-geo ipfs collect" '
+            f'{size >> 20} more were to come; "glance-geo ipfs gc" '
             f'removes what is not pinned'
         )
 
