@@ -163,15 +163,11 @@ def limits(conf: cfg.ConfigOpts) -> Limits:
         group.handshakes_per_address,
         group.connections_per_site,
         group.connections,
-        group.exchanges_per_site,
+        group.rpc_requests_per_site,
         group.metadata_threads,
-        group.bits_threads,
+        group.data_threads,
         group.local_fetches,
-        Pace(
-            group.exchange_grace,
-            group.exchange_least_rate,
-            group.exchange_limit,
-        ),
+        Pace(group.rpc_grace_period, group.rpc_min_rate, group.rpc_timeout),
     )
 
 
@@ -202,7 +198,7 @@ def assemble(conf: cfg.ConfigOpts, shows: Credentials) -> Agent:
         Intervals(
             group.sync_interval,
             group.audit_interval,
-            group.tombstone_interval,
+            group.tombstone_gc_interval,
             group.peer_timeout,
         ),
         _holding_rules(conf),
@@ -217,8 +213,8 @@ def assemble(conf: cfg.ConfigOpts, shows: Credentials) -> Agent:
     made.contacts.standing.zone = group.zone
     made.chunks.filler.usual = group.geo_fill
     made.storage.allower.allowances = placement_options.allowances(conf)
-    made.exchange.absent.patience = group.copy_patience * 3600
-    made.storage.passer.patience = group.read_patience
+    made.exchange.absent.patience = group.site_dead_after_hours * 3600
+    made.storage.passer.patience = group.read_stall_timeout
     materializer = made.storage.materializer
     materializer.stores = own_stores.names(conf)
     materializer.usual = own_stores.usual(conf)
@@ -274,12 +270,12 @@ def _holding_rules(conf: cfg.ConfigOpts) -> HoldingRules:
     group, name = conf[options.GROUP], store_options.geo_store(conf)
     if name is None:
         return HoldingRules(
-            group.collect_interval,
+            group.gc_interval,
             group.geo_trash_days,
             glance_folders=glance_folders(conf),
         )
     return HoldingRules(
-        group.collect_interval,
+        group.gc_interval,
         group.geo_trash_days,
         conf[name].geo_dedup_scope == 'site',
         conf[name].geo_compact_rate * 1024 * 1024,

@@ -171,7 +171,7 @@ def _open_records(conf: cfg.ConfigOpts) -> RecordStore:
         group.site_name,
         options.node_name(conf),
         local_agent(conf),
-        group.fence_folder,
+        group.fence_dir,
         bool(agent_options.peers(conf)),
         limit_options.limits(group),
     )

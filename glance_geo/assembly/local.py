@@ -25,7 +25,7 @@ def local_agent(conf: cfg.ConfigOpts) -> LocalAgent:
     group = conf[options.GROUP]
     path = group.agent_socket
     if path not in _local_agents:
-        _local_agents[path] = LocalAgent(path, group.read_patience)
+        _local_agents[path] = LocalAgent(path, group.read_stall_timeout)
     return _local_agents[path]
 
 

@@ -35,7 +35,7 @@ def _records(conf: cfg.ConfigOpts, url: str) -> RecordStore:
     return RecordStore(
         open_engine(url),
         conf[options.GROUP].site_name,
-        fence_folder=conf[options.GROUP].fence_folder,
+        fence_dir=conf[options.GROUP].fence_dir,
         has_peers=bool(agent_options.peers(conf)),
         limits=WIDEST,
     )

@@ -328,7 +328,7 @@ class ImageList(output.Lister):
         parser.add_argument(
             '--at-risk',
             action='store_true',
-            help='only those with fewer than two copies, or than geo_copies',
+            help='only those with fewer than two copies, or than geo_replicas',
         )
         return parser
 

@@ -80,7 +80,7 @@ agent_opts = [
         'more than the link to it explains.',
     ),
     cfg.FloatOpt(
-        'read_patience',
+        'read_stall_timeout',
         default=30.0,
         min=0,
         help='Seconds for which a read that has begun waits in its middle for '
@@ -112,12 +112,12 @@ agent_opts = [
         'copied.',
     ),
     cfg.FloatOpt(
-        'copy_patience',
+        'site_dead_after_hours',
         default=24.0,
         min=0,
         help='Hours for which a site may be silent, to this one and to all '
         'others, before what it has does not count: for images with '
-        '``geo_policy=copies`` others are made elsewhere. Nothing moves when '
+        '``geo_policy=replicas`` others are made elsewhere. Nothing moves when '
         'it comes back; it may then have more than was asked for, which goes '
         'when room is needed. A site that answers, and brings nothing of what '
         'it should have for as long, gets no new copies for a week. 0: all '
@@ -133,7 +133,7 @@ agent_opts = [
         'records again, slowly, for what its disk changed. 0: none.',
     ),
     cfg.FloatOpt(
-        'tombstone_interval',
+        'tombstone_gc_interval',
         default=60.0,
         min=0.1,
         help='Seconds between looks for deleted records that every site has '
@@ -164,7 +164,7 @@ agent_opts = [
         'proxy that admits operators only. Empty: none.',
     ),
     cfg.IntOpt(
-        'collect_interval',
+        'gc_interval',
         default=600,
         min=1,
         help='Seconds between collections of chunks that nothing refers to.',

@@ -85,7 +85,7 @@ site_opts = [
         'glance-api.',
     ),
     cfg.StrOpt(
-        'fence_folder',
+        'fence_dir',
         default='/run/glance-geo',
         help='Folder in which this node keeps what must not be put back '
         'together with the metadata: the last number that a write was '

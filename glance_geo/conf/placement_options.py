@@ -21,7 +21,7 @@ placement_opts = [
         default=[],
         sample_default=[
             'image_type=snapshot geo_policy=local',
-            'visibility=public geo_policy=copies geo_copies=3',
+            'visibility=public geo_policy=replicas geo_replicas=3',
         ],
         help='Placement of images that do not say it themselves: properties '
         'that begin with ``geo_``, after the attributes and properties that '
@@ -31,7 +31,7 @@ placement_opts = [
         'visibility here, so that all sites go by it.',
     ),
     cfg.IntOpt(
-        'project_copies_limit',
+        'project_replica_quota',
         default=0,
         min=0,
         help="GiB that copies of a project's images may take at other sites: "
@@ -43,7 +43,7 @@ placement_opts = [
         'glance-api. The same at every site. 0: any.',
     ),
     cfg.Opt(
-        'project_copies_limits',
+        'project_replica_quotas',
         type=types.Dict(types.Integer(min=0)),
         default={},
         sample_default='6f1e5b0c2d7a4e89b3c1d0f2a4e6c8b0:500',
@@ -73,10 +73,10 @@ def allowances(conf: cfg.ConfigOpts) -> Allowances:
     """Return how much projects may ask of other sites, in bytes."""
     group = conf[GROUP]
     return Allowances(
-        group.project_copies_limit * _GIB,
+        group.project_replica_quota * _GIB,
         {
             project: limit * _GIB
-            for project, limit in group.project_copies_limits.items()
+            for project, limit in group.project_replica_quotas.items()
         },
     )
 
@@ -88,7 +88,7 @@ def check(conf: cfg.ConfigOpts) -> None:
     """
     says = {
         'default_placement': bool(default_placement(conf)),
-        'project_copies_limit': allowances(conf).bind,
+        'project_replica_quota': allowances(conf).bind,
     }
     for name, is_set in says.items():
         if is_set and conf[GROUP].metadata_backend == SQL:

@@ -17,19 +17,19 @@ server_opts = [
         default=20.0,
         min=0.1,
         help='Seconds for which a request may come more slowly than '
-        '``exchange_least_rate``.',
+        '``rpc_min_rate``.',
     ),
     cfg.FloatOpt(
-        'exchange_grace',
+        'rpc_grace_period',
         default=30.0,
         min=0.1,
         help='Seconds for which an answer may pass more slowly than '
-        '``exchange_least_rate``, to another site or from it, before '
+        '``rpc_min_rate``, to another site or from it, before '
         'the exchange is given up. At least twice the time that '
         '16 KiB take at that rate.',
     ),
     cfg.FloatOpt(
-        'exchange_least_rate',
+        'rpc_min_rate',
         default=1024.0,
         min=1.0,
         help='Bytes per second that have to pass in the long run while a '
@@ -37,7 +37,7 @@ server_opts = [
         'carry less.',
     ),
     cfg.FloatOpt(
-        'exchange_limit',
+        'rpc_timeout',
         default=21600.0,
         min=1.0,
         help='Seconds after which an exchange is given up however fast it '
@@ -67,7 +67,7 @@ server_opts = [
         '(``LimitNOFILE`` in systemd).',
     ),
     cfg.IntOpt(
-        'exchanges_per_site',
+        'rpc_requests_per_site',
         default=12,
         min=1,
         help='Exchanges that one site may have at a time for metadata, and '
@@ -81,7 +81,7 @@ server_opts = [
         'half of them at most.',
     ),
     cfg.IntOpt(
-        'bits_threads',
+        'data_threads',
         default=4,
         min=1,
         help='Threads that read and compress chunks for other sites. One '

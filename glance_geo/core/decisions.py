@@ -165,7 +165,7 @@ class Placement:
         if not self._bits.asks_for_copies or not self.is_in_zones(site):
             return 1  # it stands in for none of those that should be
         if self.chosen is None:
-            return policy.copies_of(properties.get('geo_copies')) or 1
+            return policy.copies_of(properties.get('geo_replicas')) or 1
         return max(1, len({*self.chosen.sites}.intersection(sites)))
 
     def is_in_zones(self, site: str) -> bool:

@@ -149,7 +149,7 @@ def load(
     site: str = 'local',
     node: str | None = None,
     node_agent: NodeAgent | None = None,
-    fence_folder: str | None = None,
+    fence_dir: str | None = None,
     has_peers: bool = False,
     scheme: Callable[[], str | None] = lambda: None,
     limits: Limits | None = None,
@@ -162,7 +162,7 @@ def load(
     :param url: ``sqlite:////path``, ``memory://``, …
     :param site: the name of the site whose writes these are
     :param node: the node's name; engines for one node refuse a second
-    :param fence_folder: for what must not be put back with the metadata
+    :param fence_dir: for what must not be put back with the metadata
     :param has_peers: whether the site is to have what others have
     :param scheme: of the driver that answers for bits which only other sites
         can read; asked once requests come
@@ -173,6 +173,6 @@ def load(
     """
     node_agent = node_agent or NoAgent()
     records = open_records(
-        url, site, node, node_agent, fence_folder, has_peers, limits, **options
+        url, site, node, node_agent, fence_dir, has_peers, limits, **options
     )
     return DataAPI(records, node_agent, scheme, verify, placing)

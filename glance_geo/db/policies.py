@@ -20,7 +20,7 @@ _RULES: list[policy.RuleDefault] = [
         '(role:member and project_id:%(project_id)s)',
         description='Set, change or remove the properties of an image that '
         'say at which sites its bits are kept: geo_policy, geo_sites, '
-        'geo_copies, geo_zones, geo_fill. '
+        'geo_replicas, geo_zones, geo_fill. '
         'Administrators always may.',
         operations=[
             {'path': '/v2/images', 'method': 'POST'},

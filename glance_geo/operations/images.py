@@ -33,7 +33,7 @@ class ImageSummary:
     :ivar whole_at: the sites that have all of it
     :ivar missing_at: those that want it and have not
     :ivar policy: None: whoever asks may not read it
-    :ivar at_risk: it has fewer than two copies, or than ``geo_copies``
+    :ivar at_risk: it has fewer than two copies, or than ``geo_replicas``
     """
 
     id: str
@@ -299,7 +299,9 @@ def _has_bits(bits: ImageBits) -> bool:
 
 
 def _safe_copies(bits: ImageBits) -> int:
-    asked = bits.properties.get('geo_copies') if bits.asks_for_copies else None
+    asked = (
+        bits.properties.get('geo_replicas') if bits.asks_for_copies else None
+    )
     return max(policy.DEFAULT_COPIES, policy.copies_of(asked) or 0)
 
 

@@ -49,7 +49,7 @@ _IMAGE = all_of(
     policy=or_null(text('Its policy; null if that property is protected.')),
     whole_at=array('The sites that have all of it.'),
     missing_at=array('The sites that should have it, and do not yet.'),
-    at_risk=flag('It has fewer than two copies, or than ``geo_copies``.'),
+    at_risk=flag('It has fewer than two copies, or than ``geo_replicas``.'),
 )
 PROGRESS = {
     'state': word('How far the image is there.', *State),

@@ -34,8 +34,8 @@ _ITEM = {'type': 'string', 'pattern': '^[^,]+$'}
 _FIELDS = {
     'policy': or_null(text(f'One of {", ".join(policy.POLICIES)}.')),
     'sites': or_null(array('Sites that are to have the image.', _ITEM)),
-    'copies': or_null(
-        integer('How many copies.', minimum=1, maximum=policy.MOST_COPIES)
+    'replicas': or_null(
+        integer('Number of replicas.', minimum=1, maximum=policy.MOST_COPIES)
     ),
     'zones': or_null(array('Patterns of the zones that may have it.', _ITEM)),
     'fill': or_null(
@@ -76,7 +76,7 @@ def _typed(properties: Mapping[str, Any]) -> Document:
         **found,
         'sites': policy.parse_list(found['sites']) or None,
         'zones': policy.parse_list(found['zones']) or None,
-        'copies': found['copies'] and policy.copies_of(found['copies']),
+        'replicas': found['replicas'] and policy.copies_of(found['replicas']),
     }
 
 

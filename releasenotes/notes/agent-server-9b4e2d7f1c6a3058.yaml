@@ -10,11 +10,11 @@ upgrade:
     The agent's server is Tornado; cheroot is no longer needed.
   - |
     New options bound what others may take of an agent: ``handshake_timeout``,
-    ``request_timeout``, ``exchange_grace``, ``exchange_least_rate``,
-    ``exchange_limit``, ``handshakes_per_address``, ``connections_per_site``,
-    ``connections``, ``exchanges_per_site``, ``metadata_threads``,
-    ``bits_threads`` and ``local_fetches``. Links that carry less than 1 KiB/s
-    need a lower ``exchange_least_rate``, and many sites behind one address more
+    ``request_timeout``, ``rpc_grace_period``, ``rpc_min_rate``,
+    ``rpc_timeout``, ``handshakes_per_address``, ``connections_per_site``,
+    ``connections``, ``rpc_requests_per_site``, ``metadata_threads``,
+    ``data_threads`` and ``local_fetches``. Links that carry less than 1 KiB/s
+    need a lower ``rpc_min_rate``, and many sites behind one address more
     ``handshakes_per_address``.
   - |
     The agent takes as many file descriptors as it may have; its systemd unit

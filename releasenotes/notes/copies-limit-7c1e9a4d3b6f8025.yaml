@@ -1,7 +1,7 @@
 ---
 features:
   - |
-    ``project_copies_limit`` and ``project_copies_limits`` say how much of other
+    ``project_replica_quota`` and ``project_replica_quotas`` say how much of other
     sites' disks a project's images may ask for. To set a placement that is more
     is refused with 403 and the figures. An image whose size turns out to be too
     much stays at its home until there is room, and ``glance-geo image show``

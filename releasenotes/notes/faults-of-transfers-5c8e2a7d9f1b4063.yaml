@@ -1,7 +1,7 @@
 ---
 fixes:
   - |
-    A download that has begun waits up to ``read_patience`` for the node's own
+    A download that has begun waits up to ``read_stall_timeout`` for the node's own
     agent too: it does not break any more when the agent is started again.
   - |
     Reads of an image that is fetched from other sites no longer fail with its

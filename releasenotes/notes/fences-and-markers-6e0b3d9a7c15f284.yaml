@@ -5,7 +5,7 @@ features:
     of the disk, in place or not) notices before it gives out a number twice,
     answers writes with 503 until it has synced in, and writes anew what peers
     would take for known. ``glance-geo site resume`` lets it write when no
-    other site can be reached. ``[glance_geo] fence_folder`` says where the
+    other site can be reached. ``[glance_geo] fence_dir`` says where the
     node keeps what must not be put back with the metadata.
 upgrade:
   - |

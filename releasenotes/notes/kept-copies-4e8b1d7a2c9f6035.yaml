@@ -1,8 +1,8 @@
 ---
 features:
   - |
-    Copies are kept. With ``geo_policy=copies`` other sites are chosen where one
-    stays silent for ``copy_patience`` hours (24), or brings nothing of what it should
+    Copies are kept. With ``geo_policy=replicas`` other sites are chosen where one
+    stays silent for ``site_dead_after_hours`` hours (24), or brings nothing of what it should
     have. ``glance-geo image show``, ``status`` (``missing_copies``), ``check`` and the
     metrics ``glance_geo_missing_copies_…`` say which images lack copies, since when,
     and why.
@@ -16,7 +16,7 @@ features:
 fixes:
   - |
     An eviction leaves as many copies as an image should have. Before, one
-    that was kept elsewhere was enough, also with ``geo_copies=3``.
+    that was kept elsewhere was enough, also with ``geo_replicas=3``.
   - |
     What Glance had staged or cached of a deleted image goes also at a node that was
     off until all sites had forgotten the image.

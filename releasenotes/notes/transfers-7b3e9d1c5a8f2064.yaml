@@ -6,7 +6,7 @@ features:
     several nodes at once, over as many connections as pay.
   - |
     A read that has begun waits for a link, or for a site that has the rest of
-    the image, for ``read_patience`` (30 seconds) before it breaks off.
+    the image, for ``read_stall_timeout`` (30 seconds) before it breaks off.
   - |
     The first bytes of an image that is not here yet come after one round trip
     over a connection that is kept, and not after four megabytes.

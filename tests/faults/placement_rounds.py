@@ -98,9 +98,9 @@ def _some_placement(rng, home):
             {'geo_policy': 'everywhere'},
             {'geo_policy': 'everywhere', 'geo_zones': ZONES[home]},
             {'geo_policy': 'sites', 'geo_sites': ','.join(others)},
-            {'geo_policy': 'copies'},
-            {'geo_policy': 'copies', 'geo_copies': '3'},
-            {'geo_policy': 'copies', 'geo_zones': ZONES[home]},
+            {'geo_policy': 'replicas'},
+            {'geo_policy': 'replicas', 'geo_replicas': '3'},
+            {'geo_policy': 'replicas', 'geo_zones': ZONES[home]},
             {'geo_policy': 'spread'},
         ]
     )
@@ -344,7 +344,7 @@ class Round:
             return
         placement = decisions.Placement(node.records, bits)
         if image.placement.get('geo_policy') == policy.COPIES:
-            wanted = policy.copies_of(image.placement.get('geo_copies'))
+            wanted = policy.copies_of(image.placement.get('geo_replicas'))
             possible = sum(
                 policy.is_within(
                     policy.zones_of(image.placement), its.site, ZONES[its.site]

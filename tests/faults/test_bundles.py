@@ -233,7 +233,7 @@ enabled_backends = geo:geo
 site_name = {site}
 peers = {other}@127.0.0.1:9
 metadata_backend = sqlite:///{folder}/m.db
-fence_folder = {folder}
+fence_dir = {folder}
 agent_socket = {folder}/none.sock
 ca_file = {folder}/ca.crt
 cert_file = {folder}/site.crt
@@ -249,7 +249,7 @@ def open_site(site, folder):
         RecordStore(
             open_engine(f'sqlite:///{folder}/m.db'),
             site,
-            fence_folder=str(folder),
+            fence_dir=str(folder),
         ),
         ChunkStore(folder / 'chunks', f'geo at {site}/{site}'),
     )

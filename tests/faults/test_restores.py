@@ -254,7 +254,7 @@ def test_p4_without_a_place_for_the_fence_each_start_takes_a_new_name(
     monkeypatch.setattr(fence, '_SHARED_MEMORY', str(tmp_path / 'none'))
     store = opened(tmp_path)
     write(store)
-    assert 'fence_folder' in caplog.text
+    assert 'fence_dir' in caplog.text
     assert opened(tmp_path).incarnation != store.incarnation
 
 

@@ -148,7 +148,7 @@ def test_a_bad_request_is_told_what_is_wrong(alice, image):
         ('GET /sites?marker=%ff', None, 400, 'UTF-8'),
         ('GET /images?site=lyon', None, 400, 'no site lyon'),
         (place, [], 400, 'object'),
-        (place, {'copies': 'two'}, 400, 'copies'),
+        (place, {'replicas': 'two'}, 400, 'replicas'),
         (place, {'policy': 'all'}, 400, 'use one of on-demand'),
         (place, {'sites': ['lyon']}, 400, 'there are nantes'),
         (place, {'fill': 'x' * 262_144}, 413, 'at most'),

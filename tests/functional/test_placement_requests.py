@@ -85,8 +85,8 @@ def too_much_is_403(it):
         'may have 10 bytes of copies at other sites, and its images ask for 0 '
         'bytes: 16 bytes more are too much' in answer.text
     )
-    assert it.patch(image, 'add', 'geo_policy', 'copies').status_int == 200
-    assert it.patch(image, 'add', 'geo_copies', '3').status_int == 403
+    assert it.patch(image, 'add', 'geo_policy', 'replicas').status_int == 200
+    assert it.patch(image, 'add', 'geo_replicas', '3').status_int == 403
     assert it.patch(image, 'replace', 'geo_policy', 'local').status_int == 200
     assert it.patch(image, 'remove', 'geo_policy').status_int == 200
     assert not it.bits(image).refused

@@ -24,11 +24,11 @@ EXPECTED = {
         [WHOLE, WHOLE, NONE, NONE],
         [HOME, NEAR],
     ),
-    ('geo_policy=copies', 'geo_zones=eu-*'): (
+    ('geo_policy=replicas', 'geo_zones=eu-*'): (
         [WHOLE, WHOLE, NONE, NONE],
         [HOME, NEAR],
     ),
-    ('geo_policy=copies', 'geo_copies=4'): ([WHOLE] * 4, SITES),
+    ('geo_policy=replicas', 'geo_replicas=4'): ([WHOLE] * 4, SITES),
     # The home gives the rest up when it needs the room.
     ('geo_policy=spread',): ([WHOLE, SHARE, SHARE, SHARE], SITES),
 }

@@ -82,8 +82,8 @@ def test_p4_an_earlier_release_works_beside_this_one_and_is_upgraded(lab, rng):
     wait(lambda: paris.show(gone) is None)
 
     # It passes on what it can't read: which sites are to hold an image.
-    paris.set(made[paris], geo_policy='copies')
-    wait(lambda: 'geo_copies=2: ' in places(lab, 'paris', made[paris]))
+    paris.set(made[paris], geo_policy='replicas')
+    wait(lambda: 'geo_replicas=2: ' in places(lab, 'paris', made[paris]))
     rennes.wait_active(paris.create('after a decision', b'after'))
 
     # Written while the links are down, and found after the upgrade.
@@ -101,7 +101,7 @@ def test_p4_an_earlier_release_works_beside_this_one_and_is_upgraded(lab, rng):
             assert site.read(image).content == b'late'
     assert rennes.listed() == paris.listed()
     assert len(rennes.listed()) == 5
-    wait(lambda: 'geo_copies=2: ' in places(lab, 'rennes', made[paris]))
+    wait(lambda: 'geo_replicas=2: ' in places(lab, 'rennes', made[paris]))
     for site, data in content.items():
         for reader in (paris, rennes):
             assert reader.read(made[site]).content == data

@@ -249,7 +249,7 @@ def test_one_site_has_no_more_than_its_connections(make, opened):
 def test_one_site_has_no_more_than_its_exchanges(make, opened):
     """And only the lane that it fills is closed to it."""
     victim, hostile = (
-        make('paris', Limits(exchanges_per_site=3)),
+        make('paris', Limits(rpc_requests_per_site=3)),
         make('nantes'),
     )
     victim.serve()

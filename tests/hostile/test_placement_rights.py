@@ -91,7 +91,7 @@ def test_whom_the_rule_refuses_is_told_403_and_nothing_is_written(
     value = {
         'geo_policy': 'everywhere',
         'geo_sites': 'paris',
-        'geo_copies': '3',
+        'geo_replicas': '3',
         'geo_zones': 'paris',
         'geo_materialize': 'ceph',
         'geo_fill': 'always',
@@ -157,8 +157,8 @@ MISSPELT = {
     'a site in capitals': {'geo_sites': 'Paris'},
     'a list with blanks': {'geo_sites': 'paris rennes'},
     'a zone': {'geo_zones': 'eu-*, par*'},
-    'a number': {'geo_policy': 'copies', 'geo_copies': 'two'},
-    'no copy': {'geo_copies': '0'},
+    'a number': {'geo_policy': 'replicas', 'geo_replicas': 'two'},
+    'no copy': {'geo_replicas': '0'},
     'a property': {'geo_polcy': 'local'},
     'a property of one': {'geo_site': 'paris'},
 }

@@ -456,7 +456,7 @@ enabled_backends = geo:geo
 [glance_geo]
 site_name = paris
 metadata_backend = {url}
-fence_folder = {folder}
+fence_dir = {folder}
 agent_socket = {folder}/none.sock
 [geo]
 geo_store_datadir = {folder}/chunks

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``geo_policy=copies``: one site decides who holds an image, all follow, and
+"""``geo_policy=replicas``: one site decides who holds an image, all follow, and
 everybody can see why (P9)."""
 
 import pytest
@@ -34,13 +34,13 @@ def test_p9_as_many_sites_hold_it_as_were_asked_for(start):
     sites = start()
     paris = sites[0]
     data = data_of(300_000)
-    manifest = paris.create(data, geo_policy='copies', geo_copies='2')
+    manifest = paris.create(data, geo_policy='replicas', geo_replicas='2')
     wait(lambda: len(holders(sites, manifest)) == 2)
     for site in sites:
         wait(lambda s=site: chosen(s) == chosen(paris))
     found = chosen(paris)
     assert holders(sites, manifest) == {*found.sites}
-    assert found.why.startswith('geo_copies=2: the farthest site is ')
+    assert found.why.startswith('geo_replicas=2: the farthest site is ')
     # All can tell why, and others may read it.
     other = next(site for site in sites if site.name not in found.sites)
     told = {
@@ -68,12 +68,12 @@ def test_p9_as_many_sites_hold_it_as_were_asked_for(start):
 def test_p9_more_and_fewer_copies_and_none(start):
     sites = start()
     manifest = sites[0].create(
-        data_of(300_000), geo_policy='copies', geo_copies='1'
+        data_of(300_000), geo_policy='replicas', geo_replicas='1'
     )
     wait(lambda: chosen(sites[0]))
     assert chosen(sites[0]).sites == ('paris',)
     # Anybody may ask for more; the home decides.
-    sites[2].place(geo_copies='3')
+    sites[2].place(geo_replicas='3')
     wait(lambda: len(holders(sites, manifest)) == 3)
     sites[2].place(geo_policy='local')
     for site in sites:
@@ -84,8 +84,8 @@ def test_p9_zones_and_room_are_kept(start):
     sites = start(rennes=0)
     manifest = sites[0].create(
         data_of(300_000),
-        geo_policy='copies',
-        geo_copies='4',
+        geo_policy='replicas',
+        geo_replicas='4',
         geo_zones='paris,rennes,nantes',
     )
     wait(lambda: holders(sites, manifest) == {'paris', 'nantes'})
@@ -106,7 +106,7 @@ def test_p9_another_site_is_chosen_if_one_has_no_room_after_all(start):
 
     full.check = check
     manifest = sites[0].create(
-        data_of(300_000), geo_policy='copies', geo_copies='2'
+        data_of(300_000), geo_policy='replicas', geo_replicas='2'
     )
     wait(lambda: holders(sites, manifest) == {'paris', 'nantes'})
     assert chosen(sites[0]).sites == ('nantes', 'paris')
@@ -116,7 +116,7 @@ def test_p9_a_copy_that_is_lost_with_its_site_is_replaced(start):
     sites = start()
     paris = sites[0]
     manifest = paris.create(
-        data_of(300_000), geo_policy='copies', geo_copies='2'
+        data_of(300_000), geo_policy='replicas', geo_replicas='2'
     )
     wait(lambda: len(holders(sites, manifest)) == 2)
     (lost,) = {*chosen(paris).sites} - {'paris'}
@@ -134,7 +134,7 @@ def test_p9_another_site_decides_while_the_home_is_silent(start):
     paris, *others = sites
     paris.agent.storage.decider.worker.stop()
     manifest = paris.create(
-        data_of(300_000), geo_policy='copies', geo_copies='3'
+        data_of(300_000), geo_policy='replicas', geo_replicas='3'
     )
     for site in others:
         wait(lambda s=site: s.records.get('image', IMAGE))

@@ -75,7 +75,7 @@ def test_p8_cut_off_nothing_is_evicted(sites):
 
 def test_p8_a_copy_stays_while_fewer_are_elsewhere_than_asked_for(sites):
     paris = sites[0]
-    fetched(sites, geo_policy='copies', geo_copies='2')
+    fetched(sites, geo_policy='replicas', geo_replicas='2')
     wait(lambda: chosen(paris))
     others = sites[1:]
     for site in others:
@@ -96,7 +96,7 @@ def test_what_is_too_many_goes_before_what_was_read(sites):
     rennes = sites[1]
     ids = [f'{number}{IMAGE[1:]}' for number in range(3)]
     for image, policy, days in zip(
-        ids, ('on-demand', 'copies', 'copies'), (3, 2, 0), strict=True
+        ids, ('on-demand', 'replicas', 'replicas'), (3, 2, 0), strict=True
     ):
         uploads.record(
             rennes.records, 'paris', image, bytes(32), 9, geo_policy=policy

@@ -44,7 +44,7 @@ authority = agents.authority  # a fixture
 POLICIES = (
     {},
     {'geo_policy': 'spread'},
-    {'geo_policy': 'copies'},
+    {'geo_policy': 'replicas'},
     {'geo_policy': 'local'},
     {'geo_policy': 'everywhere', 'geo_zones': '{home},rennes'},
 )

@@ -62,7 +62,7 @@ def test_p8_copies_of_a_site_that_stays_silent_are_made_elsewhere(start):
         site.agent.exchange.absent.patience = PATIENCE
         # On a busy machine a copy takes longer than that.
         site.agent.storage.copies._give_up = lambda image, site: None
-    manifest = paris.create(DATA, geo_policy='copies', geo_copies='2')
+    manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
     wait(lambda: len(holders(sites, manifest)) == 2)
     (lost,) = (site for site in sites[1:] if whole(site, manifest))
     left = [site for site in sites if site is not lost]
@@ -92,7 +92,7 @@ def test_p8_who_takes_all_and_brings_nothing_is_given_up(start):
     sites = start(lyon='moon')
     paris, lyon = sites[0], sites[3]
     lyon.agent.chunks.puller.want = lambda *image, **more: None
-    manifest = paris.create(DATA, geo_policy='copies', geo_copies='2')
+    manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
     wait(lambda: chosen(paris) and 'lyon' in chosen(paris).sites)
     wait(lambda: 'lyon: waiting' in why(paris))
     found = missing(paris)['first'][IMAGE]
@@ -108,7 +108,7 @@ def test_p8_who_takes_all_and_brings_nothing_is_given_up(start):
         'paris',
         OTHER,
         data_of(200_000),
-        geo_policy='copies',
+        geo_policy='replicas',
     )
     paris.agent.exchange.written()
     wait(lambda: chosen(paris, OTHER))
@@ -118,7 +118,7 @@ def test_p8_who_takes_all_and_brings_nothing_is_given_up(start):
 def test_p2_what_a_disk_damaged_is_found_and_comes_again(start):
     sites = start()
     paris = sites[0]
-    manifest = paris.create(DATA, geo_policy='copies', geo_copies='2')
+    manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
     wait(lambda: len(holders(sites, manifest)) == 2)
     for site in sites:
         if whole(site, manifest):

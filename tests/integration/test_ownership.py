@@ -86,7 +86,7 @@ enabled_backends = geo:geo
 [glance_geo]
 site_name = nantes
 metadata_backend = sqlite:///{data}/deep/nantes.db
-fence_folder = {data}
+fence_dir = {data}
 agent_socket = {data}/run/none.sock
 [geo]
 geo_store_datadir = {data}/chunks

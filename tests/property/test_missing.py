@@ -58,7 +58,7 @@ def made(told, **properties):
     copies=st.integers(1, 4),
 )
 def test_p9_copies_are_missing_when_fewer_are_good(told, absent, copies):
-    log = made(told, geo_policy='copies', geo_copies=str(copies))
+    log = made(told, geo_policy='replicas', geo_replicas=str(copies))
     decision = Chosen(SITES[:copies], 'so it is', copies)
     log.update(
         'placement', ID, lambda _: {chosen.FIELD: chosen.document(decision)}
@@ -97,7 +97,7 @@ def test_p7_what_a_site_tells_of_its_clock_is_no_time_to_come():
 
 
 def test_a_site_that_is_to_have_it_early_stands_in_for_none():
-    log = made({'paris': 4}, geo_policy='copies', geo_copies='2')
+    log = made({'paris': 4}, geo_policy='replicas', geo_replicas='2')
     decision = Chosen(('paris', 'rennes'), 'so it is', 2)
     log.update(
         'placement',

@@ -72,7 +72,7 @@ def planner(found, on_map, error=lambda pair: 1.0):
 
 def copies(count, decided=(), name='i'):
     """Return an image that has room everywhere."""
-    rule = Rule('copies', count)
+    rule = Rule('replicas', count)
     return Image(name, 1, None, rule, frozenset(decided), tuple(decided))
 
 
@@ -113,7 +113,7 @@ def test_p9_no_plan_breaks_a_rule(found, on_map, image):
         assert able == {*plan.sites}
     elif rule.policy == 'sites':
         assert able & {*rule.sites, image.home} == {*plan.sites}
-    elif rule.policy == 'copies':
+    elif rule.policy == 'replicas':
         assert image.keeper in {*plan.sites, None} or image.keeper not in may
         assert len(plan.sites) == min(rule.copies, len(able))
         assert plan.lacking == rule.copies - len(plan.sites)

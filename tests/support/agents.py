@@ -101,7 +101,7 @@ class Site:
             self.store,
             [self.client(peer.name, peer.port) for peer in peers],
             _INTERVALS,
-            HoldingRules(collect_interval=3600, trash_days=self.trash_days),
+            HoldingRules(gc_interval=3600, trash_days=self.trash_days),
             address=self.address,
             connect=(
                 (lambda site, at: self.client(site, at.port))

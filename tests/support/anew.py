@@ -33,7 +33,7 @@ class Nantes:
             'site_name': 'nantes',
             'metadata_backend': self.url,
             'agent_socket': folder / 'none.sock',
-            'fence_folder': folder,
+            'fence_dir': folder,
             'peers': f'paris@127.0.0.1:{sites["paris"].port}',
             **files,
         }
@@ -54,7 +54,7 @@ class Nantes:
 
     def open(self):
         return RecordStore(
-            open_engine(self.url), 'nantes', fence_folder=str(self.folder)
+            open_engine(self.url), 'nantes', fence_dir=str(self.folder)
         )
 
     def holds(self):

@@ -40,7 +40,7 @@ class Paris:
 
     def open_records(self):
         return RecordStore(
-            open_engine(self.url), 'paris', fence_folder=str(self.folder)
+            open_engine(self.url), 'paris', fence_dir=str(self.folder)
         )
 
     def close(self):

@@ -31,7 +31,7 @@ driver = glance_geo
 site_name = {site}
 node_name = {node}
 metadata_backend = {metadata}
-fence_folder = {folder}
+fence_dir = {folder}
 agent_socket = {folder}/agent.sock
 location_keys_file = {folder}/keys/location.keys
 ca_file = {folder}/keys/ca.crt
@@ -41,7 +41,7 @@ listen = 127.0.0.1:{port}
 peers = {peers}
 sync_interval = 1
 peer_timeout = 3
-tombstone_interval = 1
+tombstone_gc_interval = 1
 {more}
 [database]
 connection = {database}
@@ -157,7 +157,7 @@ class RunningNode:
                 open_engine(self.metadata.removeprefix(_SQL)),
                 self.site,
                 self.agent.changed,
-                fence_folder=str(self.folder),
+                fence_dir=str(self.folder),
             )
         return self._records
 

@@ -22,7 +22,7 @@ names = st.sets(st.sampled_from(NAMES))
 
 
 def decide(log, *sites):
-    found = chosen.document(Chosen(sites, 'geo_copies=2', 2))
+    found = chosen.document(Chosen(sites, 'geo_replicas=2', 2))
     return log.update('placement', ID, lambda present: {chosen.FIELD: found})
 
 
@@ -102,7 +102,7 @@ def test_a_decision_is_stored_as_it_was_made():
     assert again == record == log.get('placement', ID)
     assert digests.digest(again) == digests.digest(record)
     validation.record(again)
-    assert decided(log) == Chosen(('paris', 'brest'), 'geo_copies=2', 2)
+    assert decided(log) == Chosen(('paris', 'brest'), 'geo_replicas=2', 2)
 
 
 def test_p7_a_state_of_another_record_is_refused():

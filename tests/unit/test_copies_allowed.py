@@ -87,13 +87,13 @@ def test_p9_who_asks_for_too_much_is_told_the_figures(cloud):
     cloud.upload(other, GIB)
     cloud.place(image, geo_policy='everywhere')
     with pytest.raises(webob.exc.HTTPForbidden) as refused:
-        cloud.place(other, geo_policy='copies', geo_copies='3')
+        cloud.place(other, geo_policy='replicas', geo_replicas='3')
     assert refused.value.explanation == (
         f'Image {other}: its project may have 10.0 GiB of copies at other '
         f'sites, and its images ask for 9.0 GiB: 2.0 GiB more are too much. '
         f'Ask for fewer copies'
     )
-    cloud.place(other, geo_policy='copies', geo_copies='2')
+    cloud.place(other, geo_policy='replicas', geo_replicas='2')
     # Another project has its own, and an administrator no other.
     theirs = cloud.create(3, 'two')
     cloud.upload(theirs, 3 * GIB)
@@ -135,12 +135,12 @@ def test_p9_what_turns_out_to_be_too_much_is_not_followed_and_says_so(cloud):
 
 def test_p8_what_gets_no_copies_lacks_none_and_need_not_stay_elsewhere(cloud):
     """Or a copy that came to another site by a read could never go there."""
-    image = cloud.create(1, geo_policy='copies', geo_copies='3')
+    image = cloud.create(1, geo_policy='replicas', geo_replicas='3')
     cloud.upload(image, 9 * GIB)
     assert not cloud.decision(image, 'lyon').wanted
     records = cloud.api.records
     bits = image_bits(records.get('image', image))
-    assert bits.refused and bits.properties['geo_copies'] == '3'
+    assert bits.refused and bits.properties['geo_replicas'] == '3'
     placement = decisions.Placement(records, bits)
     assert placement.copies_beside('lyon', SITES) == 1
     nodes = {site: [f'{site}/{site}'] for site in SITES}
@@ -236,9 +236,9 @@ def test_p9_they_get_their_copies_once_the_operator_allows_more(cloud):
         ({'geo_policy': 'everywhere'}, 3),
         ({'geo_policy': 'everywhere', 'geo_zones': 'eu'}, 2),
         ({'geo_policy': 'everywhere', 'geo_zones': 'x' * 200}, 3),
-        ({'geo_policy': 'copies'}, 1),
-        ({'geo_policy': 'copies', 'geo_copies': '64'}, 3),
-        ({'geo_policy': 'copies', 'geo_copies': 'x'}, 0),
+        ({'geo_policy': 'replicas'}, 1),
+        ({'geo_policy': 'replicas', 'geo_replicas': '64'}, 3),
+        ({'geo_policy': 'replicas', 'geo_replicas': 'x'}, 0),
         ({'geo_policy': 'sites', 'geo_sites': 'lyon,paris,lyon'}, 1),
         ({'geo_policy': 'sites'}, 0),
     ],

@@ -62,7 +62,7 @@ class World:
             image,
             number.to_bytes(32, 'big'),
             size,
-            geo_policy='copies',
+            geo_policy='replicas',
             **properties,
         )
         return image
@@ -148,7 +148,7 @@ def test_p9_who_is_next_finds_out_that_the_home_is_silent():
 def test_p9_a_site_that_is_named_twice_is_one_copy():
     names = ('paris', 'rennes', 'nantes', 'lyon')
     world = World(**dict.fromkeys(names, 100 * GIB))
-    image = world.create(1, GIB, geo_copies='3')
+    image = world.create(1, GIB, geo_replicas='3')
     lie = Chosen(('paris', 'rennes', 'rennes'), 'so it is', 3)
     world.log.update(
         'placement', image, lambda _: {chosen.FIELD: chosen.document(lie)}
@@ -188,7 +188,7 @@ def test_distances_are_worked_out_once_for_images_that_come_one_by_one(
 def test_p9_every_site_takes_the_reason_of_a_decision(copies):
     # Glance's own SQL API lets users set anything.
     world = World(paris=100 * GIB, rennes=100 * GIB)
-    image = world.create(1, GIB, geo_copies=copies)
+    image = world.create(1, GIB, geo_replicas=copies)
     world.follow(world.decider('paris'))
     assert world.chosen(image)
     validation.record(world.log.get('placement', image))

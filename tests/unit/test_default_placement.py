@@ -22,7 +22,7 @@ from tests.support.conflicts import ID, meet
 LINES = (
     'image_type=snapshot geo_policy=local',
     'owner=two geo_policy=sites geo_sites=lyon,paris geo_zones=eu-*',
-    'visibility=public geo_policy=copies geo_copies=3',
+    'visibility=public geo_policy=replicas geo_replicas=3',
 )
 
 
@@ -67,7 +67,7 @@ def why(data_api, site):
         (
             {'visibility': 'public'},
             {},
-            {'geo_policy': 'copies', 'geo_copies': '3'},
+            {'geo_policy': 'replicas', 'geo_replicas': '3'},
         ),
         (
             {'owner': 'two', 'visibility': 'public'},
@@ -122,11 +122,11 @@ def test_an_image_from_the_trash_stays_where_it_had_to(paris):
 
 
 def test_p9_operators_are_shown_where_a_placement_comes_from(paris):
-    create(paris, visibility='public', properties={'geo_copies': '2'})
+    create(paris, visibility='public', properties={'geo_replicas': '2'})
     record = paris.records.get('image', ID)
     found = places_of(paris.records, record, ['paris', 'rennes'])
     assert {place.site: place.why for place in found}['rennes'] == (
-        'geo_policy=copies: which sites hold it is not decided yet; comes '
+        'geo_policy=replicas: which sites hold it is not decided yet; comes '
         'here when it is read (geo_policy: default of site paris for '
         'visibility=public)'
     )
@@ -160,12 +160,12 @@ def test_an_image_that_is_made_public_gets_what_public_images_have(paris):
     create(paris, visibility='private')
     assert 'geo_policy' not in bits(paris).properties
     paris.image_update(ADMIN, ID, {'visibility': 'public'})
-    assert bits(paris).properties['geo_policy'] == 'copies'
+    assert bits(paris).properties['geo_policy'] == 'replicas'
     # A site without lines leaves it as it is.
     rennes = load('rennes', [])
     meet(paris, rennes)
     rennes.image_update(ADMIN, ID, {'visibility': 'private'})
-    assert bits(rennes).properties['geo_policy'] == 'copies'
+    assert bits(rennes).properties['geo_policy'] == 'replicas'
     paris.image_update(ADMIN, ID, {'visibility': 'private'})
     assert 'geo_policy' not in bits(paris).properties
 
@@ -189,7 +189,7 @@ def test_a_location_that_no_other_site_may_read_by_default_can_go():
         ('geo_policy=', 'is not NAME=VALUE'),
         ('geo_policy=everwhere', 'use one of on-demand'),
         ('geo_polcy=local', 'there is no property geo_polcy'),
-        ('geo_policy=copies geo_copies=0', 'from 1 to 64'),
+        ('geo_policy=replicas geo_replicas=0', 'from 1 to 64'),
         ('geo_policy=local geo_policy=sites', 'is there twice'),
         (f'x={"y" * 200} geo_policy=local', 'more than 128 characters'),
     ],
@@ -224,8 +224,8 @@ def test_what_a_peer_says_is_a_default_sets_placement_alone(paris):
             "default_placement is set, and .* Glance's own database",
         ),
         (
-            {'project_copies_limits': {'one': 1}, 'metadata_backend': 'sql'},
-            'project_copies_limit is set',
+            {'project_replica_quotas': {'one': 1}, 'metadata_backend': 'sql'},
+            'project_replica_quota is set',
         ),
     ],
     ids=['a line', 'a line for SQL', 'a limit for SQL'],
@@ -245,8 +245,8 @@ def test_limits_are_read_in_gib():
     conf = cfg.ConfigOpts()
     registration.register(conf)
     conf([], default_config_files=[])
-    conf.set_override('project_copies_limit', 2, 'glance_geo')
-    conf.set_override('project_copies_limits', 'one:3,two:0', 'glance_geo')
+    conf.set_override('project_replica_quota', 2, 'glance_geo')
+    conf.set_override('project_replica_quotas', 'one:3,two:0', 'glance_geo')
     found = placement_options.allowances(conf)
     assert [found.of(project) >> 30 for project in ('one', 'two', 'x')] == [
         3,

@@ -202,7 +202,13 @@ def test_p8_three_that_evict_at_once_leave_one_copy(log):
 )
 def test_p8_as_many_copies_stay_as_placement_asks_for(log, having, least):
     uploads.record(
-        log, 'paris', IMAGE, MANIFEST, 10, geo_policy='copies', geo_copies='2'
+        log,
+        'paris',
+        IMAGE,
+        MANIFEST,
+        10,
+        geo_policy='replicas',
+        geo_replicas='2',
     )
     decision = Chosen(('lyon', 'paris'), 'so it is', 2)
     log.update(

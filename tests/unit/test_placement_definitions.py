@@ -30,9 +30,9 @@ def test_the_definitions_say_what_is_accepted(document):
     assert tuple(its) == policy.PROPERTIES
     assert tuple(its['geo_policy']['enum']) == policy.POLICIES
     assert tuple(its['geo_fill']['enum']) == policy.FILLS
-    copies = its['geo_copies']
+    copies = its['geo_replicas']
     assert [
-        accepts(geo_copies=str(number))
+        accepts(geo_replicas=str(number))
         for number in (
             copies['minimum'] - 1,
             copies['minimum'],
@@ -43,7 +43,7 @@ def test_the_definitions_say_what_is_accepted(document):
     assert its['geo_zones']['maxLength'] == policy.ZONES_LENGTH
     for name in policy.POLICIES:
         assert f'{name}: ' in its['geo_policy']['description']
-    assert f'Without it, {policy.DEFAULT_COPIES}.' in copies['description']
+    assert f'The default is {policy.DEFAULT_COPIES}.' in copies['description']
 
 
 def test_they_load_and_are_those_of_images(document):

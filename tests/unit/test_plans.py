@@ -33,20 +33,20 @@ def plan(image=None, full=(), leaving=(), in_zones=None, **properties):
 
 
 def test_p9_copies_are_near_to_all():
-    found = plan(policy='copies', copies='2')
+    found = plan(policy='replicas', replicas='2')
     assert found.sites == ('nice', 'paris')
-    assert 'geo_copies=2' in found.why and ' ms from a copy' in found.why
+    assert 'geo_replicas=2' in found.why and ' ms from a copy' in found.why
 
 
 def test_p9_what_fits_nowhere_is_refused_with_the_reason():
-    rule = rule_of({'geo_policy': 'copies'})
+    rule = rule_of({'geo_policy': 'replicas'})
     found = plan(Image('i', 3 * GIB, 'paris', rule))
     assert (found.sites, found.lacking) == ((), 2)
     assert 'refused' in found.why and '3.0 GiB' in found.why
 
 
 def test_p9_copies_that_lack_are_told():
-    found = plan(policy='copies', copies='4', full=['lyon', 'brest'])
+    found = plan(policy='replicas', replicas='4', full=['lyon', 'brest'])
     assert (found.sites, found.lacking) == (('nice', 'paris'), 2)
     assert '2 more' in found.why and '1.0 GiB' in found.why
 
@@ -78,8 +78,8 @@ def test_p9_named_sites_have_it_if_their_zone_may():
         {'policy': 'on-demand'},
         {},
         {'policy': 'everwhere'},
-        {'policy': 'copies', 'copies': '1000'},
-        {'policy': 'copies', 'copies': '²'},
+        {'policy': 'replicas', 'replicas': '1000'},
+        {'policy': 'replicas', 'replicas': '²'},
     ],
 )
 def test_p9_otherwise_it_stays_at_home(properties):
@@ -110,6 +110,6 @@ def test_p9_sites_behind_satellites_do_not_decide_for_all():
         lambda one, other: (
             abs(places[one] - places[other]) / 1000 + up[one] + up[other]
         ),
-    ).plan(Image('i', 1, None, rule_of({'geo_policy': 'copies'})))
+    ).plan(Image('i', 1, None, rule_of({'geo_policy': 'replicas'})))
     near = [places[name] for name in found.sites if not up[name]]
     assert all(min(abs(n - its) for its in near) <= 9 for n in range(3, 30))

@@ -91,7 +91,7 @@ def test_p8_a_site_leaves_only_when_others_promise_all_parts():
     'asked, is_enough',
     [
         ({}, False),
-        ({'geo_copies': '1'}, True),
+        ({'geo_replicas': '1'}, True),
         ({'geo_sites': 'paris,rennes'}, True),
         ({'geo_sites': 'paris,rennes,nantes'}, False),
     ],

@@ -204,7 +204,7 @@ def decided(each, *decisions):
     made = []
     for sites in decisions:
         log = RecordStore(MemoryEngine(), 'paris')
-        its = {'geo_policy': 'spread', 'geo_copies': str(each)}
+        its = {'geo_policy': 'spread', 'geo_replicas': str(each)}
         uploads.record(log, 'paris', IMAGE, MANIFEST, 10, **its)
         found = chosen.document(Chosen(sites, 'so it is', each, 0, each))
         log.update('placement', IMAGE, lambda _, its=found: {'decision': its})

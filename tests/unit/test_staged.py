@@ -178,7 +178,7 @@ def test_p4_an_earlier_release_passes_requests_on(earlier):
 
 def test_decisions_and_requests_do_not_touch_each_other():
     log = store()
-    create(log, geo_policy='copies')
+    create(log, geo_policy='replicas')
     found = Chosen(('paris', 'nantes'), 'near')
     log.update(
         'placement', ID, lambda _: {chosen.FIELD: chosen.document(found)}

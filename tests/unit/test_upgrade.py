@@ -39,7 +39,7 @@ def site(tmp_path):
     made = api.load(
         f'sqlite:///{tmp_path}/site/paris.db',
         site='paris',
-        fence_folder=str(tmp_path / 'fence'),
+        fence_dir=str(tmp_path / 'fence'),
     )
     yield made, tmp_path / 'site'
     made.close()

@@ -44,7 +44,7 @@ _Found = Sequence[tuple[Image, tuple[str, ...]]]
 
 
 def _image(number: int, size: int, copies: int) -> Image:
-    return Image(f'{number}', size, None, Rule('copies', copies))
+    return Image(f'{number}', size, None, Rule('replicas', copies))
 
 
 def add(which: Any) -> argparse.ArgumentParser:

@@ -44,7 +44,7 @@ class Node:
 
     def __init__(self, folder, site='paris'):
         engine = SQLiteEngine(str(folder / f'{site}.db'))
-        self.records = RecordStore(engine, site, fence_folder=str(folder))
+        self.records = RecordStore(engine, site, fence_dir=str(folder))
         self.store = ChunkStore(folder / f'{site}-chunks', limit=1 << 50)
         for connections in (
             engine._connections,

@@ -35,7 +35,7 @@ logging_debug_format_suffix =
 site_name = {site}
 metadata_backend = sqlite:///{folder}/metadata.db
 agent_socket = {folder}/agent.sock
-fence_folder = {folder}
+fence_dir = {folder}
 listen = 127.0.0.1:{port}
 advertise_address = {told}
 peers = {peers}
@@ -44,7 +44,7 @@ cert_file = {folder}/keys/site.crt
 key_file = {folder}/keys/site.key
 location_keys_file = {folder}/keys/location.keys
 sync_interval = {sync}
-tombstone_interval = {tombstones}
+tombstone_gc_interval = {tombstones}
 audit_interval = {audit}
 
 [geo]

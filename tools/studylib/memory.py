@@ -49,7 +49,7 @@ default_backend = geo
 driver = glance_geo
 site_name = {site}
 metadata_backend = sqlite:///{folder}/metadata.db
-fence_folder = {folder}
+fence_dir = {folder}
 agent_socket = {folder}/agent.sock
 location_keys_file = {folder}/keys/location.keys
 ca_file = {folder}/keys/ca.crt
@@ -228,7 +228,7 @@ def _change(running: _Running) -> None:
         engine,
         running.names[0],
         running.local.changed,
-        fence_folder=str(running.folder),
+        fence_dir=str(running.folder),
     )
     for record, _ in zip(records.list('image'), range(_CHANGES), strict=False):
         records.update('image', record.id, lambda present: {'min_disk': 1})

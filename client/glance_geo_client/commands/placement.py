@@ -16,10 +16,14 @@ _SETTINGS: dict[str, tuple[Any, str, str]] = {
     'policy': (
         str,
         '<policy>',
-        'on-demand, local, sites, everywhere, copies or spread',
+        'on-demand, local, sites, everywhere, replicas or spread',
     ),
     'sites': (_names, '<site,...>', 'Sites that keep the image'),
-    'copies': (int, '<count>', 'Number of copies (policies copies, spread)'),
+    'replicas': (
+        int,
+        '<count>',
+        'Number of replicas (policies replicas and spread)',
+    ),
     'zones': (_names, '<pattern,...>', 'Zones that the data may not leave'),
     'fill': (
         str,
@@ -81,7 +85,8 @@ class SetPlacement(_OnImage):
 
     examples = (
         'image placement set ubuntu --policy sites --sites paris,rennes',
-        "image placement set ubuntu --policy copies --copies 3 --zones 'eu-*'",
+        'image placement set ubuntu --policy replicas --replicas 3 '
+        "--zones 'eu-*'",
     )
 
     def add_arguments(self, parser):

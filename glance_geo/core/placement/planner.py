@@ -165,8 +165,8 @@ class Planner:
         rule, region = image.rule, self._region(image.rule)
         if rule.wrong or rule.policy in ('local', 'on-demand'):
             return self._at_one(image, region, run)
-        if rule.policy == 'copies':
-            why = f'geo_copies={rule.copies}'
+        if rule.policy == 'replicas':
+            why = f'geo_replicas={rule.copies}'
             return self._near(image, region, run, rule.copies, image.size, why)
         if rule.policy == 'spread':
             return self._spread(image, region, run)

@@ -2,8 +2,8 @@
 """Placement: where an image's bits should be, and why. A pure function.
 
 The policy travels with the image, as its properties ``geo_policy``,
-``geo_sites``, ``geo_copies``, ``geo_zones`` and ``geo_fill``. With
-``geo_policy=copies`` a record says which sites were chosen.
+``geo_sites``, ``geo_replicas``, ``geo_zones`` and ``geo_fill``. With
+``geo_policy=replicas`` a record says which sites were chosen.
 """
 
 import dataclasses
@@ -18,12 +18,12 @@ PREFIX = 'geo_'
 PROPERTIES = (
     'geo_policy',
     'geo_sites',
-    'geo_copies',
+    'geo_replicas',
     'geo_zones',
     'geo_fill',
     'geo_materialize',
 )
-COPIES, SPREAD = 'copies', 'spread'
+COPIES, SPREAD = 'replicas', 'spread'
 POLICIES = ('on-demand', 'local', 'sites', 'everywhere', COPIES, SPREAD)
 AT_SEVERAL = ('sites', 'everywhere', COPIES, SPREAD)
 """With these, several sites should have an image."""
@@ -88,7 +88,7 @@ def zones_of(properties: Mapping[str, str]) -> list[str]:
 
 
 def copies_of(value: str | None) -> int | None:
-    """Return how many copies ``geo_copies`` asks for; None: no such number."""
+    """Return how many copies ``geo_replicas`` asks for; None: no such number."""
     if not value:
         return DEFAULT_COPIES
     is_number = value.isascii() and value.isdigit() and len(value) < 4
@@ -140,8 +140,8 @@ def _wrong(name: str, value: str, sites: Mapping[str, str]) -> str | None:
     choices = _CHOICES.get(name)
     if choices and value not in choices:
         return f'{name}={value} is unknown: use one of {", ".join(choices)}'
-    if name == 'geo_copies' and copies_of(value) is None:
-        return f'geo_copies={value} is no number from 1 to {MOST_COPIES}'
+    if name == 'geo_replicas' and copies_of(value) is None:
+        return f'geo_replicas={value} is no number from 1 to {MOST_COPIES}'
     if name == 'geo_zones' and not parse_list(value):
         return 'geo_zones names no zone: remove it if all may have the bits'
     if name == 'geo_zones' and len(value) > ZONES_LENGTH:

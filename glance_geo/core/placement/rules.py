@@ -22,7 +22,7 @@ from glance_geo.core.placement.policy import (
 class Rule:
     """Where the bits of an image should be, as its properties say.
 
-    :ivar copies: how many, with ``copies``; of each chunk, with ``spread``
+    :ivar copies: how many, with ``replicas``; of each chunk, with ``spread``
     :ivar sites: those that are named
     :ivar zones: patterns of the zones, or sites, that may have the bits; none:
         all may
@@ -44,13 +44,13 @@ class Rule:
 def rule_of(properties: Mapping[str, str]) -> Rule:
     """Return what some properties ask for."""
     policy = properties.get('geo_policy') or DEFAULT_POLICY
-    copies = copies_of(properties.get('geo_copies'))
+    copies = copies_of(properties.get('geo_replicas'))
     wrong = None
     if policy not in POLICIES:
         wrong = f'geo_policy={policy} is unknown'
     elif copies is None:
         # The reason goes to all sites, and they refuse what is long.
-        wrong = f'geo_copies is no number from 1 to {MOST_COPIES}'
+        wrong = f'geo_replicas is no number from 1 to {MOST_COPIES}'
     return Rule(
         policy,
         DEFAULT_COPIES if wrong or copies is None else copies,

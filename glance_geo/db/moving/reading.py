@@ -35,7 +35,7 @@ class _NoWriter:
 class EngineReader(RecordVectors):
     """The records of an engine, to read."""
 
-    def _make_writer(self, fence_folder: str | None) -> Any:
+    def _make_writer(self, fence_dir: str | None) -> Any:
         return _NoWriter(self.engine, self.site)
 
     def vector(self) -> Context:

@@ -131,7 +131,7 @@ class Fence:
         except OSError as error:
             LOG.warning(
                 'There is no folder for what must not be put back with the '
-                'metadata (%s): set [glance_geo] fence_folder to one on a '
+                'metadata (%s): set [glance_geo] fence_dir to one on a '
                 'tmpfs. Until then this process numbers writes under a name '
                 'of its own',
                 error,

@@ -39,7 +39,7 @@ class RecordStore(RecordUpkeep):
     """The records of one site.
 
     :param changed: called after each local write; must not block
-    :param fence_folder: for what must not be put back with the data
+    :param fence_dir: for what must not be put back with the data
     :param check: called before each local write of what users have; raises
         SiteRetired where it must not be
     :param has_peers: whether this site is to have what others have
@@ -53,12 +53,12 @@ class RecordStore(RecordUpkeep):
         site: str,
         changed: Callable[[], None] = lambda: None,
         clock: HybridClock | None = None,
-        fence_folder: str | None = None,
+        fence_dir: str | None = None,
         check: Callable[[], None] = lambda: None,
         has_peers: bool = False,
         limits: Limits | None = None,
     ):
-        super().__init__(engine, site, fence_folder)
+        super().__init__(engine, site, fence_dir)
         self.clock = clock or HybridClock(wall_ms)
         self.changed = changed
         self._check = check

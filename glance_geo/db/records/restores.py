@@ -47,14 +47,11 @@ class Restores(RecordVectors):
     """Notices that this site's data is an older copy."""
 
     def __init__(
-        self,
-        engine: MetadataEngine,
-        site: str,
-        fence_folder: str | None = None,
+        self, engine: MetadataEngine, site: str, fence_dir: str | None = None
     ):
         self._claims: dict[str, list[float]] = {}
         self._sought: dict[str, int] = {}
-        super().__init__(engine, site, fence_folder)
+        super().__init__(engine, site, fence_dir)
 
     def renew_incarnation(self) -> str:
         """Number writes under a new name from now on.

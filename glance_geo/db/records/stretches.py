@@ -25,12 +25,9 @@ class RecordPages(Rounds):
     """Gives records in pieces."""
 
     def __init__(
-        self,
-        engine: MetadataEngine,
-        site: str,
-        fence_folder: str | None = None,
+        self, engine: MetadataEngine, site: str, fence_dir: str | None = None
     ):
-        super().__init__(engine, site, fence_folder)
+        super().__init__(engine, site, fence_dir)
         self._followed = Followed()
 
     # -- what is newer ----------------------------------------------------

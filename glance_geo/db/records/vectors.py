@@ -33,22 +33,19 @@ _SETTLED_MAXIMUM = 4000
 class RecordVectors(RecordEntries):
     """Knows which writes are where.
 
-    :param fence_folder: for what must not be put back with the data
+    :param fence_dir: for what must not be put back with the data
     """
 
     def __init__(
-        self,
-        engine: MetadataEngine,
-        site: str,
-        fence_folder: str | None = None,
+        self, engine: MetadataEngine, site: str, fence_dir: str | None = None
     ):
         super().__init__(engine, site)
         self._known_members: dict[str, tuple[Sequence[bytes], bool]] = {}
-        self._writer = self._make_writer(fence_folder)
+        self._writer = self._make_writer(fence_dir)
 
-    def _make_writer(self, fence_folder: str | None) -> writers.Writer:
+    def _make_writer(self, fence_dir: str | None) -> writers.Writer:
         return writers.writer(
-            self.engine, self.site, self._ended, self._mourned, fence_folder
+            self.engine, self.site, self._ended, self._mourned, fence_dir
         )
 
     @property

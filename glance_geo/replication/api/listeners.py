@@ -110,7 +110,7 @@ def serve_peers(
         limits.metadata_threads,
         max(1, limits.metadata_threads // 2),
     )
-    bits = Lane('bits', limits.bits_threads, max(1, limits.bits_threads // 2))
+    bits = Lane('bits', limits.data_threads, max(1, limits.data_threads // 2))
     listener = _listen('listen', address)
     with contextlib.suppress(OSError):  # not every kernel has it, or lets us
         # Others take each lost packet for a sign that the link is full.
@@ -132,7 +132,7 @@ def serve_peers(
             limits,
             tls,
             max(timeout, IDLE_SECONDS),
-            limits.exchanges_per_site,
+            limits.rpc_requests_per_site,
             admission,
         ),
         listener,

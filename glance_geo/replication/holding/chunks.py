@@ -42,7 +42,7 @@ ARRIVED = '/arrived'
 class HoldingRules:
     """What the operator wants of the upkeep of what a node holds.
 
-    :ivar collect_interval: seconds between collections
+    :ivar gc_interval: seconds between collections
     :ivar trash_days: days for which bits of some deleted images stay
     :ivar site_wide: whether all projects share chunks
     :ivar compact_rate: bytes a second that a compaction copies; 0: no limit
@@ -50,7 +50,7 @@ class HoldingRules:
     :ivar scrub_rate: bytes a second that are read to find damage; 0: none
     """
 
-    collect_interval: float = 600.0
+    gc_interval: float = 600.0
     trash_days: float = 7.0
     site_wide: bool = False
     compact_rate: float = 0.0
@@ -136,7 +136,7 @@ class ChunkHolder(Holder):
             incomplete=self._incomplete,
         )
         self.upkeep = StoreUpkeep(
-            store, self.collector, rules.collect_interval, rules.compact_rate
+            store, self.collector, rules.gc_interval, rules.compact_rate
         )
         self.scrubber = Scrubber(
             store, rules.scrub_rate, self.upkeep.worker.wake

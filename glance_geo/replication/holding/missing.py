@@ -79,7 +79,7 @@ def missing(
     chosen = placement.chosen
     count = len(wanted)
     if bits.asks_for_copies and not (chosen and chosen.each):
-        count = policy.copies_of(bits.properties.get('geo_copies')) or count
+        count = policy.copies_of(bits.properties.get('geo_replicas')) or count
         if len(good) < count:
             # One that is elsewhere is as good, until there are enough.
             others = _told(log, bits, nodes, nodes.keys() - wanted)

@@ -57,7 +57,7 @@ def check_copies(bits: ImageBits, found: Chosen) -> None:
 
     :raises BitsUnavailable: there are too few
     """
-    asked = policy.copies_of(bits.properties.get('geo_copies')) or 1
+    asked = policy.copies_of(bits.properties.get('geo_replicas')) or 1
     named = {*policy.parse_list(bits.properties.get('geo_sites'))}
     # Who names two sites that share an image wants one copy of each part.
     least = copies_of_each(asked, len(named)) if named else asked

@@ -18,8 +18,8 @@ class Limits:
     handshakes_per_address: int = 32
     connections_per_site: int = 32
     connections: int = 2000
-    exchanges_per_site: int = 12
+    rpc_requests_per_site: int = 12
     metadata_threads: int = 8
-    bits_threads: int = 4
+    data_threads: int = 4
     local_fetches: int = 64
     pace: Pace = Pace()
