@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import threading
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Any
 
 from glance_store import capabilities, driver
@@ -21,11 +21,9 @@ from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.core.images.location import GeoLocation
 from glance_geo.plugins.signed_store import SignedLocation, SignedStore
-from glance_geo.store import savings
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from glance_geo.store.chunks.schema import SHARED
 from glance_geo.store.download import ImageReader, NoSource
-from glance_geo.store.upload import Uploaded, upload
+from glance_geo.store.upload import upload
 
 LOG = logging.getLogger(__name__)
 
@@ -150,14 +148,6 @@ class Store(SignedStore):
             stored.manifest.hex()[:16],
             stored.new_bytes,
         )
-        if stored.data_bytes >= savings.LEAST:
-            # Nobody waits for it.
-            threading.Thread(
-                target=self._advise,
-                args=(image_id, stored),
-                name='geo-advice',
-                daemon=True,
-            ).start()
         metadata = {
             'store': self.backend_group,
             **stores.location_metadata(self.conf),
@@ -169,28 +159,6 @@ class Store(SignedStore):
             stored.multihash,
             metadata,
         )
-
-    def _advise(self, image_id: str, stored: Uploaded) -> None:
-        """Log what could have been saved."""
-        chunks = self._chunks()
-        reader = ImageReader(chunks, image_id, stored.manifest, NoSource())
-        scopes = chunks.refs.domains([image_id], stored.manifest)
-        facts = savings.Facts(stored.size, stored.data_bytes, stored.new_bytes)
-
-        def known(names: Sequence[bytes]) -> set[bytes]:
-            return set(chunks.index.places(names, [SHARED, *scopes]))
-
-        try:
-            text = savings.advise(
-                facts,
-                lambda start, length: b''.join(reader.read(start, length)[0]),
-                known,
-            )
-        except Exception:  # the upload is done, whatever its bytes are
-            LOG.debug('Image %s: no advice', image_id, exc_info=True)
-        else:
-            if text:
-                LOG.info('Image %s: %s', image_id, text)
 
     @capabilities.check
     def get(

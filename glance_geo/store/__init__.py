@@ -4,6 +4,5 @@
 - ``upload``: a stream becomes chunks, a manifest and a reference
 - ``download``: a range of a manifest becomes verified bytes
 - ``chunks``: the chunk store; ``ipfs``: images in a node of IPFS
-- ``body``: blocks and hashes of what is uploaded; ``savings``: what an upload
-  could have saved
+- ``body``: blocks and hashes of what is uploaded
 """

@@ -28,7 +28,6 @@ _CLAIMS = 200_000
 class Uploaded:
     """What an upload stored.
 
-    :ivar data_bytes: bytes of the image without holes
     :ivar new_bytes: stored bytes that were not here before
     """
 
@@ -37,7 +36,6 @@ class Uploaded:
     checksum: str
     multihash: str
     new_bytes: int
-    data_bytes: int = 0
 
 
 @dataclasses.dataclass
@@ -59,7 +57,6 @@ class _Splitter:
         self._chunker = Chunker()
         self._builder = ManifestBuilder()
         self._claimed: set[bytes] = set()
-        self.data_bytes = 0
 
     def split(self, data: bytes | None) -> _Split:
         """Split a block, or what is left at the end; compress what is new."""
@@ -69,7 +66,6 @@ class _Splitter:
             else self._chunker.feed(data)
         )
         extents = [extent_of(piece) for piece in pieces]
-        self.data_bytes += sum(e.length for e in extents if e.name)
         # What an earlier block of this image brings is on its way already.
         wanted = set(
             self._session.unknown(
@@ -172,10 +168,5 @@ def upload(
         session.abort()  # a collection takes what it leaves
         raise
     return Uploaded(
-        root,
-        body.size,
-        body.checksum,
-        body.multihash,
-        session.stored_bytes,
-        splitter.data_bytes,
+        root, body.size, body.checksum, body.multihash, session.stored_bytes
     )

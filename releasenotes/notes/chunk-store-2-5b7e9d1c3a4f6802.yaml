@@ -10,9 +10,6 @@ features:
     ``[geo] geo_dedup_scope``: equal chunks are shared among a project's own
     images and public ones (``project``, the default), or among all (``site``).
   - |
-    The log of an upload says what converting a compressed qcow2, or trimming a
-    raw image, would have saved.
-  - |
     ``tools/bench store`` and ``tools/bench index``.
 upgrade:
   - |

@@ -194,19 +194,10 @@ def test_compressed_qcow2_is_converted_on_import(lab, paris, tmp_path):
     bring_in(paris, image, ['geo'])
     assert paris.show(image)['disk_format'] == 'raw'
     assert paris.read(image).content == data
-    # Uploaded as it is, it is stored as it is; the log says what it costs.
+    # Uploaded as it is, it is stored as it is.
     kept = paris.create(disk_format='qcow2')
     assert paris.upload(kept, path.read_bytes()).status_code == 204
     assert paris.read(kept).content == path.read_bytes()
-    said = wait(
-        lambda: [
-            line
-            for line in log_of(lab, 'paris').splitlines()
-            if kept in line and 'image_conversion' in line
-        ]
-    )
-    # All of it is there already, in the raw image of the same project.
-    assert 'added about 0 MiB' in said[0], said
 
 
 def test_p7_projects_share_nothing_but_public_images(lab, rng):
