@@ -142,7 +142,6 @@ class Agent:
             self._log,
             self._store,
             self._hinted,
-            self.status,
             storage.evictor.promise,
             self.contacts.admission,
             exchange.asked,

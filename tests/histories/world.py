@@ -126,7 +126,6 @@ class Site:
             self._log,
             None,
             lambda site, news: None,
-            dict,
             lambda *arguments: None,
             Admission(self._log, self.site, self._world.names),
             digests=self.digests,

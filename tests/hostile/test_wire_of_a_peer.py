@@ -157,7 +157,6 @@ def test_p7_no_answer_of_a_member_does_harm(met, share, rng):
     ]
     assert {path for path, *_ in cases} == BODY_MAXIMA.keys() - {
         '/v1/hint',  # to which nobody listens
-        '/v1/status',
         '/v1/known',
         '/v1/join',
         '/v1/leave',

@@ -175,7 +175,7 @@ def test_p7_a_node_without_our_certificate_gets_nothing(sites, tmp_path):
     plain = ssl.create_default_context(cafile=str(paris.keys / 'ca.crt'))
     with pytest.raises(httpx.TransportError):
         httpx.post(
-            f'https://127.0.0.1:{paris.port}/v1/status',
+            f'https://127.0.0.1:{paris.port}/v1/hint',
             verify=plain,
             trust_env=False,
         )

@@ -259,7 +259,6 @@ def wired(site, new):
         site,
         None,
         lambda peer, news: None,
-        dict,
         lambda *_: None,
         Admission(site, site.site, [new.site]),
     )

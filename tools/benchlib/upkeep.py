@@ -128,7 +128,6 @@ class _Peer(PeerClient):
             node.records,
             node.store,
             lambda site, news: None,
-            dict,
             lambda *_: None,
             Admission(node.records, self.site, [here]),
         )

@@ -62,7 +62,6 @@ def _run(folder: Path) -> dict[str, Any]:
             log,
             AbsentChunks(),
             lambda site, news: None,
-            dict,
             lambda *promised: None,
             Admission(log, 'paris', ['nantes']),
         )

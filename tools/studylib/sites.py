@@ -161,7 +161,6 @@ class Node:
             self.records,
             AbsentChunks(),
             self._hinted,
-            dict,
             lambda *arguments: None,
             admitted,
             lambda site, vector, address: self.syncs.asked(site, vector),

@@ -75,7 +75,6 @@ BODY_MAXIMA = {
     promises.CALL: 16 * 1024,
     shares.CALL: 64 * 1024,
     watching.CALL: 1024,
-    '/v1/status': 1024,
     '/v1/digest': 4096,
     '/v1/ranges': 16 * 1024,
     BITS: 256 * 1024,
@@ -150,7 +149,6 @@ class PeerServer:
         log: RecordLog,
         store: LocalChunks,
         hinted: Callable[[str, Context | None], None],
-        status: Callable[[], dict[str, Any]],
         promise: Callable[[str, str, bytes], None],
         admission: Admission,
         asked: Callable[[str, Context, Address | None], None] = (
@@ -171,7 +169,6 @@ class PeerServer:
         self._hinted = hinted
         self._asked = asked
         self._digests = digests
-        self._status = status
         self._bits = Bits(
             site, log, store, ledgers or Ledgers(node_name(site))
         )
@@ -188,7 +185,6 @@ class PeerServer:
             BITS: paced(self._bits.named),
             wire.PARTS: paced(self._bits.placed),
             '/v1/home': self._home,
-            '/v1/status': self._tell_status,
             '/v1/digest': self._digest,
             '/v1/ranges': self._ranges,
             '/v1/round': self._round,
@@ -400,8 +396,3 @@ class PeerServer:
             charset=None,
             content_type='application/octet-stream',
         )
-
-    def _tell_status(
-        self, peer: str, document: dict[str, Any]
-    ) -> webob.Response:
-        return documents.packed(self._status())
