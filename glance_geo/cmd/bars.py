@@ -74,7 +74,7 @@ class Followed:
 
     def _follow(self, path, over):
         show = Bars()
-        # An agent of an earlier release has no such call.
+        # The command itself reports errors; a progress bar is optional.
         with contextlib.suppress(errors.GeoError):
             while not over.wait(_TICK):
                 step = self._agent.call('/headway', {}).get(path)

@@ -76,8 +76,7 @@ class KeysRenew(output.Lister):
             default=[],
             metavar='FILE',
             help='the site.crt of a site that '
-            'the authority does not know, since an earlier '
-            'release made it (repeatable)',
+            'the authority has no record of (repeatable)',
         )
         parser.add_argument(
             '--dir',

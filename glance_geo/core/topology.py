@@ -46,7 +46,7 @@ def next_incarnation(site: str, order: int) -> str:
 @functools.lru_cache(10_000)
 def incarnation_order(incarnation: str) -> int | None:
     """Return the place of an incarnation among those of its site; None: its
-    name tells none, as those that earlier releases gave."""
+    name contains no sequence number."""
     order, dash, _ = incarnation.rpartition('.')[2].partition('-')
     return int(order) if dash and _ORDER.fullmatch(order) else None
 

@@ -81,8 +81,7 @@ def choose(
     """Return the certificates that are to be renewed.
 
     :param sites: of these sites
-    :param files: these, which the authority does not know, since an earlier
-        release made them
+    :param files: these, which the authority has no record of
     :param ending_within: days: all that end by then
     :raises ConfigurationInvalid: none is meant, or one is not known
     """
@@ -91,8 +90,8 @@ def choose(
     if missing:
         raise errors.ConfigurationInvalid(
             f'{authority} has issued nothing to '
-            f'{", ".join(sorted(missing))}: name the site.crt that an '
-            f'earlier release made with --certificate'
+            f'{", ".join(sorted(missing))}: check the name, or pass the '
+            f'site.crt of the site with --certificate'
         )
     if not (sites or files or ending_within is not None or everything):
         raise errors.ConfigurationInvalid(

@@ -133,7 +133,6 @@ def whereabouts(
     live, away, silent, missing = [], set(), None, None
     try:
         said = agent.call('/holdings', {'image': record.id})
-        # One of the release before may run still.
         live, away = said['holdings'], {*said.get('away', ())}
         missing = said.get('missing')
     except errors.Unreachable as error:

@@ -52,9 +52,8 @@ def _next_step(standing: Mapping[str, Any]) -> str:
     differ = standing['differ'].values()
     if any('silent' in how for how in differ):
         return (
-            'Upgrade the sites that are "silent" first, if they run an '
-            'earlier release: it reads only images whose key it has. Else '
-            'look at "glance-geo check" there.'
+            'Check the sites that are "silent" first: they have not reported '
+            'their location keys. Run "glance-geo check" there.'
         )
     if differ:
         return (

@@ -316,7 +316,7 @@ def test_no_file_stays_open(url, monkeypatch):
     assert os.listdir('/proc/self/fd') == before
 
 
-def test_a_backup_of_the_release_before_is_put_back_meanwhile(engine):
+def test_a_backup_without_the_done_table_is_restored_meanwhile(engine):
     put(engine, 'image/there')
     with engine._connections.write() as connection:
         connection.execute('DROP TABLE done')

@@ -282,7 +282,7 @@ def test_p4_concurrent_writers_are_no_restore(tmp_path):
     assert fence.Fence('x', f'{tmp_path}/m.db-number').number() == 360
 
 
-def test_a_note_of_the_release_before_is_read(tmp_path):
+def test_an_unpadded_or_damaged_fence_file_is_read(tmp_path):
     (tmp_path / 'n').write_text('1234.abcdef 97')
     assert fence.Fence('x', f'{tmp_path}/n').number() == 97
     (tmp_path / 'n').write_bytes(b'\xff\0garbage')

@@ -115,7 +115,7 @@ class Site:
             clock=HybridClock(lambda: self._world.wall + self.skew),
         )
         self.api = DataAPI(self._log, self)
-        # The first site is of the release before, and is audited by record.
+        # The first site has no range digests, and is audited by record.
         self.digests = (
             None
             if self.site == self._world.names[0]

@@ -43,7 +43,6 @@ MANIFEST = bytes(32)
 # begins anew would.
 DOCUMENTS = {
     '/v1/records': {'vector': {}},
-    '/v1/known': {'known': {}},
     '/v1/round': {'round': None},
     '/v1/states': {'keys': [f'image/{IMAGE}']},
     '/v1/home': {'image': IMAGE},

@@ -291,7 +291,7 @@ OVERSIZED = {
 def test_p4_an_oversized_record_that_is_there_holds_up_nothing(
     given, deleted, scaled
 ):
-    """One that an earlier release let in, or that merging made."""
+    """Merging concurrent writes can produce such a record."""
     with greedy.running() as world:
         id = create(world.sites['paris'])
         world.meet(2)

@@ -146,7 +146,7 @@ def test_p7_nobody_signs_for_another_site(met, case):
             'another site': lambda name, number, *signed: own(
                 nantes, name, number + 9
             ),
-            # As a site of the release before.
+            # As a site that sends no attestations.
             'nothing': lambda *signed: None,
             'another': lambda name, number, *signed: own(
                 nantes, nantes.records.incarnation, 1 << 40

@@ -157,7 +157,6 @@ def test_p7_no_answer_of_a_member_does_harm(met, share, rng):
     ]
     assert {path for path, *_ in cases} == BODY_MAXIMA.keys() - {
         '/v1/hint',  # to which nobody listens
-        '/v1/known',
         '/v1/join',
         '/v1/leave',
     }  # to which no site that takes part listens
@@ -224,9 +223,8 @@ def beside(honest, made, number):
 @pytest.mark.parametrize('share', [SOME, ALL])
 def test_p4_no_record_of_a_member_does_harm(met, share, rng):
     paris, rennes, nantes = met
-    # Not as sealed to earlier releases: nothing in that could be changed.
     honest = [
-        codec._encoded(record)
+        codec.encode(record)
         for record in nantes.records.everything()
         if record.key != f'image/{OWN}'
     ]

@@ -1,10 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: audits between agents over TLS, and sites of the release before."""
+"""P4: audits between agents over TLS."""
 
 import pytest
 
-from glance_geo.core.records import validation
-from glance_geo.replication.api.peers import BODY_MAXIMA
 from glance_geo.replication.sync.upkeep import Upkeep
 from tests.support import agents
 from tests.support.agents import Site
@@ -65,51 +63,21 @@ def test_p4_agents_compare_ranges(pair, monkeypatch):
     assert set(paths) == {'/v1/ranges', '/v1/states'}
 
 
-def test_p4_a_site_of_the_release_before_is_audited(pair, monkeypatch):
-    """It has no ranges, and counts it as no offence to be asked."""
+def test_p4_a_site_that_has_just_started_is_audited(pair, monkeypatch):
+    """It has no range digests yet, so its records are compared one by one."""
     paris, rennes = pair
-    paris.agent.exchange.digests.prepare()
-    monkeypatch.delitem(BODY_MAXIMA, '/v1/ranges')
     paths = asked(paris, monkeypatch)
     lose_and_heal(rennes, rennes.agent.syncs['paris'].upkeep)
-    assert set(paths) == {'/v1/digest', '/v1/states'}
+    assert set(paths) == {'/v1/ranges', '/v1/digest', '/v1/states'}
     assert rennes.agent.syncs['paris'].attempt()
     assert not paris.agent.peer_server.refusals.state()
     assert not paris.serving.state()['refused']
 
 
-def test_p4_a_site_of_the_release_before_audits(pair, monkeypatch):
+def test_p4_a_site_without_range_digests_audits(pair, monkeypatch):
     paris, rennes = pair
     paris.agent.exchange.digests.prepare()
     paths = asked(paris, monkeypatch)
     peer = rennes.agent.syncs['paris'].peer
     lose_and_heal(rennes, Upkeep(rennes.records, peer, 60, 3600))
     assert set(paths) == {'/v1/digest', '/v1/states'}
-
-
-def test_p4_a_site_of_the_release_before_is_reached_all_the_time(
-    pair, monkeypatch
-):
-    """It has no rounds."""
-    paris, rennes = pair
-    sync = rennes.agent.syncs['paris']
-    rennes.records.create('image', 'new', lambda _: {'name': 'x'})
-    monkeypatch.delitem(paris.agent.peer_server._calls, '/v1/round')
-    sync.upkeep._gossip_due = 0.0
-    assert sync.attempt(), sync.error
-
-
-def test_p4_a_site_may_go_back_to_the_release_before(pair, monkeypatch):
-    """That knows vectors in full only, and others told it differences."""
-    paris, rennes = pair
-    sync = rennes.agent.syncs['paris']
-    assert sync.peer.vector
-
-    def as_before(document):
-        return validation.vector(document.get('vector')), False
-
-    monkeypatch.setattr(paris.agent.peer_server._told, 'asked', as_before)
-    paris.records.create('image', 'new', lambda _: {'name': 'x'})
-    sync.pull_soon()
-    assert sync.attempt(), sync.error
-    assert rennes.records.get('image', 'new')

@@ -13,14 +13,12 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import silent
 from glance_geo.core.records.resolution import shown
 from glance_geo.operations import departure
-from glance_geo.replication.api.peers import BODY_MAXIMA
 from glance_geo.replication.holding import departure as handing_on
 from glance_geo.replication.holding import eviction, promises
 from glance_geo.replication.sync import membership
 from tests.support import agents
 from tests.support.agents import IMAGE, Commands, data_of, read, wait, whole
 from tests.support.holdings import holdings_at
-from tests.support.tiers import variants
 
 pytestmark = pytest.mark.system
 
@@ -223,12 +221,9 @@ def test_a_site_may_stay_after_all(sites):
     rennes.agent.peers['paris'].keep(IMAGE, manifest)
 
 
-@pytest.mark.parametrize('release', variants(['this', 'before'], ['this']))
-def test_p8_many_images_are_promised_together(sites, monkeypatch, release):
+def test_p8_many_images_are_promised_together(sites, monkeypatch):
     paris, rennes, nantes = sites
     monkeypatch.setattr(promises, 'MOST', 7)
-    if release == 'before':
-        monkeypatch.delitem(BODY_MAXIMA, promises.CALL)
     images = {
         str(uuid.UUID(int=number, version=4)): uploads.create(
             paris.records,

@@ -101,7 +101,7 @@ def test_p3_a_retired_site_is_dropped_and_one_that_moves_is_followed(make):
     wait(lambda: 'lyon' not in paris.agent.peers)
 
 
-def test_a_site_of_the_release_before_says_no_address_and_stays_as_it_is(make):
+def test_a_site_that_advertises_no_address_is_not_contacted(make):
     old = make('old', finds=False)
     lets_in(old, 'paris')
     paris = make('paris', old)

@@ -76,7 +76,7 @@ def test_one_of_ours_is_known_by_its_tables(tmp_path):
 
 def test_what_is_in_riaks_default_type_can_still_be_copied(monkeypatch):
     with RiakCluster() as riak:
-        # As earlier releases used it: siblings, and no version vectors.
+        # A wrongly configured bucket type: siblings, and no version vectors.
         riak.ring.properties[b'default', b'glance_geo'] = {'allow_mult': True}
         old = riak.url(options='type=default')
         with monkeypatch.context() as earlier:
@@ -108,8 +108,8 @@ def test_an_engine_is_only_read(name, tmp_path):
         source._source.update('image', 'i1', lambda present: {'name': 'z'})
 
 
-def test_a_glances_database_that_an_earlier_release_marred(glance, tmp_path):
-    """It had made its tables there; with records in them, who can tell."""
+def test_a_file_with_both_schemas_is_ambiguous(glance, tmp_path):
+    """The URL scheme must say which of the two databases is meant."""
     ours = tmp_path / 'ours.db'
     RecordStore(open_engine(f'sqlite:///{ours}'), SITE)
     with sqlite3.connect(glance) as to, sqlite3.connect(ours) as other:
@@ -117,15 +117,6 @@ def test_a_glances_database_that_an_earlier_release_marred(glance, tmp_path):
             'SELECT sql FROM sqlite_master WHERE sql IS NOT NULL'
         ):
             to.execute(statement)
-        to.execute(
-            'INSERT INTO entries VALUES '
-            "('local/paris/identity', x'00', 0, 1, x'90')"
-        )
-    assert opening.open_source(f'sqlite:///{glance}', SITE).count() == 5
-    with sqlite3.connect(glance) as to:
-        to.execute(
-            "INSERT INTO entries VALUES ('image/x', x'00', 0, 1, x'90')"
-        )
     with pytest.raises(errors.ConfigurationInvalid, match='sql\\+sqlite'):
         opening.open_source(f'sqlite:///{glance}', SITE)
     assert opening.open_source(f'sql+sqlite:///{glance}', SITE).count() == 5

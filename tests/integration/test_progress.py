@@ -38,7 +38,7 @@ authority = agents.authority  # fixtures
 sites = agents.sites
 WANTED = Decision(True, True, 'geo_policy=everywhere')
 ALLOWED = Decision(False, True, 'geo_policy=on-demand')
-OF_BEFORE = {
+MINIMAL = {
     'image': IMAGE,
     'site': 'paris',
     'node': 'paris/paris',
@@ -47,7 +47,7 @@ OF_BEFORE = {
     'total': 40,
     'stored': 9,
 }
-"""As the release before wrote them."""
+"""A replica report without optional entries."""
 
 counts = st.integers(0, 1 << 40)
 pulls = st.none() | st.fixed_dictionaries(
@@ -61,7 +61,7 @@ pulls = st.none() | st.fixed_dictionaries(
     },
 )
 held = st.builds(
-    lambda values, **more: {**OF_BEFORE, **values, **more},
+    lambda values, **more: {**MINIMAL, **values, **more},
     st.fixed_dictionaries(
         {},
         optional={'data': counts, 'pull': pulls, 'source': st.just('nantes')},
@@ -93,14 +93,14 @@ def test_p9_whatever_is_told_one_word_and_true_numbers(
     assert json.dumps(progress.as_fields(found, 7))
 
 
-def test_p9_what_the_release_before_wrote_is_read():
-    found = progress.of(4000, ALLOWED, True, OF_BEFORE)
+def test_p9_a_report_without_optional_entries_is_read():
+    found = progress.of(4000, ALLOWED, True, MINIMAL)
     assert (found.state, found.held, found.percent) == (
         State.PARTIAL,
         3000,
         75.0,
     )
-    whole = progress.of(4000, WANTED, True, {**OF_BEFORE, 'here': 40})
+    whole = progress.of(4000, WANTED, True, {**MINIMAL, 'here': 40})
     assert (whole.state, whole.held) == (State.WHOLE, 4000)
     assert progress.of(4000, WANTED, True, None).state is State.WAITING
 
@@ -109,14 +109,14 @@ def test_p9_a_pull_is_told_in_few_writes_and_its_end_at_once():
     told, writes = None, 0
     for here in range(20_001):
         now = {
-            **OF_BEFORE,
+            **MINIMAL,
             'here': here,
             'total': 20_000,
             'data': here,
             'pull': {'state': 'pulling', 'since': 1},
         }
         if here == 20_000:
-            now = {**OF_BEFORE, 'here': here, 'total': here}
+            now = {**MINIMAL, 'here': here, 'total': here}
             assert holdings.worth(told, now) is Worth.AT_ONCE
         elif holdings.worth(told, now) is not Worth.NOTHING:
             told, writes = now, writes + 1
@@ -134,7 +134,7 @@ def test_p9_a_failure_is_told_once_and_not_at_each_try():
             'next': tries * 900,
             'pause': min(900, 5 * 2**tries),
         }
-        now = {**holdings.ended(OF_BEFORE), 'data': 0, 'pull': pull}
+        now = {**holdings.ended(MINIMAL), 'data': 0, 'pull': pull}
         if holdings.worth(told, now) is not Worth.NOTHING:
             told, writes = now, writes + 1
     assert writes <= 10
@@ -160,7 +160,7 @@ def test_p9_many_failures_are_few_writes_and_all_are_told_in_the_end(
     for number in range(200):
         tells.tell(
             {
-                **holdings.ended(OF_BEFORE),
+                **holdings.ended(MINIMAL),
                 'image': f'i{number}',
                 'data': 0,
                 'pull': {'state': 'failed', 'since': 1},
@@ -168,7 +168,7 @@ def test_p9_many_failures_are_few_writes_and_all_are_told_in_the_end(
         )
     assert len(written()) == telling._BURST
     # That one is whole is told at once, and not what was to be told before.
-    tells.tell({**OF_BEFORE, 'image': 'i199', 'here': 40})
+    tells.tell({**MINIMAL, 'image': 'i199', 'here': 40})
     assert written()['i199']['here'] == 40
     tells._budget = Budget(200, 3600)
     tells.tell_on()
@@ -191,7 +191,7 @@ def test_p9_a_transfer_is_few_writes_and_its_last_step_is_told(monkeypatch):
 
     for here in range(1, 36):
         for image in 'ab':
-            tells.tell({**OF_BEFORE, 'image': image, 'here': here})
+            tells.tell({**MINIMAL, 'image': image, 'here': here})
         now[0] += 1
         tells.tell_on()
         assert {*told().values()} == {1 if here < 30 else 30}
@@ -306,13 +306,13 @@ def test_p7_what_peers_tell_of_a_pull_can_be_shown(changes, is_fine):
         'x',
         None,
         {'paris.1': 1},
-        {'holding': {('paris.1', 1): Sibling(1, {**OF_BEFORE, **changes})}},
+        {'holding': {('paris.1', 1): Sibling(1, {**MINIMAL, **changes})}},
     )
     if is_fine:
         validation.record(record)
         # What this release does not know stays as it is.
         assert shown(codec.decode(codec.encode(record)))['holding'] == {
-            **OF_BEFORE,
+            **MINIMAL,
             **changes,
         }
     else:
@@ -536,7 +536,7 @@ def test_p9_what_nobody_has_is_asked_for_again_once_there_is_news(
             f'{IMAGE}.nantes/nantes',
             lambda present: {
                 'holding': {
-                    **OF_BEFORE,
+                    **MINIMAL,
                     'site': 'nantes',
                     'node': 'nantes/nantes',
                 }

@@ -319,7 +319,7 @@ def test_where_the_engine_replicates_an_admitted_site_takes_part_at_once(
     client(sites, 'nantes', 'paris').hint()
 
 
-def test_p7_who_was_retired_by_an_earlier_release_needs_new_keys_too(sites):
+def test_p7_a_site_retired_without_revocation_needs_new_keys_too(sites):
     meet(sites)
     paris = sites['paris'].records
     paris.update(

@@ -3,11 +3,9 @@
 lost, is never taken for what is not there."""
 
 import os
-import random
 import shutil
 import subprocess
 import sys
-import tarfile
 
 import pytest
 
@@ -28,7 +26,6 @@ from glance_geo.store.download import ImageReader
 from tests.support import chunks
 from tests.support.chunks import IMAGE, OTHER, data_of, get, put
 from tests.support.packs import (
-    DATA,
     THIRD,
     copied,
     flip,
@@ -443,22 +440,3 @@ def test_p3_a_corrupt_chunk_that_can_not_be_set_aside_is_no_other_error(
     with pytest.raises(errors.BitsUnavailable):
         get(store, stored)
     assert any(kind == 'image' for kind, _ in problems(store, share=1.0))
-
-
-# -- upgrade -----------------------------------------------------------------
-def test_a_store_of_version_2_is_upgraded_in_place(tmp_path):
-    """With what a killed writer left, and a chunk that was set aside."""
-    with tarfile.open(DATA / 'chunkstore-2.tar.gz') as archive:
-        archive.extractall(tmp_path)
-    store = ChunkStore(tmp_path / 'chunks')
-    assert store.index.upgraded and len(store.pack_files()) == 3
-    (ref,) = store.refs.all()
-    assert get(store, ref) == random.Random(1).randbytes(50_000)
-    assert store.index.query('SELECT count(*) FROM damaged') == [(1,)]
-    store.release_unwanted(OTHER, frozenset(), deleted=True)
-    store.agree()
-    store.collect()
-    assert len(store.pack_files()) == 1 and not problems(store, share=1.0)
-    assert get(store, ref) == random.Random(1).randbytes(50_000)
-    store.close()
-    assert not ChunkStore(tmp_path / 'chunks').index.upgraded

@@ -5,7 +5,6 @@ import logging
 
 import pytest
 from studylib import scale, scenarios
-from studylib.releases import ReleaseAbsent
 
 from tests.support.tiers import variants
 
@@ -49,15 +48,12 @@ def test_p4_a_large_cloud_is_idle_when_nothing_changes():
 
 def check_outcome(name, sites):
     """Let sites go through a trouble; see that they agree afterwards."""
-    try:
-        outcome = scenarios.run(name, sites, 1, ignore)
-    except ReleaseAbsent as error:
-        pytest.skip(str(error))
+    outcome = scenarios.run(name, sites, 1, ignore)
     assert outcome.is_good, outcome
 
 
 @pytest.mark.parametrize(
-    'name', variants(['cuts', 'nodes that stop', 'earlier releases'], ['cuts'])
+    'name', variants(['cuts', 'nodes that stop'], ['cuts'])
 )
 def test_p3_sites_agree_after_troubles(name):
     check_outcome(name, 6)

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images between real agents: reads that outlast a link, crowds, and nodes of
-the release before."""
+"""Images between real agents: reads that outlast a link, and crowds."""
 
 import logging
 import threading
@@ -300,23 +299,6 @@ def test_p6_a_read_does_not_wait_for_a_planned_copy_to_begin(
     assert not rennes.agent.transfers.traffic.fetched.state()['failures']
     go_on.set()
     pull.join()
-
-
-def test_a_node_of_the_release_before_gives_and_takes(sites):
-    paris, rennes, nantes = sites
-    data = data_of(3_000_000)
-    manifest = paris.create(data)
-    known(manifest, rennes, nantes)
-    # It has no call for chunks by their places.
-    del paris.agent.peer_server._calls[wire.PARTS]
-    assert read(rennes, manifest) == data
-    # Nor does it make one.
-    names = [manifest]
-    with nantes.agent.peers['paris'].chunks(IMAGE, manifest, names) as frames:
-        (found,) = frames
-    assert (
-        found == paris.store.view([IMAGE], manifest).load(names)[0][manifest]
-    )
 
 
 def test_p5_a_crowd_takes_an_image_from_its_origin_about_once(

@@ -212,7 +212,6 @@ def test_whatever_bytes_are_no_record_say_so(data):
 
 
 def test_records_without_a_checksum_are_read():
-    """As releases wrote them before."""
     record = Record('image', 'i', Creation(1, 'paris', 'n'), {'paris.1': 4})
     early = b'\1' + wire.pack(
         {

@@ -271,7 +271,7 @@ def test_p7_what_another_site_makes_up_is_not_shown(slow, monkeypatch):
     assert asked
 
 
-def test_a_release_that_tells_nothing_is_not_asked_each_time(
+def test_a_peer_that_refuses_the_call_is_not_asked_each_time(
     slow, monkeypatch
 ):
     _, rennes, nantes = slow

@@ -372,7 +372,7 @@ JUNK = (5, 'x', {}, [], 1 << 60, {'removed': False}, None)
 @pytest.mark.parametrize('beside', (False, True), ids=('alone', 'beside'))
 @pytest.mark.parametrize('kind', ('image', 'namespace', 'task'))
 def test_p3_what_can_not_be_meant_goes_too(kind, beside):
-    """Earlier releases let it in: then one value broke each user's list."""
+    """If it is stored all the same, it must not break any user's list."""
     paris, _ = opened('memory://')
     for make in MADE.values():
         make(paris)

@@ -302,7 +302,7 @@ class Convergence(RuleBasedStateMachine):
                     self.forget(site)
 
     def audit(self, to, source):
-        """Compare by ranges; with paris, of the release before, by record."""
+        """Compare by ranges; with paris, record by record."""
         here = self.sites[to]
         wire = Wire(here, self.sites[source])
         if 'paris' in (to, source):

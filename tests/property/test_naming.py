@@ -53,7 +53,7 @@ def let_in(peers, found):
 )
 def test_p7_nobody_is_shut_out_for_being_left_out(peers, gone, random):
     """Whatever ``peers`` are, whoever is retired, in whatever order sites
-    learn of each other: also beside sites of the release before."""
+    learn of each other: also beside sites that name all their peers."""
     whole = {
         site: record(site, its, site in gone) for site, its in peers.items()
     }

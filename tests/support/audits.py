@@ -27,7 +27,7 @@ def by_ranges(log, peer, own=None):
 
 
 def compare(log, peer, own):
-    """Audit one site with another as their releases allow.
+    """Audit one site with another by ranges if both have digests.
 
     :param own: what is known of its records; None: it is of the release
         before

@@ -2,7 +2,6 @@
 """What lies in a chunk store's packs, and damaging it."""
 
 import io
-from pathlib import Path
 
 from glance_geo.store.chunks import check, compression, packs
 from tests.support import chunks
@@ -11,9 +10,6 @@ from tests.support.chunks import IMAGE
 store = chunks.store  # a fixture
 
 THIRD = '11111111-2222-3333-4444-777777777777'
-
-
-DATA = Path(__file__).parents[1] / 'data'
 
 
 def upload_as(store, data, image, project, nonce='0' * 16):

@@ -1,17 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Decisions which sites hold an image are records, which every release keeps
-and passes on (P4)."""
+"""Decisions which sites hold an image are replicated records (P4)."""
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from studylib import releases
 
-from glance_geo.core import errors
 from glance_geo.core.placement import chosen, room
 from glance_geo.core.placement.chosen import Chosen
-from glance_geo.core.records import codec, digests, record, validation
-from glance_geo.core.records.record import Record, Sealed
+from glance_geo.core.records import codec, digests, validation
 from glance_geo.core.records.resolution import shown
 from glance_geo.db.engines.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
@@ -32,67 +27,26 @@ def decided(log):
     )
 
 
-@pytest.fixture
-def earlier():
-    """A site of the release before, and what it does with a frame."""
-    try:
-        store = releases.module(releases.BEFORE, 'db.recordstore')
-    except releases.ReleaseAbsent as error:
-        pytest.skip(str(error))
-    memory = releases.module(releases.BEFORE, 'db.engines.memory')
-    its = releases.module(releases.BEFORE, 'core.codec')
-    check = releases.module(releases.BEFORE, 'core.validation')
-    log = store.RecordStore(memory.MemoryEngine(), 'lyon')
-
-    def take(frame):
-        record = its.decode(frame)
-        check.record(record)
-        return log.absorb(record)
-
-    def passed():
-        return [its.encode(record) for record in log.newer({})]
-
-    return take, passed
-
-
-def test_p4_an_earlier_release_passes_decisions_on(earlier):
-    take, passed = earlier
+def test_p4_concurrent_decisions_merge_and_a_later_one_replaces_both():
     paris, rennes, nantes = (
         RecordStore(MemoryEngine(), name)
         for name in ('paris', 'rennes', 'nantes')
     )
+
+    def send(source, target):
+        received = codec.decode(codec.encode(source.get('placement', ID)))
+        validation.record(received)
+        assert target.absorb(received)
+
     decide(paris, 'paris', 'brest')
-    sent = codec.encode(paris.get('placement', ID))
-    assert take(sent) and not take(sent)
-    # Audits find no difference between the two.
-    assert passed() == [sent]
-    # Another site decided at the same time: both come, and are one here.
     decide(rennes, 'rennes')
-    assert take(codec.encode(rennes.get('placement', ID)))
-    for frame in passed():
-        found = codec.decode(frame)
-        validation.record(found)
-        assert nantes.absorb(found)
+    send(paris, nantes)
+    send(rennes, nantes)
     assert decided(nantes).sites == ('rennes',)
     assert len(nantes.get('placement', ID).fields[chosen.FIELD]) == 2
-    # What has seen both takes their place there, too.
     decide(nantes, 'nantes')
-    last = codec.encode(nantes.get('placement', ID))
-    assert take(last)
-    assert passed() == [last]
-
-
-def test_p4_an_earlier_release_takes_what_sites_say_of_themselves(earlier):
-    take, passed = earlier
-    paris = RecordStore(MemoryEngine(), 'paris')
-    said = {'name': 'paris', 'node': 'paris/paris', 'reads': 1, 'peers': []}
-    found = paris.update(
-        'site',
-        'paris',
-        lambda present: {'site': {**said, 'zone': 'eu', 'free': 1 << 40}},
-    )
-    assert take(codec.encode(found))
-    assert passed() == [codec.encode(found)]
+    send(nantes, paris)
+    assert paris.get('placement', ID) == nantes.get('placement', ID)
 
 
 def test_a_decision_is_stored_as_it_was_made():
@@ -103,39 +57,6 @@ def test_a_decision_is_stored_as_it_was_made():
     assert digests.digest(again) == digests.digest(record)
     validation.record(again)
     assert decided(log) == Chosen(('paris', 'brest'), 'geo_replicas=2', 2)
-
-
-def test_p7_a_state_of_another_record_is_refused():
-    log = RecordStore(MemoryEngine(), 'paris')
-    part = codec.decode(codec.encode(decide(log, 'paris')))
-    inner = bytes([codec.VERSION + 1]) + codec._encoded(part)[1:]
-    lie = Record('placement', 'other', sealed=(Sealed(inner, 2, ()),))
-    with pytest.raises(errors.RecordCorrupt, match='another record'):
-        codec.decode(codec._encoded(lie))
-
-
-def test_p7_many_states_of_a_decision_cost_little_more_than_their_size(
-    monkeypatch,
-):
-    sizes = []
-
-    def merge(one, other):
-        sizes.append(len(one.context) + len(other.context))
-        return join(one, other)
-
-    join = record.merge
-    monkeypatch.setattr(record, 'merge', merge)
-    states = []
-    for number in range(256):
-        dot = f's{number}.1-aaaaaaaaaaaa', 1
-        field = {dot: record.Sibling(number, None)}
-        state = Record(
-            'placement', ID, None, dict([dot]), {chosen.FIELD: field}
-        )
-        states += codec._closed(state).sealed
-    sent = codec._encoded(Record('placement', ID, sealed=tuple(states)))
-    assert len(codec.decode(sent).fields[chosen.FIELD]) == len(states)
-    assert sum(sizes) < 10 * len(states)
 
 
 def test_a_decision_goes_with_its_image():

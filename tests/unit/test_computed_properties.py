@@ -89,7 +89,7 @@ def exclusive(data_api, name):
         )
 
 
-def by_a_peer_or_an_older_release(data_api, name):
+def by_a_peer(data_api, name):
     """Store the field itself, as one that computes nothing would."""
     other = api.load('memory://', site='rennes')
     for record in data_api.records.everything():
@@ -106,15 +106,7 @@ def by_a_peer_or_an_older_release(data_api, name):
 
 
 @pytest.mark.parametrize(
-    'write',
-    [
-        create,
-        update,
-        replace,
-        atomically,
-        exclusive,
-        by_a_peer_or_an_older_release,
-    ],
+    'write', [create, update, replace, atomically, exclusive, by_a_peer]
 )
 @pytest.mark.parametrize('name', COMPUTED)
 def test_nobody_sets_what_is_computed(data_api, name, write):
@@ -137,7 +129,7 @@ def test_nobody_sets_what_is_computed(data_api, name, write):
 
 @pytest.mark.parametrize('name', COMPUTED)
 def test_what_was_stored_once_is_no_conflict_and_hides_none(data_api, name):
-    by_a_peer_or_an_older_release(data_api, name)
+    by_a_peer(data_api, name)
     other = api.load('memory://', site='rennes')
     for record in data_api.records.everything():
         other.records.absorb(record)

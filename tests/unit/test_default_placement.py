@@ -259,7 +259,7 @@ def test_limits_are_read_in_gib():
     'planted', [5, 'x', {}, {'sets': 5}, {'sets': {'geo_policy': 5}}]
 )
 def test_what_no_site_writes_there_is_no_default(planted):
-    """The releases before pass on whatever a peer has there."""
+    """A malformed default in a stored record is ignored."""
     assert defaults.applied(planted, {'os': 'linux'}) == {'os': 'linux'}
     assert defaults.origin(planted, {}) is None
 

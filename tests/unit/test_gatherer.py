@@ -175,7 +175,7 @@ def test_p8_what_is_gone_is_told_at_once(node):
     assert len(page) == 18 and page.find_any(image(1)) is None
 
 
-def test_a_member_of_the_release_before_reads_single_records(node):
+def test_a_member_without_page_support_reads_single_records(node):
     node.says('rennes', reads=1)
     for number in range(20):
         node.telling.tell(holding(number))

@@ -8,7 +8,7 @@ import pytest
 
 from glance_geo.cmd import authority, keys
 from glance_geo.core import errors
-from glance_geo.replication.keys import certificates, identity, issued
+from glance_geo.replication.keys import identity, issued
 from glance_geo.replication.keys.credentials import Credentials
 from tests.support.commands import run
 
@@ -103,20 +103,8 @@ def test_renewing_takes_no_retyping(ca, tmp_path, arguments, folders):
     )
 
 
-def test_a_certificate_of_an_earlier_release_is_renewed_from_its_file(
-    ca, tmp_path, monkeypatch
-):
-    """Its authority had kept nothing, and it does not say when it was
-    issued."""
-    with monkeypatch.context() as earlier:
-        earlier.setattr(
-            certificates,
-            'uri',
-            lambda site, node, *_: f'glance-geo://{site}/{node}',
-        )
-        identity.create_node(
-            ca, tmp_path / 'lyon', 'lyon', 'lyon', ['10.0.3.1']
-        )
+def test_an_unknown_certificate_is_renewed_from_its_file(ca, tmp_path):
+    identity.create_node(ca, tmp_path / 'lyon', 'lyon', 'lyon', ['10.0.3.1'])
     (ca / 'issued' / 'lyon.crt').unlink()
     its = issued.read(tmp_path / 'lyon' / 'site.crt')
     assert abs(its.certificate.issued - time.time_ns() // 1000) < 60_000_000

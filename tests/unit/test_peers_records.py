@@ -339,8 +339,6 @@ VECTORS = (
 def test_p7_vectors_are_checked_by_meaning(found, origin):
     with pytest.raises(errors.PeerMisbehaved):
         validation.vector(found)
-    with pytest.raises(errors.PeerMisbehaved):
-        validation.known({'lyon': found})
     here = RecordStore(MemoryEngine(), 'rennes')
     before = here.vector()
 

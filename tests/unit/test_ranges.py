@@ -131,21 +131,20 @@ def test_p4_pulls_come_between_the_steps(rng, monkeypatch):
     assert steps > 1 and rennes.get('image', 'new')
 
 
-@pytest.mark.parametrize('said', ['unknown', 'not ready'])
-def test_a_peer_that_has_no_sums_is_audited_by_record(said, rng):
-    """Of the release before, or one that has just started."""
+def test_a_peer_that_has_no_sums_is_audited_by_record(rng):
+    """A peer that has just started has not computed its digests yet."""
     paris, rennes = sites(rng, 2)
     paris.create('image', 'new', lambda present: {'name': 'new'})
 
-    class Old(Link):
+    class Starting(Link):
         def ranges(self, sums):
-            if said == 'unknown':
-                raise errors.UnknownToPeer('404 Not Found')
             return ranges.answer(OwnDigests(self.origin), {'ranges': sums})[
                 'ranges'
             ]
 
-    upkeep = Upkeep(rennes, Old(paris), 60, 3600, digests=OwnDigests(rennes))
+    upkeep = Upkeep(
+        rennes, Starting(paris), 60, 3600, digests=OwnDigests(rennes)
+    )
     assert upkeep.audit() and upkeep.last.merged == upkeep.healed == 1
     assert rennes.get('image', 'new')
 

@@ -26,9 +26,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import staging as operations
 from glance_geo.replication.holding.staging import Stager
 from tests.support.coordination import coordinator
-from tests.unit import test_chosen
 
-earlier = test_chosen.earlier  # a fixture
 ID = '00000000-0000-4000-8000-000000000000'
 HOUR = 3600 * 1_000_000
 NOW = time.time_ns() // 1000
@@ -159,21 +157,6 @@ def test_p4_clocks_that_are_apart_bring_nothing_back():
     operations.cancel(behind, [ID], ['nantes'])
     ahead.absorb(behind.get('placement', ID))
     assert asked(ahead) == asked(behind) == {'rennes': sooner}
-
-
-def test_p4_an_earlier_release_passes_requests_on(earlier):
-    take, passed = earlier
-    paris, nantes = store(), store('nantes')
-    create(paris)
-    ask(paris, 'rennes')
-    sent = codec.encode(paris.get('placement', ID))
-    assert take(sent) and passed() == [sent]
-    operations.cancel(paris)
-    nantes.absorb(codec.decode(passed()[0]))
-    assert asked(nantes) == {'rennes': LATER}
-    assert take(codec.encode(paris.get('placement', ID)))
-    nantes.absorb(codec.decode(passed()[0]))
-    assert not asked(nantes)
 
 
 def test_decisions_and_requests_do_not_touch_each_other():

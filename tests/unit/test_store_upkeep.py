@@ -3,9 +3,7 @@
 
 import errno
 import os
-import random
 import shutil
-import tarfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -16,11 +14,9 @@ from glance_geo.core import errors
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, name_of
 from glance_geo.store.chunks import locks, packs, sweep
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from glance_geo.store.chunks.references import COPY
 from tests.support import chunks
 from tests.support.chunks import IMAGE, OTHER, data_of, get, put
 from tests.support.packs import (
-    DATA,
     THIRD,
     entry_at,
     flip,
@@ -38,41 +34,7 @@ def put_apart(store, data, *arguments):
     return put(store, data, *arguments)
 
 
-# -- upgrade -----------------------------------------------------------------
-def test_a_store_of_version_1_is_upgraded_in_place(tmp_path, rng):
-    with tarfile.open(DATA / 'chunkstore-1.tar.gz') as archive:
-        archive.extractall(tmp_path)
-    store = ChunkStore(tmp_path / 'chunks')
-    assert store.index.upgraded
-    refs = {(r.image, r.nonce): r for r in store.refs.all()}
-    assert set(refs) == {(IMAGE, 'a' * 16), (OTHER, 'b' * 16), (THIRD, COPY)}
-    whole = (
-        random.Random(7).randbytes(150_000)
-        + bytes(200_000)
-        + b'text ' * 40_000
-    )
-
-    class Stored:
-        manifest = refs[IMAGE, 'a' * 16].manifest
-
-    assert get(store, Stored) == whole
-    # What was deleted goes, the rest is compacted into packs of version 2.
-    store.release_unwanted(OTHER, frozenset(), deleted=False)
-    assert len(store.refs.all()) == 2
-    store.collect()
-    for path in store.pack_files():
-        assert not problems(store, share=1.0), path
-    small = [
-        put_apart(store, rng.randbytes(1000), OTHER, f'{n:016d}')
-        for n in range(8)
-    ]
-    store.collect()
-    assert store.compact().packs == 10
-    (path,) = store.pack_files()
-    assert path.read_bytes().startswith(packs.MAGIC)
-    assert get(store, Stored) == whole and len(small) == 8
-    assert (tmp_path / 'chunks' / 'format').read_text().endswith('2\n')
-    assert not ChunkStore(tmp_path / 'chunks').index.upgraded
+# -- opening -----------------------------------------------------------------
 
 
 def test_an_index_that_is_lost_is_not_begun_anew(store):

@@ -138,7 +138,9 @@ class _Peer(PeerClient):
             path, method='POST', body=wire.pack(document)
         )
         request.environ[PEER_ENVIRON] = {
-            'subjectAltName': (('URI', f'glance-geo://{self._here}/n'),),
+            'subjectAltName': (
+                ('URI', f'glance-geo://{self._here}/n?issued=1'),
+            ),
             'notBefore': 'Jan  1 00:00:00 2020 GMT',
             'notAfter': 'Jan  1 00:00:00 2120 GMT',
         }

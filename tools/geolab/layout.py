@@ -189,7 +189,7 @@ def write_site(
     :param convert: imported images become raw
     :param extra: more lines for ``[DEFAULT]``
     :param code: see ``Lab.code``; such a site does not serve /v2/geo, which
-        earlier releases do not have
+        older commits do not have
     :param stock: it has nothing of glance_geo, and a file store
     """
     template = _CONF.replace('{source}', '' if stock else _SOURCE)

@@ -106,7 +106,7 @@ def _parser() -> argparse.ArgumentParser:
     trouble = which.add_parser(
         'trouble',
         help='cuts, one-way links, a restored backup, joins and retirements, '
-        'nodes that stop, and earlier releases, while sites write: 1 unless '
+        'and nodes that stop, while sites write: 1 unless '
         'all agree afterwards',
     )
     trouble.add_argument(
@@ -231,18 +231,13 @@ def _memory(options: argparse.Namespace) -> int:
 
 def _trouble(options: argparse.Namespace) -> int:
     from studylib import report, scenarios
-    from studylib.releases import ReleaseAbsent
 
     if options.sites < 6:
         raise ValueError('6 --sites or more')
-    found = []
-    for name in scenarios.SCENARIOS:
-        try:
-            found.append(
-                scenarios.run(name, options.sites, options.seed, _progress)
-            )
-        except ReleaseAbsent as error:
-            print(f'study: {name}: left out, {error}', file=sys.stderr)
+    found = [
+        scenarios.run(name, options.sites, options.seed, _progress)
+        for name in scenarios.SCENARIOS
+    ]
     _tell(*report.outcomes(found), options)
     return 0 if all(each.is_good for each in found) else 1
 

@@ -18,7 +18,6 @@ from glance_geo.db.records.vectors import ROUND
 from glance_geo.replication.sync.peers import Intervals
 from glance_geo.replication.sync.standing import Standing
 from studylib.clock import Clock
-from studylib.earlier import EarlierSite
 from studylib.layers import Ground, LayeredEngine, SharedEngine
 from studylib.network import Network, nodes_of
 from studylib.sites import Site
@@ -74,7 +73,6 @@ class Cloud:
     :param awaited: how many sites more may begin later
     :param nodes: of each site
     :ivar sites: by name
-    :ivar earlier: those of earlier releases
     :ivar awaited: the names of sites that did not begin yet
     """
 
@@ -102,7 +100,6 @@ class Cloud:
                 for name in self.names + self.awaited
             },
         )
-        self.earlier: dict[str, EarlierSite] = {}
         self._ground = Ground()
         with self.clock.ticking():
             origins, vector = self._written(records // count)
@@ -164,32 +161,6 @@ class Cloud:
             engine = self._engine(Ground(), MemoryEngine())
         self.sites[name] = self._site(name, engine)
         self.sites[name].start()
-
-    def begin_earlier(self, name: str, commit: str) -> None:
-        """Start a site of an earlier release, which has no data yet.
-
-        :raises ReleaseAbsent: this copy of the history lacks that
-        """
-        self.earlier[name] = EarlierSite(
-            name,
-            commit,
-            self.network,
-            self.clock,
-            self.others(name),
-            self.intervals,
-        )
-        self.earlier[name].start()
-
-    def upgrade(self, name: str) -> None:
-        """Let a site of an earlier release go on with this one."""
-        site = self.earlier.pop(name)
-        site.stop()
-        self.begin(name, site.data())
-
-    @property
-    def all_sites(self) -> dict[str, Site | EarlierSite]:
-        """The sites of all releases, by name."""
-        return {**self.sites, **self.earlier}
 
     def _settle(self, vector: Context) -> None:
         """Let all know that all have everything, as after a quiet hour."""

@@ -198,7 +198,6 @@ class OverNetwork:
         no_tls: Any = None
         arguments: Any = (site, host, _PORT, no_tls, TIMEOUT_SECONDS)
         super().__init__(*arguments, **more)
-        # Not all releases ask ``_client``.
         self._http = self
 
     def _client(self, tls: Any, connections: int) -> Any:

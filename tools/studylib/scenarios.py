@@ -2,7 +2,6 @@
 """Troubles while sites write: afterwards all agree, and nothing is lost."""
 
 import dataclasses
-import itertools
 import uuid
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
@@ -12,9 +11,7 @@ from glance_geo.core.records import digests
 from glance_geo.core.records.resolution import shown
 from glance_geo.replication.sync import retirement
 from glance_geo.replication.sync.peers import Intervals
-from studylib import releases
 from studylib.cloud import Cloud, Progress, image
-from studylib.earlier import EarlierSite
 from studylib.sites import Node, Site
 
 _INTERVALS = Intervals(sync=5.0, tombstones=20.0, audit=300.0)
@@ -43,7 +40,7 @@ class Writers:
     def write(self) -> None:
         """Write once."""
         cloud = self._cloud
-        sites = cloud.all_sites
+        sites = cloud.sites
         site = sites[cloud.chance.choice(sorted(sites))]
         kind = cloud.chance.random()
         here = sorted(self.made.keys() - self.deleted)
@@ -58,9 +55,7 @@ class Writers:
             return  # a site that is behind, or was retired, takes no writes
         self.count += 1
 
-    def _change(
-        self, site: Site | EarlierSite, id: str, deletes: bool
-    ) -> None:
+    def _change(self, site: Site, id: str, deletes: bool) -> None:
         if site.records.get('image', id) is None:
             return
         at = self._cloud.clock.now
@@ -110,20 +105,11 @@ def _is_there(record: Any) -> bool:
     )
 
 
-def _differing(
-    cloud: Cloud, counts: Callable[[Any], bool] = lambda record: True
-) -> int:
-    """Return how many records are not the same at all sites.
-
-    :param counts: says of which that matters
-    """
+def _differing(cloud: Cloud) -> int:
+    """Return how many records are not the same at all sites."""
     states = [
-        {
-            record.key: digests.digest(record)
-            for record in site.states()
-            if counts(record)
-        }
-        for site in cloud.all_sites.values()
+        {record.key: digests.digest(record) for record in site.states()}
+        for site in cloud.sites.values()
     ]
     return len(
         {
@@ -134,15 +120,11 @@ def _differing(
     )
 
 
-def _wait_until_equal(
-    cloud: Cloud,
-    most: float,
-    counts: Callable[[Any], bool] = lambda record: True,
-) -> int:
+def _wait_until_equal(cloud: Cloud, most: float) -> int:
     """Wait until all sites have the same, for so long at most; return how many
     records still differ."""
     began = cloud.clock.now
-    while (differing := _differing(cloud, counts)) and (
+    while (differing := _differing(cloud)) and (
         cloud.clock.now < began + most
     ):
         # Comparing them takes more time than all that they do.
@@ -259,37 +241,15 @@ def _nodes(cloud: Cloud, writers: Writers) -> set[str]:
     return set()
 
 
-def _upgrades(cloud: Cloud, writers: Writers) -> set[str]:
-    """A third of the sites are of the two releases before, and are upgraded
-    one after the other.
-
-    :raises RuntimeError: sites of all releases do not come to agree before
-    """
-    for name, release in zip(
-        cloud.awaited, itertools.cycle(releases.EARLIER), strict=False
-    ):
-        cloud.begin_earlier(name, release)
-    writers.go_on(_TROUBLE_SECONDS / 2)
-    # How long what was deleted is remembered is each release's own.
-    if _wait_until_equal(cloud, _TROUBLE_SECONDS, _is_there):
-        raise RuntimeError('sites of several releases do not agree')
-    for name in cloud.awaited:
-        cloud.upgrade(name)
-        writers.go_on(_TROUBLE_SECONDS / 2 / len(cloud.awaited))
-    return set()
-
-
 class Scenario(NamedTuple):
     """A trouble.
 
     :ivar happens: returns the sites that may lose what they wrote last
     :ivar nodes: of each site
-    :ivar older: whether a third of the sites begin with earlier releases
     """
 
     happens: Callable[[Cloud, Writers], set[str]]
     nodes: int = 1
-    older: bool = False
 
 
 SCENARIOS = {
@@ -298,7 +258,6 @@ SCENARIOS = {
     'restored backup': Scenario(_restored),
     'joins and retirements': Scenario(_come_and_go),
     'nodes that stop': Scenario(_nodes, nodes=3),
-    'earlier releases': Scenario(_upgrades, older=True),
 }
 
 
@@ -327,18 +286,16 @@ class Outcome:
 def run(name: str, sites: int, seed: int, progress: Progress) -> Outcome:
     """Let sites go through a trouble, and wait until they agree.
 
-    :raises ReleaseAbsent: this copy of the history lacks an earlier release
     :raises RuntimeError: something went wrong before
     """
     scenario = SCENARIOS[name]
-    older = sites // 3 if scenario.older else 0
     cloud = Cloud(
-        sites - older,
+        sites,
         2 * sites,
         seed,
         lambda text: None,
         _INTERVALS,
-        awaited=older or 2,
+        awaited=2,
         nodes=scenario.nodes,
     )
     with cloud.clock.ticking():

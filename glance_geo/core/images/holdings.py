@@ -6,7 +6,7 @@ here any more, is told at once; how a transfer is getting on, in steps.
 
 A holding has ``image``, ``site``, ``node``, ``manifest``; ``here`` of
 ``total`` chunks (0 while that is not known) and the ``stored`` bytes that they
-take. There may also be, which releases before did not know:
+take. These entries are optional:
 
 ``source``
   who gave some of it last

@@ -190,8 +190,8 @@ def of(
 
 
 def _held(size: int | None, holding: Holding) -> int:
-    """Return the bytes of a part; of those that releases before ours told,
-    by their chunks."""
+    """Return the size of an incomplete replica in bytes, estimated from its
+    chunk counts if the optional ``data`` entry is absent."""
     held = holding.get('data')
     if held is None:
         held = (

@@ -150,7 +150,7 @@ def document(
 def _missing(found: Any, properties: Mapping[str, str]) -> dict[str, str]:
     """Return what a record's default sets that the image does not.
 
-    Earlier releases took in whatever a peer had written there.
+    Malformed values are ignored.
     """
     sets = found.get('sets') if isinstance(found, Mapping) else None
     if not isinstance(sets, Mapping):

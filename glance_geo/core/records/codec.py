@@ -5,15 +5,11 @@ Layout: one byte of format version, then a MessagePack map. Dots name their
 incarnation by its place in the context's list, since incarnations are long
 and few. Entries that this release does not know are kept as they came.
 
-Records of kinds that earlier releases refuse are written as states of a later
-version, see below, which every release keeps and passes on.
-
 Every version, also of later releases, has ``k``, ``i``, ``b`` and ``c`` (kind,
 id, creation, context) in such a map: a state of a newer version is *sealed*,
 kept and passed on whole, beside what this release reads.
 """
 
-import dataclasses
 import hashlib
 from typing import Any
 
@@ -32,16 +28,12 @@ from glance_geo.core.records.record import (
     Sibling,
     Unreadable,
     number,
-    unite,
 )
 
 VERSION = 1
 MAX_RECORD_BYTES = 4 * 1024 * 1024
 """A write may not make a record's stored form larger. Merging may: who
 receives records accepts larger ones."""
-_LATER_KINDS = frozenset(('placement',))
-_LATER = VERSION + 1
-"""The version as which records of those kinds are written."""
 _KNOWN = frozenset(('k', 'i', 'b', 'c', 'f', 'p', 's', 'h'))
 # Entries of a record that this release understands; other modules read some
 # of them.
@@ -76,47 +68,6 @@ def encode(record: Record | Unreadable) -> bytes:
         return _UNREADABLE + _packed(
             {'k': record.key, 'w': record.why, 'd': record.dot}
         )
-    if record.kind in _LATER_KINDS and PENDING not in record.context.values():
-        return _encoded(_closed(record))
-    return _encoded(record)
-
-
-def _closed(record: Record) -> Record:
-    """Return a record as earlier releases have it, to which it is sealed."""
-    return Record(
-        record.kind,
-        record.id,
-        record.creation,
-        sealed=(
-            Sealed(
-                bytes([_LATER]) + _encoded(record)[1:],
-                _LATER,
-                tuple(sorted(record.context.items())),
-            ),
-        ),
-    )
-
-
-def _opened(record: Record) -> Record:
-    """Return a record with what is sealed to earlier releases alone; where
-    those united several states, with all of them.
-
-    :raises ValueError: it has a state of another record
-    """
-    if record.kind not in _LATER_KINDS:
-        return record
-    states = [
-        _decoded(bytes([VERSION]) + part.value[1:], 0)
-        for part in record.sealed
-        if part.version == _LATER
-    ]
-    if any(state.key != record.key for state in states):
-        raise ValueError('it has a state of another record')
-    rest = tuple(part for part in record.sealed if part.version != _LATER)
-    return unite([dataclasses.replace(record, sealed=rest), *states])
-
-
-def _encoded(record: Record) -> bytes:
     incarnations = sorted(record.context)
     place = {name: index for index, name in enumerate(incarnations)}
     pending = next(
@@ -178,7 +129,7 @@ def decode(value: bytes, stamp: int = 0) -> Record:
     if value[0] < 1:
         raise errors.RecordCorrupt(f'no record has version {value[0]}')
     try:
-        return _opened(_decoded(value, stamp))
+        return _decoded(value, stamp)
     except Exception as error:  # any malformed input, whatever it trips over
         raise errors.RecordCorrupt(
             f'record does not parse: {type(error).__name__}: {error}'

@@ -133,8 +133,8 @@ def resolve(field: str, siblings: Siblings) -> Any:
 def shown(record: Record) -> dict[str, Any]:
     """Return field -> value to show.
 
-    What a peer or an earlier release stored under the name of a property that
-    is computed is passed on, and never shown.
+    A value that a peer stored under the name of a computed property is
+    replicated, but never shown.
     """
     return {
         name: (

@@ -15,7 +15,8 @@ from glance_geo.core.records.families import OWN, PROPERTIES
 IMPORT_LOCK = 'os_glance_import_task'
 """By this property an import locks an image at its site."""
 _OF_GLANCE = 'os_glance_'
-# Earlier releases wrote them so, and did not say at which site.
+# Such a field names no site, so it is ignored: otherwise a peer could set
+# Glance's internal properties at every site.
 _SHARED = PROPERTIES.field(_OF_GLANCE)
 
 

@@ -251,20 +251,6 @@ def vector(found: object) -> Context:
     )
 
 
-def known(found: object) -> dict[str, Context]:
-    """Return the vectors of sites that a peer reports.
-
-    :raises PeerMisbehaved: it is malformed
-    """
-    if (
-        not isinstance(found, Mapping)
-        or len(found) > fields.SITES_MAXIMUM
-        or not all(fields.is_name(site) for site in found)
-    ):
-        raise errors.PeerMisbehaved('known is malformed')
-    return {site: vector(seen) for site, seen in found.items()}
-
-
 def keys(found: object, maximum: int) -> list[str]:
     """Return the keys of records that a peer asks for.
 

@@ -40,9 +40,6 @@ def _plain(url: str) -> str:
 def _holds_glances(path: str, preferred: bool) -> bool:
     """Say whether an SQLite file is a Glance's database.
 
-    Earlier releases made their tables in it when it was named as a source:
-    with no records in them, they count for nothing.
-
     :param preferred: where the file holds both
     :raises ConfigurationInvalid: it holds neither, or can't be read
     """
@@ -56,13 +53,6 @@ def _holds_glances(path: str, preferred: bool) -> bool:
                 )
             }
             ours, glances = _OURS <= tables, _GLANCES <= tables
-            if ours and glances:
-                ours = bool(
-                    connection.execute(
-                        "SELECT 1 FROM entries WHERE key NOT LIKE 'local/%' "
-                        'LIMIT 1'
-                    ).fetchone()
-                )
         finally:
             connection.close()
     except (sqlite3.Error, OSError) as error:

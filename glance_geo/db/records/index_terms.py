@@ -147,7 +147,7 @@ def _of_project(record: Record) -> Iterator[Term]:
 
 def possible(record: Record, numbered: bool = True) -> list[Term]:
     """Return a record's terms; of one with fields that can't be meant, which
-    an earlier release took in, those by which it is passed on: it can be
+    was stored all the same, those by which it is passed on: it can be
     written, and so be mended."""
     try:
         return list(of(record, numbered))

@@ -81,7 +81,6 @@ BODY_MAXIMA = {
     wire.PARTS: 256 * 1024,
     '/v1/records': wire.REQUEST_MAXIMUM,
     '/v1/round': wire.REQUEST_MAXIMUM,
-    '/v1/known': wire.REQUEST_MAXIMUM,
     '/v1/states': wire.REQUEST_MAXIMUM,
 }
 
@@ -136,8 +135,7 @@ class PeerServer:
         gets
     :param answers: path -> what answers it, for calls of other parts
     :param digests: of this site's records; None: it is audited without
-    :param attested: what sites have signed; None: nothing, as if it were of
-        the release before
+    :param attested: what sites have signed; None: no attestations are sent
     :param giving: says when chunks go out; None: at once
     :param ledgers: of what comes to this node; None: nothing does
     :ivar refusals: of calls that no site makes
@@ -188,7 +186,6 @@ class PeerServer:
             '/v1/digest': self._digest,
             '/v1/ranges': self._ranges,
             '/v1/round': self._round,
-            '/v1/known': self._known,
             '/v1/states': self._states,
             '/v1/keep': self._keep,
             _STANDING: self._standing,
@@ -303,11 +300,6 @@ class PeerServer:
                 )
             }
         )
-
-    def _known(self, peer: str, document: dict[str, Any]) -> webob.Response:
-        """Answer the release before, which has no rounds: it hears how far
-        this site is, and keeps what was deleted until it has them too."""
-        return documents.packed({'known': {self._site: self._log.vector()}})
 
     def _states(self, peer: str, document: dict[str, Any]) -> webob.Response:
         keys = validation.keys(document.get('keys'), documents.NAMES_MAXIMUM)

@@ -322,8 +322,8 @@ class Decider(Holder):
         return planner
 
     def _standing(self, record: Record) -> Site:
-        """Return a site as the planner has it. One of an earlier release does
-        not say what it takes, and is given nothing."""
+        """Return a site as the planner has it. A site that has not reported
+        its free space is given no replicas."""
         free = (shown(record).get('site') or {}).get('free') or 0
         told, planned = self._planned.get(record.id, (free, {}))
         if told != free:

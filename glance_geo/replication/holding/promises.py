@@ -90,18 +90,6 @@ def _ask(peer: PeerClient, copies: Sequence[Copy]) -> _Answers:
     ]
 
 
-def _ask_singly(peer: PeerClient, copies: Sequence[Copy]) -> _Answers:
-    """Ask a node of the release before."""
-    answers: list[bool | str] = []
-    for copy in copies:
-        try:
-            peer.keep(copy.image, copy.manifest)
-            answers.append(True)
-        except errors.PeerRefused as error:
-            answers.append(str(error))
-    return answers
-
-
 def _answered(peer: PeerClient, copies: Sequence[Copy]) -> _Answers:
     """Return what a node answers; of those that it was not asked about, since
     it has enough to read, that it is to be asked again."""
@@ -109,10 +97,7 @@ def _answered(peer: PeerClient, copies: Sequence[Copy]) -> _Answers:
     for start in range(0, len(copies), MOST):
         some = copies[start : start + MOST]
         try:
-            try:
-                answers += _ask(peer, some)
-            except errors.UnknownToPeer:
-                answers += _ask_singly(peer, some)
+            answers += _ask(peer, some)
         except errors.GeoError as error:
             return [*answers, *[str(error)] * (len(copies) - len(answers))]
         if False in answers:

@@ -209,7 +209,7 @@ class Watching:
                 else _MOVING_SECONDS
             )
         except errors.GeoError:
-            pass  # away by now, or of a release that has no such call
+            pass  # live progress is optional, and the peer may be down
         finally:
             with self._lock:
                 self._said[key] = _Said(holdings, time.monotonic() + seconds)

@@ -56,18 +56,13 @@ def _is_invitation(uri: str) -> bool:
     return _INVITATION in urlsplit(uri).query.split('&')
 
 
-def named(value: str, not_before: int) -> tuple[str, str, int] | None:
-    """Return (site, node, time of issue) of a URI; None: it names no node.
-
-    :param not_before: from when on the certificate counts
-    """
+def named(value: str) -> tuple[str, str, int] | None:
+    """Return (site, node, time of issue) of a URI; None: it names no node."""
     parts = urlsplit(value)
-    if parts.scheme != SCHEME or not parts.netloc:
+    issued = parse_qs(parts.query).get('issued', [''])[0]
+    if parts.scheme != SCHEME or not parts.netloc or not issued.isdecimal():
         return None
-    said = parse_qs(parts.query).get('issued', [''])[0]
-    # Those of earlier releases do not say when they were issued.
-    issued = int(said) if said.isdecimal() else not_before + EARLIER_US
-    return parts.netloc, parts.path.lstrip('/'), issued
+    return parts.netloc, parts.path.lstrip('/'), int(issued)
 
 
 def shown(found: Mapping[str, Any] | None) -> Certificate:
@@ -77,9 +72,7 @@ def shown(found: Mapping[str, Any] | None) -> Certificate:
     """
     found = found or {}
     for kind, value in found.get('subjectAltName', ()):
-        node = (
-            named(value, _time(found['notBefore'])) if kind == 'URI' else None
-        )
+        node = named(value) if kind == 'URI' else None
         if node is not None:
             authority = {
                 name: text
@@ -103,7 +96,7 @@ def read(found: x509.Certificate) -> Certificate:
     for uri in _names(found).get_values_for_type(
         x509.UniformResourceIdentifier
     ):
-        node = named(uri, _us(found.not_valid_before_utc))
+        node = named(uri)
         if node is not None:
             return Certificate(
                 *node,

@@ -35,8 +35,7 @@ class Issued(NamedTuple):
 
 
 def read(path: Path) -> Issued:
-    """Return what the certificate in a file says, also one of an earlier
-    release.
+    """Return what the certificate in a file says.
 
     :raises ConfigurationInvalid: there is none of a node
     """

@@ -31,8 +31,6 @@ from glance_geo.replication.peers.told import Heard
 _KEPT = 0.7
 # A transfer says something of a link's speed from so many bytes on.
 _MEASURABLE = 256 * 1024
-# A node of the release before may have the present one by then.
-_OLD_SECONDS = 600.0
 
 
 class PeerClient(Exchanges):
@@ -58,8 +56,6 @@ class PeerClient(Exchanges):
         self._heard = Heard()
         self.rate: float | None = None
         self._measured_seconds = 0.0
-        # It has no call for chunks by their places.
-        self._old_until = 0.0
 
     @property
     def vector(self) -> Context | None:
@@ -103,9 +99,7 @@ class PeerClient(Exchanges):
                 frames = stack.enter_context(
                     self._records({**self._heard.question(vector), **rest})
                 )
-            except errors.PeerRefused:
-                # It was forgotten, or means nothing to the site any more,
-                # which was taken back to the release before.
+            except errors.VectorForgotten:
                 if self._heard.vector is None:
                     raise
                 self._heard.vector = None
@@ -151,7 +145,6 @@ class PeerClient(Exchanges):
         has not read its records yet.
 
         :param sums: of the parts of each range here
-        :raises UnknownToPeer: its release has no such call
         """
         return self.ask('/v1/ranges', {'ranges': dict(sums)}).get('ranges')
 
@@ -204,34 +197,16 @@ class PeerClient(Exchanges):
             'manifest': manifest,
             'purpose': int(purpose),
         }
-        with contextlib.ExitStack() as stack:
-            frames = None
-            if (
-                isinstance(names, PlacedNames)
-                and time.monotonic() >= self._old_until
-            ):
-                if not names.once:
-                    # It fetches the image too, and gives it to several.
-                    asked['level'] = min(wire.LEVEL, wire.level_for(self.rate))
-                if (self.rate or math.inf) < wire.DIFFERENCES_BELOW:
-                    bases = names.bases()
-                try:
-                    frames = stack.enter_context(
-                        self._give(
-                            wire.PARTS,
-                            {**asked, **places.asked(names, bases)},
-                            len(names),
-                        )
-                    )
-                except errors.UnknownToPeer:
-                    self._old_until = time.monotonic() + _OLD_SECONDS
-                    bases = ()
-            if frames is None:
-                frames = stack.enter_context(
-                    self._give(
-                        wire.BITS, {**asked, 'names': list(names)}, len(names)
-                    )
-                )
+        if isinstance(names, PlacedNames):
+            if not names.once:
+                # It fetches the image too, and gives it to several.
+                asked['level'] = min(wire.LEVEL, wire.level_for(self.rate))
+            if (self.rate or math.inf) < wire.DIFFERENCES_BELOW:
+                bases = names.bases()
+            path, selection = wire.PARTS, places.asked(names, bases)
+        else:
+            path, selection = wire.BITS, {'names': list(names)}
+        with self._give(path, {**asked, **selection}, len(names)) as frames:
             yield Joined(frames, bases) if bases else frames
             if frames.last is not None and frames.count < len(names):
                 raise errors.PeerMisbehaved(
@@ -243,10 +218,7 @@ class PeerClient(Exchanges):
 
     @contextmanager
     def opening(self, asked: Opening) -> Iterator[wire.FrameReader]:
-        """Ask for what a read needs to begin.
-
-        :raises UnknownToPeer: its release has no such call
-        """
+        """Ask for what a read needs to begin."""
         with self._give(
             wire.PARTS,
             {

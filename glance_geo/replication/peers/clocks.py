@@ -17,7 +17,7 @@ def text(now: float) -> str:
 
 def ahead(said: str | None, now: float) -> int | None:
     """Return by how many seconds a clock is ahead of this one; less than 0: it
-    is behind; None: it was not told, as by the release before.
+    is behind; None: the header is absent or malformed.
 
     :param now: in seconds since 1970
     """

@@ -105,7 +105,6 @@ class LocalAgent:
 
         :param here: how many chunks; ``missing``: how many it asked for
         """
-        # One of the release before takes it for a hint.
         self._send(reads.packed(here, missing))
 
     def sql_event(self, event: SQLEvent) -> None:

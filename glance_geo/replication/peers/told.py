@@ -23,7 +23,7 @@ _DIGEST_BYTES = 16
 class Heard:
     """What one peer told last, as this node remembers it.
 
-    :ivar vector: None: nothing, or it understands whole vectors only
+    :ivar vector: None: nothing, or its answer had the full vector
     """
 
     def __init__(self) -> None:

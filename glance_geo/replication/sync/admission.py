@@ -70,8 +70,8 @@ def name(log: RecordLog, own: str, *sites: str) -> None:
 
 
 def address_of(record: Record) -> Address | None:
-    """Return where a site says that it is reached; None: it does not say, as
-    those of the release before."""
+    """Return where a site says that it is reached; None: it advertises no
+    address."""
     return topology.address((shown(record).get('site') or {}).get('address'))
 
 

@@ -9,8 +9,8 @@ That somebody lacks a record is never a reason to remove it; only a tombstone
 is, or what is left of one.
 
 Sites are compared by ranges (``ranges``), and healed by ``heal`` here.
-``Audit``, which reads all records of both, is for peers of the release before,
-for those that have just started, and where the engine replicates.
+``Audit``, which reads all records of both, is for peers that have just
+started, and where the engine replicates.
 """
 
 import dataclasses

@@ -65,7 +65,7 @@ def nodes_of(record: Record | None, site: str) -> Nodes:
             NodeName(name): topology.address(said['nodes'][name])
             for name in found
         }
-    # It has one, or is of a release that knows no others.
+    # The site has a single node.
     return {
         NodeName(said.get('node') or node_name(site)): topology.address(
             said.get('address')
@@ -225,7 +225,7 @@ def admit(log: RecordLog, site: str, by: str) -> bool:
             }
         }
 
-    # An earlier release revoked nothing when it retired the site.
+    # Revoke the old keys now if the retirement did not revoke them.
     log.update(
         'site',
         site,

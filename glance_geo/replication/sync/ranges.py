@@ -158,8 +158,7 @@ class RangeAudit:
     """Compares this site's records with a peer's, and heals this site.
 
     What is cut off goes on where it was. A peer that can't say what its
-    ranges have (of the release before, or that has just started) is audited
-    record by record.
+    ranges have, because it has just started, is audited record by record.
 
     :param since: see ``OwnDigests.prepare``
     :param ask: asks a third site what it wrote last
@@ -213,10 +212,7 @@ class RangeAudit:
     def _compare(self) -> bool:
         """Ask about some ranges; return False if the peer can't say."""
         names = self._differing[-MAXIMUM:]
-        try:
-            said = self._peer.ranges({n: self._own.sums(n) for n in names})
-        except errors.UnknownToPeer:
-            said = None
+        said = self._peer.ranges({n: self._own.sums(n) for n in names})
         if said is None:
             return False
         found = _answers(said, names)

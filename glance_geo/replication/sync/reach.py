@@ -218,7 +218,7 @@ class Reach:
             try:
                 return peer.ask(CALL, asked).get('reached')
             except errors.GeoError:
-                return None  # of the release before, or away by now
+                return None  # this peer may be down as well
 
         with ThreadPoolExecutor(_WITNESSES) as pool:
             said = zip(peers, pool.map(ask, peers), strict=True)

@@ -6,7 +6,6 @@ Between two that know the same of it nothing is sent.
 
 from typing import Protocol
 
-from glance_geo.core import errors
 from glance_geo.core.interfaces.records import RecordExchange
 from glance_geo.core.records.rounds import Round
 
@@ -33,15 +32,11 @@ def exchange(
     May be repeated.
 
     :param agreed: what both knew after the last exchange
-    :returns: what both know now; None: there is no round, or the other site is
-        of the release before and has none
+    :returns: what both know now; None: there is no round
     :raises Unreachable, PeerRefused, PeerMisbehaved: as ``Partner.round``
     """
     mine = log.meet(None, begin=True)
     if mine is None or mine == agreed:
         return mine
-    try:
-        theirs = peer.round(mine)
-    except errors.UnknownToPeer:
-        return None  # asked again next time: it may be upgraded by then
+    theirs = peer.round(mine)
     return mine if theirs is None else log.meet(theirs, peer.site)

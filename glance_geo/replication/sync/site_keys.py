@@ -32,7 +32,7 @@ def no_keys() -> tuple[Prints, str | None]:
 def difference(own: Prints, theirs: Prints | None) -> dict[str, Any]:
     """Return how a site's keys differ from this one's; empty: in nothing.
 
-    :param theirs: None: it does not say, as sites of earlier releases
+    :param theirs: None: the site has not reported its keys
     """
     if theirs is None:
         return {'silent': True}

@@ -37,7 +37,7 @@ class Standing:
     :param address: returns where other sites reach this node; None: they are
         not told
     :param nodes: returns the nodes of this site; the record names them if
-        there are several, and this one as the releases before knew it
+        there are several
     :ivar peers: the sites that it lets in
     :ivar release: the one that runs here; None: not known
     :ivar zone: the one that it is in; '': none
@@ -79,7 +79,6 @@ class Standing:
             return
         address = self._address()
         stated = self._log.get('site', self._site)
-        # The release before knows no other names.
         invited = admission.invited_by(stated)
         nodes = self._reached()
         named = admission.to_name(

@@ -72,7 +72,7 @@ class LimitedProvider:
             with opener(self._provider).opening(asked) as frames:
                 yield self._paid(claim, frames, granted)
         except errors.UnknownToPeer:
-            raise  # it is of the release before, and asked otherwise
+            raise  # not a link failure: the provider has no such call
         except errors.GeoError as error:
             self._flow.failed(self._site, error)
             raise

@@ -102,7 +102,7 @@ def _from(
                 )
             return
         except errors.UnknownToPeer:
-            pass  # it is of the release before
+            pass  # not an Opener (IPFS, for example): fetch the manifest alone
     for name, data in verified(
         provider, wanted.image, wanted.manifest, [wanted.manifest], purpose
     ):

@@ -55,7 +55,6 @@ class ChunkStore(OpenStore):
             agreement.refuse_unknown(
                 self, files, set(self.index.packs().values())
             )
-        self.folder.upgraded()
         self._scrub: Scrub | None = None
         self.index.rest()  # some servers fork here, and tell nobody
 

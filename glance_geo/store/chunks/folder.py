@@ -14,7 +14,6 @@ from glance_geo.core import errors
 from glance_geo.disk import ownership
 
 FORMAT = 'glance_geo chunk store 2\n'
-_UPGRADED = ('glance_geo chunk store 1\n',)
 # Locks and fsync of these can't be trusted across hosts.
 _NETWORK = frozenset(
     (
@@ -129,17 +128,11 @@ class StoreFolder:
                 )
             self._put('format', FORMAT)
         found = marker.read_text(errors='replace')
-        if found != FORMAT and found not in _UPGRADED:
+        if found != FORMAT:
             raise errors.StoreUnusable(
                 f'geo_store_datadir {self.path} holds {found.strip()!r}; '
                 f'this release reads {FORMAT.strip()!r}'
             )
-
-    def upgraded(self) -> None:
-        """Say that an older release must not use the folder any more."""
-        if (self.path / 'format').read_text(errors='replace') != FORMAT:
-            with disk_errors(str(self.path)):
-                self._put('format', FORMAT)
 
     def _check_owner(self, owner: str) -> None:
         marker = self.path / 'owner'

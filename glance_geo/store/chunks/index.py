@@ -41,10 +41,9 @@ class ChunkIndex(Database):
     ):
         super().__init__(path)
         self._files: dict[int, str] = {}
-        self.upgraded = False
         if not path.exists() or self._version() != schema.VERSION:
             with self.transaction() as connection:
-                self.upgraded = schema.prepare(connection, path, made_anew)
+                schema.prepare(connection, path, made_anew)
 
     def _version(self) -> int:
         return int(self.query('PRAGMA user_version')[0][0])

@@ -26,12 +26,9 @@ from glance_geo.disk import ownership
 from glance_geo.store.chunks.folder import sync_folder
 
 MAGIC = b'GGPACK2\n'
-MAGIC_1 = b'GGPACK1\n'
 _ENTRY = b'GGCE'
-_ENTRY_1 = b'GGCH'
 _FIELDS = struct.Struct('<4s32sBBII')
 _CRC = struct.Struct('<I')
-_FIELDS_1 = struct.Struct('<4s32sBII')
 HEADER_BYTES = _FIELDS.size + _CRC.size
 
 DATA, PART, REFERENCE = 0, 1, 2
@@ -264,25 +261,16 @@ class PackReader:
             ) from error
 
 
-def _header(
-    data: bytes, version: int
-) -> tuple[bytes, int, int, int, int, int] | None:
-    """Return (name, kind, codec, stored, raw, header bytes), None if bad."""
-    if version == 1:
-        if len(data) < _FIELDS_1.size:
-            return None
-        magic, name, codec, stored, raw = _FIELDS_1.unpack_from(data)
-        good, kind, size = magic == _ENTRY_1, DATA, _FIELDS_1.size
-    else:
-        if len(data) < HEADER_BYTES:
-            return None
-        magic, name, kind, codec, stored, raw = _FIELDS.unpack_from(data)
-        (crc,) = _CRC.unpack_from(data, _FIELDS.size)
-        good = magic == _ENTRY and crc == zlib.crc32(data[: _FIELDS.size])
-        size = HEADER_BYTES
+def _header(data: bytes) -> tuple[bytes, int, int, int, int] | None:
+    """Return (name, kind, codec, stored, raw), or None for a bad header."""
+    if len(data) < HEADER_BYTES:
+        return None
+    magic, name, kind, codec, stored, raw = _FIELDS.unpack_from(data)
+    (crc,) = _CRC.unpack_from(data, _FIELDS.size)
+    good = magic == _ENTRY and crc == zlib.crc32(data[: _FIELDS.size])
     if not good or stored > ENTRY_MAXIMUM or raw > ENTRY_MAXIMUM:
         return None
-    return name, kind, codec, stored, raw, size
+    return name, kind, codec, stored, raw
 
 
 def entries(
@@ -298,25 +286,20 @@ def entries(
     """
     with open(path, 'rb') as file:
         size = os.fstat(file.fileno()).st_size
-        magic = file.read(len(MAGIC))
-        version = {MAGIC: 2, MAGIC_1: 1}.get(magic)
-        if version is None:
+        if file.read(len(MAGIC)) != MAGIC:
             damage(0, 'no pack of a known version')
-            version = 1 if file.read(len(_ENTRY_1)) == _ENTRY_1 else 2
         position = max(start, len(MAGIC))
         while position < size:
-            found = _header(
-                os.pread(file.fileno(), HEADER_BYTES, position), version
-            )
+            found = _header(os.pread(file.fileno(), HEADER_BYTES, position))
             if found is None:
                 damage(position, 'damaged entry header')
-                following = _resync(file.fileno(), position + 1, version)
+                following = _resync(file.fileno(), position + 1)
                 if following is None:
                     return
                 position = following
                 continue
-            name, kind, codec, stored, raw, length = found
-            offset = position + length
+            name, kind, codec, stored, raw = found
+            offset = position + HEADER_BYTES
             if offset + stored > size:
                 damage(position, 'the pack ends within an entry')
                 return
@@ -324,17 +307,16 @@ def entries(
             position = offset + stored
 
 
-def _resync(descriptor: int, start: int, version: int) -> int | None:
+def _resync(descriptor: int, start: int) -> int | None:
     """Return where the next good entry header begins."""
-    magic = _ENTRY if version == 2 else _ENTRY_1
     while True:
         data = os.pread(descriptor, _BUFFER, start)
-        at = data.find(magic)
+        at = data.find(_ENTRY)
         while at >= 0:
             header = os.pread(descriptor, HEADER_BYTES, start + at)
-            if _header(header, version) is not None:
+            if _header(header) is not None:
                 return start + at
-            at = data.find(magic, at + 1)
+            at = data.find(_ENTRY, at + 1)
         if len(data) < _BUFFER:
             return None
-        start += len(data) - len(magic) + 1
+        start += len(data) - len(_ENTRY) + 1

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The index's tables, and how an older index becomes this version's.
+"""The tables of the chunk index.
 
 ``chunks``   (name, scope) -> place in a pack, and the epoch of its last use
 ``packs``    number -> file, up to where its entries were entered here, and how
@@ -33,24 +33,6 @@ from glance_geo.core import errors
 VERSION = 4
 SHARED = 0
 
-_DAMAGED = """
-CREATE TABLE damaged (
-    name BLOB NOT NULL, scope INTEGER NOT NULL, pack INTEGER NOT NULL,
-    offset INTEGER NOT NULL, stored INTEGER NOT NULL, raw INTEGER NOT NULL,
-    codec INTEGER NOT NULL, why TEXT NOT NULL, noticed INTEGER NOT NULL,
-    PRIMARY KEY (name, scope, pack, offset)) WITHOUT ROWID;
-"""
-# What follows from other rows. Without a semicolon in a name or text.
-_DERIVED = """
-CREATE TABLE unsettled (image TEXT PRIMARY KEY) WITHOUT ROWID;
-CREATE TABLE counts (image TEXT NOT NULL, manifest BLOB NOT NULL,
-    chunks INTEGER NOT NULL, stored INTEGER NOT NULL,
-    damage INTEGER NOT NULL, PRIMARY KEY (image, manifest)) WITHOUT ROWID;
-ALTER TABLE sessions ADD COLUMN file TEXT;
-INSERT OR REPLACE INTO meta VALUES ('damage', 0), ('pack_bytes', (
-    SELECT coalesce(sum(entered), 0) FROM packs));
-INSERT INTO unsettled SELECT DISTINCT image FROM refs;
-"""
 _TRIGGERS = {
     'unsettled_refs AFTER INSERT ON refs': (
         'INSERT OR IGNORE INTO unsettled VALUES (new.image)',
@@ -81,7 +63,8 @@ _TRIGGERS = {
         "UPDATE meta SET value = value - old.entered WHERE key = 'pack_bytes'",
     ),
 }
-_TABLES = f"""
+# Split at semicolons, so no name or string may contain one.
+_TABLES = """
 CREATE TABLE scopes (id INTEGER PRIMARY KEY, project TEXT NOT NULL UNIQUE);
 INSERT INTO scopes VALUES (0, '');
 CREATE TABLE packs (id INTEGER PRIMARY KEY AUTOINCREMENT,
@@ -96,106 +79,52 @@ CREATE TABLE refs (
     image TEXT NOT NULL, manifest BLOB NOT NULL, nonce TEXT NOT NULL,
     scope INTEGER NOT NULL, blob BLOB, used INTEGER NOT NULL,
     PRIMARY KEY (image, manifest, nonce)) WITHOUT ROWID;
-CREATE TABLE sessions (id TEXT PRIMARY KEY, epoch INTEGER NOT NULL)
-    WITHOUT ROWID;
+CREATE TABLE sessions (id TEXT PRIMARY KEY, epoch INTEGER NOT NULL,
+    file TEXT) WITHOUT ROWID;
 CREATE TABLE checks (image TEXT NOT NULL, manifest BLOB NOT NULL,
     nonce TEXT NOT NULL, PRIMARY KEY (image, manifest, nonce))
     WITHOUT ROWID;
 CREATE TABLE leases (image TEXT NOT NULL, manifest BLOB NOT NULL,
     node TEXT NOT NULL, granted INTEGER NOT NULL,
     PRIMARY KEY (image, manifest, node)) WITHOUT ROWID;
-{_DAMAGED}CREATE TABLE meta (key TEXT PRIMARY KEY, value) WITHOUT ROWID;
-INSERT INTO meta VALUES ('epoch', 1), ('garbage', 1), ('collected', 0);
-"""
-
-# Version 1 had one scope, pack files named in each row, and pins.
-_FROM_1 = """
-DROP INDEX pins_by_name;
-DROP TABLE pins;
-DROP TABLE sessions;
-DROP INDEX chunks_by_pack;
-ALTER TABLE chunks RENAME TO chunks_1;
-ALTER TABLE refs RENAME TO refs_1;
-ALTER TABLE checks RENAME TO checks_1;
-{tables}
-INSERT INTO packs (file) SELECT DISTINCT pack FROM chunks_1;
-INSERT INTO chunks SELECT name, 0, packs.id, offset, stored, raw, codec, 0
-    FROM chunks_1 JOIN packs ON packs.file = chunks_1.pack ORDER BY name;
-INSERT INTO refs SELECT image, manifest, nonce, 0, NULL, 0 FROM refs_1;
-INSERT INTO checks SELECT image, manifest, nonce FROM checks_1;
-DROP TABLE chunks_1;
-DROP TABLE refs_1;
-DROP TABLE checks_1;
-"""
-
-# Version 2 kept less of what was set aside, entered a pack with its first
-# chunks, and did not note (by the epoch) that the entry of a reference, 88
-# bytes and a project, was given up with it.
-_FROM_2 = f"""
-ALTER TABLE packs ADD COLUMN entered INTEGER NOT NULL DEFAULT 0;
-ALTER TABLE damaged RENAME TO damaged_2;
-{_DAMAGED}
-INSERT INTO damaged SELECT name, {SHARED}, pack, offset, 0, 0, 0, why, noticed
-    FROM damaged_2;
-DROP TABLE damaged_2;
-UPDATE chunks SET epoch = -1 WHERE raw BETWEEN 88 AND 1200 AND name NOT IN
-    (SELECT blob FROM refs WHERE blob IS NOT NULL);
+CREATE TABLE damaged (
+    name BLOB NOT NULL, scope INTEGER NOT NULL, pack INTEGER NOT NULL,
+    offset INTEGER NOT NULL, stored INTEGER NOT NULL, raw INTEGER NOT NULL,
+    codec INTEGER NOT NULL, why TEXT NOT NULL, noticed INTEGER NOT NULL,
+    PRIMARY KEY (name, scope, pack, offset)) WITHOUT ROWID;
+CREATE TABLE meta (key TEXT PRIMARY KEY, value) WITHOUT ROWID;
+INSERT INTO meta VALUES ('epoch', 1), ('garbage', 1), ('collected', 0),
+    ('damage', 0), ('pack_bytes', 0);
+CREATE TABLE unsettled (image TEXT PRIMARY KEY) WITHOUT ROWID;
+CREATE TABLE counts (image TEXT NOT NULL, manifest BLOB NOT NULL,
+    chunks INTEGER NOT NULL, stored INTEGER NOT NULL,
+    damage INTEGER NOT NULL, PRIMARY KEY (image, manifest)) WITHOUT ROWID;
 """
 
 
 def prepare(
     connection: sqlite3.Connection, path: Path, made_anew: Callable[[], None]
-) -> bool:
-    """Make or upgrade the tables, within the caller's transaction.
+) -> None:
+    """Create the tables of a new index, within the caller's transaction.
 
-    :param made_anew: raises if it may not begin empty
-    :returns: whether an older index was upgraded
-    :raises StoreUnusable: an index that this release does not read
+    Does nothing if the index already has the current version.
+
+    :param made_anew: called before the tables are created; raises if the
+        store must not start with an empty index
+    :raises StoreUnusable: the index has another format version
     """
     (version,) = connection.execute('PRAGMA user_version').fetchone()
     if version == VERSION:
-        return False
-    if version == 0:
-        made_anew()
-    script = {
-        0: _TABLES,
-        1: _FROM_1.format(tables=_TABLES),
-        2: _FROM_2,
-        3: '',
-    }.get(version)
-    if script is None:
+        return
+    if version != 0:
         raise errors.StoreUnusable(
-            f'{path} has index version {version}; this release reads '
-            f'{VERSION} and upgrades 1 to 3'
+            f'{path} has index version {version}; this release reads {VERSION}'
         )
-    for statement in script.split(';'):
-        connection.execute(statement)
-    if version in (1, 2):
-        _enter_packs(connection, path.parent / 'packs')
-    for statement in _DERIVED.split(';'):
+    made_anew()
+    for statement in _TABLES.split(';'):
         connection.execute(statement)
     for trigger, does in _TRIGGERS.items():
         connection.execute(
             f'CREATE TRIGGER {trigger} BEGIN {"; ".join(does)}; END'
         )
     connection.execute(f'PRAGMA user_version={VERSION}')
-    return bool(version > 0)
-
-
-def _enter_packs(connection: sqlite3.Connection, folder: Path) -> None:
-    """Say of an older index's packs that all in them was entered.
-
-    Of those that it does not know, left behind by writers that were killed,
-    a collection asks what they hold.
-    """
-    known = dict(connection.execute('SELECT file, id FROM packs'))
-    for path in folder.glob('*.pack'):
-        if path.stem in known:
-            connection.execute(
-                'UPDATE packs SET entered = ? WHERE id = ?',
-                (path.stat().st_size, known[path.stem]),
-            )
-        else:
-            connection.execute(
-                'INSERT INTO packs (file) VALUES (?)', (path.stem,)
-            )

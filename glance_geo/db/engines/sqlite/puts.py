@@ -185,7 +185,7 @@ class Puts:
         along: bool,
     ) -> int:
         with sqlite.transaction(connection):
-            # A backup of an earlier release, put back meanwhile, has none.
+            # Created on first use; a restored backup may not have it yet.
             connection.execute(_DONE)
             for each in mine:  # by one who had no turn
                 if (outcome := _outcome(connection, each)) is not None:
