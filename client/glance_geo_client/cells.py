@@ -8,8 +8,8 @@ from cliff import columns
 
 _RED, _GREEN, _YELLOW = 31, 32, 33
 _COLOURS = {
-    **dict.fromkeys(('alive', 'whole', 'share'), _GREEN),
-    **dict.fromkeys(('suspected', 'leaving', 'pulling', 'waiting'), _YELLOW),
+    **dict.fromkeys(('alive', 'complete', 'shard'), _GREEN),
+    **dict.fromkeys(('suspect', 'leaving', 'pulling', 'waiting'), _YELLOW),
     **dict.fromkeys(('down', 'failed', 'does not fit'), _RED),
 }
 

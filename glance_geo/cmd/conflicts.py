@@ -87,7 +87,7 @@ class ConflictsResolve(_OnRecord, output.ShowOne):
             help='keep the value written at this site',
         )
         which.add_argument(
-            '--keep-shown',
+            '--keep-current',
             action='store_true',
             help='keep the value that is shown now',
         )

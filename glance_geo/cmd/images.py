@@ -73,10 +73,10 @@ def _for_programs(place, now):
         place.store,
         its['state'],
         its['percent'],
-        its['held_bytes'],
+        its['present_bytes'],
         its['missing_bytes'],
-        its['wanted_bytes'],
-        its['moved_bytes'],
+        its['total_bytes'],
+        its['transferred_bytes'],
         its['source'],
         its['sources'],
         its['seconds_left'],
@@ -199,9 +199,9 @@ def _notes(found):
 class ImageShow(output.Lister):
     """Show which site holds how much of an image, why, and what comes of it.
 
-    Held is "whole", or of what is wanted there: "pulling", "waiting" (its
+    Held is "complete", or of what is wanted there: "pulling", "waiting" (its
     turn, or room, is to come), "failed" (it is tried again), "does not fit";
-    of what is not: "partial" (some of it was read there) or "none". "own" is
+    of what is not: "partial" (some of it was read there) or "none". "site-local" is
     in a store that no other site reads. "Moved" is what crossed links for it.
     Programs are told more (-f json).
     """
@@ -350,7 +350,7 @@ class ImageList(output.Lister):
                 each.size,
                 each.home,
                 each.policy,
-                ','.join(each.whole_at),
+                ','.join(each.complete_at),
                 ','.join(each.missing_at),
                 each.at_risk,
             )

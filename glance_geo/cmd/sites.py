@@ -28,7 +28,7 @@ _FOR_PEOPLE = tuple(
 class SiteList(output.Lister):
     """List the sites, and how they are, as far as can be told from here.
 
-    Those that do not answer here are asked for at others: "suspected" ones
+    Those that do not answer here are asked for at others: "suspect" ones
     answer there, or nobody could be asked; "down" ones do not. It tries them,
     which may take seconds. A round-trip time with "~" is an estimate: the site
     was never reached from here.

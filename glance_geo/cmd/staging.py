@@ -322,7 +322,7 @@ def _for_programs(each):
         each.image,
         each.name,
         each.site,
-        'refused' if each.refused else str(its.state),
+        'excluded' if each.refused else str(its.state),
         its.percent,
         its.held,
         its.wanted,
@@ -340,7 +340,7 @@ def _for_people(each):
     return (
         _called(each),
         each.site,
-        'refused' if each.refused else str(its.state),
+        'excluded' if each.refused else str(its.state),
         its.percent,
         '' if its.wanted is None else units.size(its.held, its.wanted),
         _moment(each.request.by) or '',

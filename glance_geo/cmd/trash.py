@@ -55,7 +55,7 @@ class TrashRestore(output.ShowOne):
             conf[options.GROUP].geo_trash_days,
             lambda bits: stores.is_local(conf, bits),
         )
-        return ('id', 'was', 'name'), (
+        return ('id', 'previous_id', 'name'), (
             fresh.id,
             parsed_args.image,
             shown(fresh).get('name'),

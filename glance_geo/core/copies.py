@@ -307,7 +307,7 @@ class Copies:
             if bits
         }
 
-    def whole_at(self, image: str) -> frozenset[str]:
+    def complete_at(self, image: str) -> frozenset[str]:
         """Return the sites that hold all of an image."""
         return self._sites(self._whole.get(image, 0))
 

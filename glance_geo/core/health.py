@@ -95,10 +95,10 @@ def summary(
 
 
 def _metadata(status: Mapping[str, Any]) -> Iterator[Finding]:
-    if status['behind']:
+    if status['stale_reason']:
         yield Finding(
             Level.CRITICAL,
-            f'this site does not write: {status["behind"]}',
+            f'this site does not write: {status["stale_reason"]}',
             disables=True,
         )
     left = status.get('metadata_free_bytes')
@@ -123,10 +123,10 @@ def _metadata(status: Mapping[str, Any]) -> Iterator[Finding]:
             f'other sites reject {len(invalid)} records of this site, such as '
             f'{key} ({why}): correct or delete them',
         )
-    if status['set_aside']:
+    if status['quarantined']:
         yield Finding(
             Level.WARNING,
-            f'{len(status["set_aside"])} records '
+            f'{len(status["quarantined"])} records '
             f'were set aside ("glance-geo quarantine list")',
         )
 
@@ -171,7 +171,7 @@ def _links(status: Mapping[str, Any]) -> Iterator[Finding]:
     waiting = [
         peer['site']
         for peer in peers
-        if peer['reachable'] is None and peer.get('partner', True)
+        if peer['reachable'] is None and peer.get('gossip_peer', True)
     ]
     if waiting:
         yield Finding(Level.WARNING, f'not tried yet: {", ".join(waiting)}')
@@ -199,21 +199,21 @@ def _certificates(status: Mapping[str, Any]) -> Iterator[Finding]:
 
 def _copies(status: Mapping[str, Any]) -> Iterator[Finding]:
     """Yield what lacks copies for so long that they are not just coming."""
-    found = status.get('missing_copies', {})
-    if not found.get('for_long'):
+    found = status.get('under_replicated', {})
+    if not found.get('overdue'):
         return
-    if found['without_any']:
+    if found['unavailable']:
         yield Finding(
             Level.CRITICAL,
-            f'{found["without_any"]} images have no good copy at a site that '
+            f'{found["unavailable"]} images have no good copy at a site that '
             f'answers ("glance-geo status")',
         )
-    image, its = next(iter(found['first'].items()))
+    image, its = next(iter(found['oldest'].items()))
     yield Finding(
         Level.WARNING,
-        f'{found["for_long"]} images have fewer good copies than they should, '
-        f'as {image}: {its["copies"]} of {its["wanted"]}, since '
-        f'{its["since"]} ({its["why"]})',
+        f'{found["overdue"]} images have fewer good copies than they should, '
+        f'as {image}: {its["healthy_replicas"]} of {its["required_replicas"]}, since '
+        f'{its["since"]} ({its["reason"]})',
     )
 
 
@@ -221,8 +221,8 @@ def _bits(status: Mapping[str, Any]) -> Iterator[Finding]:
     if status['location_keys']['error']:
         yield Finding(Level.WARNING, status['location_keys']['error'])
     store = status['store']
-    if store['trouble']:
-        yield Finding(Level.CRITICAL, f'chunk store: {store["trouble"]}')
+    if store['error']:
+        yield Finding(Level.CRITICAL, f'chunk store: {store["error"]}')
     if store['damaged']:
         yield Finding(
             Level.CRITICAL,
@@ -239,16 +239,16 @@ def _bits(status: Mapping[str, Any]) -> Iterator[Finding]:
             f'{unfit} images that are wanted here do '
             f'not fit ("glance-geo status")',
         )
-    if status.get('failing'):
+    if status.get('pulls_failing'):
         yield Finding(
             Level.WARNING,
-            f'{status["failing"]} images that are '
+            f'{status["pulls_failing"]} images that are '
             f'wanted here can not be fetched ("glance-geo status")',
         )
-    if status.get('late'):
+    if status.get('prefetches_late'):
         yield Finding(
             Level.WARNING,
-            f'{status["late"]} images will be here later than was asked for '
+            f'{status["prefetches_late"]} images will be here later than was asked for '
             f'("glance-geo prefetch list")',
         )
     if status['not_freed']:

@@ -63,7 +63,7 @@ class Staged:
 
     @property
     def is_there(self) -> bool:
-        return self.progress.state is State.WHOLE
+        return self.progress.state is State.COMPLETE
 
     @property
     def is_late(self) -> bool | None:
@@ -157,11 +157,11 @@ def _of_image(
         {site: nodes[site] for site in requests},
         [its for its in live if its['site'] in requests],
     ):
-        if place.placement != 'own':
+        if place.placement != 'site-local':
             by_site[place.site].append(place)
     for site, its in by_site.items():
         best = max(its, key=_standing)
-        refused = best.why if best.placement == 'refused' else None
+        refused = best.why if best.placement == 'excluded' else None
         progress = best.progress
         if refused is None and progress.state in (State.NONE, State.PARTIAL):
             # It is yet to be uploaded.
@@ -173,7 +173,7 @@ def _of_image(
 
 def _standing(place: Place) -> tuple[bool, bool, int]:
     its = place.progress
-    return its.state is State.WHOLE, its.state is State.PULLING, its.held
+    return its.state is State.COMPLETE, its.state is State.PULLING, its.held
 
 
 def _expected(found: Iterable[Staged]) -> list[Staged]:

@@ -26,7 +26,7 @@ class Value:
     :ivar field: as users know it
     :ivar site: that wrote it
     :ivar written: when, in ms since 1970
-    :ivar state: ``shown``, ``kept``, or ``moved aside`` of a whole record
+    :ivar state: ``current``, ``alternative``, or ``displaced`` of a whole record
     """
 
     kind: str
@@ -50,7 +50,7 @@ def values_of(record: Record) -> Iterator[Value]:
             record.creation.site,
             record.extra['moved_from'],
             clock.milliseconds(collisions.reading(record.creation)),
-            'moved aside',
+            'displaced',
         )
     for field, values in conflicts(record).items():
         for value in values:
@@ -61,7 +61,7 @@ def values_of(record: Record) -> Iterator[Value]:
                 incarnation_site(value['incarnation']),
                 outcome(value['value']),
                 clock.milliseconds(value['hlc']),
-                'shown' if value['shown'] else 'kept',
+                'current' if value['shown'] else 'alternative',
             )
 
 

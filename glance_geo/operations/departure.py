@@ -67,12 +67,12 @@ def drain(
                 'the drain was cancelled with "glance-geo site drain '
                 '--cancel": do not switch the site off'
             )
-        found = state['departure']
+        found = state['drain']
         if found is not None:
             if found['error']:
                 raise errors.GeoError(found['error'])
             progress('Handing on', found['bytes_done'], found['bytes'])
-            is_over = found['looked'] and not found['waiting']
+            is_over = found['scanned'] and not found['waiting']
             if not waits or found['safe'] or (is_over and found['stuck']):
                 return Drained(
                     found['images'],
@@ -81,13 +81,13 @@ def drain(
                     found['bytes_done'],
                     found['bytes_per_second'],
                     found['seconds_left'],
-                    found['obstacle'],
-                    found['waits'],
+                    found['blocked_reason'],
+                    found['pending'],
                     found['stuck'],
                     found['safe'],
                 )
-            if found['looked'] and found['obstacle'] != reported:
-                reported = found['obstacle']
+            if found['scanned'] and found['blocked_reason'] != reported:
+                reported = found['blocked_reason']
                 report(reported)
         time.sleep(_LOOK_SECONDS)
 

@@ -30,7 +30,7 @@ class ImageSummary:
     """An image that has bits, in a line.
 
     :ivar size: in bytes
-    :ivar whole_at: the sites that have all of it
+    :ivar complete_at: the sites that have all of it
     :ivar missing_at: those that want it and have not
     :ivar policy: None: whoever asks may not read it
     :ivar at_risk: it has fewer than two copies, or than ``geo_replicas``
@@ -41,7 +41,7 @@ class ImageSummary:
     size: int | None
     home: str | None
     policy: str | None
-    whole_at: tuple[str, ...]
+    complete_at: tuple[str, ...]
     missing_at: tuple[str, ...]
     at_risk: bool
 
@@ -195,7 +195,7 @@ def _worth_a_line(found: Progress) -> tuple[object, ...]:
 def is_settled(found: Sequence[Place]) -> bool:
     """Say whether an image is wherever it is wanted, and nothing moves."""
     return any(
-        each.progress.state in (State.WHOLE, State.SHARE) for each in found
+        each.progress.state in (State.COMPLETE, State.SHARD) for each in found
     ) and not any(
         each.progress.state in PULLS or each.progress.moves for each in found
     )
@@ -215,7 +215,7 @@ class Selection:
     at_risk: bool = False
 
     def has(self, image: ImageSummary) -> bool:
-        sites = image.missing_at if self.missing else image.whole_at
+        sites = image.missing_at if self.missing else image.complete_at
         return (
             (bool(sites) or not self.missing)
             and self.site in (None, *sites)
@@ -245,7 +245,7 @@ class Summarizer:
 
     def all(self) -> Iterator[ImageSummary]:
         """Yield the images that have bits."""
-        whole = places.whole_at(self._records)
+        whole = places.complete_at(self._records)
         # Few have any, and each would be one more read.
         staged = {
             record.id

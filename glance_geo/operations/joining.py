@@ -74,7 +74,7 @@ def invite(
             f'site {by} does not tell where it is reached: set [glance_geo] '
             f'advertise_address, and restart its agent'
         )
-    trusted = agent.call('/status', {})['certificate']['trusts']
+    trusted = agent.call('/status', {})['certificate']['trusted_cas']
     name = identity.authority_name(authority)
     if name not in trusted:
         raise errors.ConfigurationInvalid(

@@ -34,7 +34,7 @@ def find_images(
     :raises ConfigurationInvalid: it may not have one of the others, or there
         is nothing to carry of it
     """
-    whole = {} if has_list else places.whole_at(records)
+    whole = {} if has_list else places.complete_at(records)
     lacking, held, left = [], [], {*others}
     for record in records.list('image'):
         bits = image_bits(record)

@@ -20,7 +20,7 @@ from glance_geo.replication.sync import distances, membership
 class Link:
     """The way from this node to another site; None: not known.
 
-    :ivar state: ``alive``, ``suspected``, ``down`` or ``unknown``
+    :ivar state: ``alive``, ``suspect``, ``down`` or ``unknown``
     :ivar writes_to_send: of metadata, that are here and that the site is not
         known to have
     :ivar writes_to_receive: that it said it has, and that are not here

@@ -37,7 +37,7 @@ def standing(agent: AgentCalls) -> SiteKeys:
     return SiteKeys(
         next(iter(found['accepted']), None),
         found['accepted'],
-        found['differ'],
+        found['mismatches'],
         _next_step(found),
     )
 
@@ -49,10 +49,10 @@ def _next_step(standing: Mapping[str, Any]) -> str:
     """
     if standing['error']:
         return f'Mend the file: {standing["error"]}.'
-    differ = standing['differ'].values()
-    if any('silent' in how for how in differ):
+    differ = standing['mismatches'].values()
+    if any('unreported' in how for how in differ):
         return (
-            'Check the sites that are "silent" first: they have not reported '
+            'Check the sites that are "unreported" first: they have not reported '
             'their location keys. Run "glance-geo check" there.'
         )
     if differ:

@@ -20,7 +20,7 @@ from glance_geo.replication.sync.retirement import OnlyCopy
 class NodeStanding:
     """A node of this site.
 
-    :ivar state: ``leads``, ``runs``, ``down`` or ``not known``
+    :ivar state: ``leader``, ``running``, ``down`` or ``unknown``
     :ivar address: where it is reached; None: it does not say
     """
 
@@ -53,7 +53,7 @@ def remove(
         raise errors.PeerRefused(
             f'this site has no node {node}: it has {", ".join(known)}'
         )
-    if known[node].state in ('leads', 'runs'):
+    if known[node].state in ('leader', 'running'):
         raise errors.PeerRefused(f'node {node} runs: stop its agent first')
     lost = _only_there(records, node, force)
     if lost and not force:

@@ -23,8 +23,8 @@ class Pull:
     image: str
     state: str
     percent: float | None
-    held_bytes: int | None
-    wanted_bytes: int | None
+    present_bytes: int | None
+    total_bytes: int | None
     seconds_left: int | None
     since: str | None
     next_attempt: str | None

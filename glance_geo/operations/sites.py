@@ -31,7 +31,7 @@ from glance_geo.replication.sync.retirement import OnlyCopy
 class SiteStanding:
     """A site, and how this node reaches it.
 
-    :ivar state: ``this site``, ``alive``, ``suspected``, ``down``,
+    :ivar state: ``this site``, ``alive``, ``suspect``, ``down``,
         ``leaving``, ``retired``, ``not let in``, or who let it in
     :ivar rtt_ms: as measured. None, as all that follows: not known, or it
         does not apply
@@ -81,7 +81,7 @@ def _standing(
     if site == status['site']:
         return SiteStanding(site, 'this site', days_left=days_left)
     if peer is None or found is None:
-        by = status['let_in'].get(site)
+        by = status['trusted_sites'].get(site)
         return SiteStanding(site, f'let in by {by}' if by else 'not let in')
     state, by = found['state'], found['reached_by']
     return SiteStanding(

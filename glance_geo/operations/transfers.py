@@ -19,16 +19,16 @@ class Moving:
 
     :ivar kind: ``image``, ``site``, or ``all``: all sites together
     :ivar paused_since: None: it is not paused
-    :ivar rate: bytes a second that may move each way now; None: any number
-    :ivar fetched_bytes: since the agent began; None: not counted
+    :ivar rate_limit: bytes a second that may move each way now; None: any number
+    :ivar received_bytes: since the agent began; None: not counted
     """
 
     kind: str
     name: str | None
     paused_since: str | None
-    rate: int | None = None
-    fetched_bytes: int | None = None
-    given_bytes: int | None = None
+    rate_limit: int | None = None
+    received_bytes: int | None = None
+    sent_bytes: int | None = None
 
 
 @dataclasses.dataclass(frozen=True)
@@ -94,7 +94,7 @@ def resume(
 
 
 def _told(state: Mapping[str, Any]) -> tuple[list[Moving], Waiting]:
-    fetched, given = state['fetched'], state['given']
+    fetched, given = state['received'], state['sent']
     return (
         list(_lines(state['paused'], fetched, given)),
         Waiting(fetched['waiting'], given['waiting']),
@@ -113,11 +113,11 @@ def _lines(
     sites = {
         *fetched['bytes'],
         *given['bytes'],
-        *fetched['rates'],
+        *fetched['rate_limits'],
         *(name for kind, name in since if kind == 'site'),
     }
     for site in sorted({_ALL, *sites}):
-        rate = fetched['rates'].get(site)
+        rate = fetched['rate_limits'].get(site)
         yield Moving(
             'site' if site else 'all',
             site or None,

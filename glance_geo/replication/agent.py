@@ -375,9 +375,9 @@ class Agent:
             **self.transfers.status(),
             **self.storage.status(),
             **self.monitor.status(),
-            'refused_calls': self.peer_server.refusals.state(),
+            'rejected_requests': self.peer_server.refusals.state(),
             'chunks_sent': self.peer_server.chunks_sent,
-            'serving': {
+            'servers': {
                 name: serving.state()
                 for name, serving in list(self._serving.items())
             },

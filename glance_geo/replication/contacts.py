@@ -115,5 +115,5 @@ class Contacts:
         return {
             'nodes': status.of_nodes(self._own_nodes()),
             'release': self.standing.release,
-            'let_in': dict(self.admission.sites()),
+            'trusted_sites': dict(self.admission.sites()),
         }

@@ -15,7 +15,7 @@ from glance_geo.replication.sync import membership
 
 # How much of a long list is told.
 _TOLD = 100
-_STATES = {True: 'runs', False: 'down', None: 'not known'}
+_STATES = {True: 'running', False: 'down', None: 'unknown'}
 
 
 def of_records(log: RecordLog) -> dict[str, Any]:
@@ -23,7 +23,7 @@ def of_records(log: RecordLog) -> dict[str, Any]:
     sites = list(log.list('site'))
     return {
         'incarnation': log.incarnation,
-        'behind': log.behind or None,
+        'stale_reason': log.behind or None,
         'metadata_free_bytes': log.free_bytes,
         'vector': vectors.without_marks(log.vector()),
         'retired': sorted(membership.retired_sites(sites)),
@@ -37,11 +37,11 @@ def of_records(log: RecordLog) -> dict[str, Any]:
             if (said := shown(record).get('site') or {}).get('release')
         },
         'unreadable': dict(sorted(log.unreadable.items())[:_TOLD]),
-        'large': sorted(log.large)[:_TOLD],
-        'set_aside': [
+        'large_records': sorted(log.large)[:_TOLD],
+        'quarantined': [
             {
                 'id': found.id,
-                'what': found.what,
+                'kind': found.what,
                 'peer': found.peer,
                 'key': found.key,
                 'reason': found.why,
@@ -55,7 +55,7 @@ def of_nodes(known: Mapping[NodeName, Node]) -> dict[str, Any]:
     """Return how the nodes of this site are."""
     return {
         name: {
-            'state': 'leads' if its.leads else _STATES[its.runs],
+            'state': 'leader' if its.leads else _STATES[its.runs],
             'address': None if its.address is None else str(its.address),
         }
         for name, its in known.items()

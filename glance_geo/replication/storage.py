@@ -197,15 +197,15 @@ class Storage:
         """Return what ``glance-geo status`` shows of it."""
         return {
             **self.underway.status(),
-            'missing_copies': self.copies.status(),
-            'departure': self.departure.status(),
+            'under_replicated': self.copies.status(),
+            'drain': self.departure.status(),
             'not_freed': dict(self.own_stores.failed),
             'not_materialized': dict(self.materializer.failed),
-            'chunks_passed': self.passer.passed,
+            'chunks_passed_through': self.passer.passed,
             'reads': self.reads.state(),
             'store': {
                 **status.of_chunks(self._store),
-                'trouble': self.chunks.collector.trouble,
+                'error': self.chunks.collector.trouble,
                 'damaged': dict(self.chunks.held.damaged),
                 'scrub': self.chunks.scrubber.status(),
             },

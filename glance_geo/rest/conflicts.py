@@ -37,11 +37,11 @@ _VALUE = all_of(
     site=text('Where it was written.'),
     value={'description': 'What was written.'},
     written_at=text('When.'),
-    state=word('What became of it.', 'shown', 'kept', 'moved aside'),
+    state=word('What became of it.', 'current', 'alternative', 'displaced'),
 )
 _CHOICES = {
     'keep': name('Keep the value that was written at this site.'),
-    'keep_shown': flag('Keep the value that is shown.', const=True),
+    'keep_current': flag('Keep the value that is shown.', const=True),
     'value': {'description': 'Another value; null removes a property.'},
 }
 _TRASHED = all_of(
@@ -117,7 +117,7 @@ def list_conflicts(call: Call) -> Document:
 def resolve_conflict(call: Call) -> Document:
     """Resolve a conflict, for all sites.
 
-    Send one of ``keep``, ``keep_shown`` and ``value``. The kind is ``image``
+    Send one of ``keep``, ``keep_current`` and ``value``. The kind is ``image``
     by default. The answer is 409 if there is no such conflict (any more).
     """
     body = call.body
@@ -159,7 +159,7 @@ def list_trash(call: Call) -> Document:
     policies.RESTORE_TRASH,
     all_of(
         id=text('The new id.'),
-        was=text('The old one.'),
+        previous_id=text('The old one.'),
         name=or_null(text('Its name.')),
     ),
     request=some_of(),
@@ -177,6 +177,6 @@ def restore_image(call: Call) -> Document:
         )
     return {
         'id': fresh.id,
-        'was': call.named,
+        'previous_id': call.named,
         'name': shown(fresh).get('name'),
     }

@@ -47,15 +47,15 @@ _IMAGE = all_of(
     size=or_null(integer('In bytes.')),
     home=or_null(text('The site where it was created.')),
     policy=or_null(text('Its policy; null if that property is protected.')),
-    whole_at=array('The sites that have all of it.'),
+    complete_at=array('The sites that have all of it.'),
     missing_at=array('The sites that should have it, and do not yet.'),
     at_risk=flag('It has fewer than two copies, or than ``geo_replicas``.'),
 )
 PROGRESS = {
     'state': word('How far the image is there.', *State),
     'percent': or_null(number('Share of its bytes that is there.')),
-    'held_bytes': or_null(integer('Bytes of it that are there.')),
-    'wanted_bytes': or_null(integer('Bytes of it in all.')),
+    'present_bytes': or_null(integer('Bytes of it that are there.')),
+    'total_bytes': or_null(integer('Bytes of it in all.')),
     'seconds_left': or_null(integer('Until it is whole, at this rate.')),
     'since': or_null(text('When this state began.')),
     'next_attempt': or_null(text('When it is tried again.')),
@@ -66,14 +66,14 @@ _REPLICA = all_of(
     node=or_null(text('Name of the node. Needs ``geo:get_details``.')),
     store=or_null(text('Name of the store.')),
     placement=word(
-        'What placement says of the site.', *placement.VERDICTS, 'own'
+        'What placement says of the site.', *placement.VERDICTS, 'site-local'
     ),
-    why=or_null(text('Its reason. Needs ``geo:explain_placement``.')),
+    reason=or_null(text('Its reason. Needs ``geo:explain_placement``.')),
     **PROGRESS,
     bytes_per_s=or_null(integer('Bytes of the image that come in a second.')),
     reported_at=or_null(text('When the site last wrote this down.')),
     reachable=flag('False: the site does not answer, and this may be old.'),
-    moved_bytes=or_null(
+    transferred_bytes=or_null(
         integer('Bytes that crossed links. Needs ``geo:get_details``.')
     ),
     sources=or_null(
@@ -148,7 +148,9 @@ def _summary(
         'replicas',
         _REPLICA,
         image=IMAGE,
-        settled=flag('It is whole wherever it is wanted, and nothing moves.'),
+        converged=flag(
+            'It is whole wherever it is wanted, and nothing moves.'
+        ),
         live=flag('False: no agent answers, so rates are not known.'),
     ),
     paged(),
@@ -169,7 +171,7 @@ def list_replicas(call: Call) -> Document:
     replicas = (
         {
             **_replica(place, call.sees_details),
-            'why': place.why if explains else None,
+            'reason': place.why if explains else None,
             'reachable': place.site not in found.away,
         }
         for place in (
@@ -178,7 +180,7 @@ def list_replicas(call: Call) -> Document:
     )
     return {
         'image': image.id,
-        'settled': images.is_settled(found.places),
+        'converged': images.is_settled(found.places),
         'live': found.silent is None,
         **call.page('replicas', replicas, 'site', 'store', 'node'),
     }
@@ -196,7 +198,7 @@ def _replica(place: Place, with_details: bool) -> Document:
     # The bytes that crossed links tell what the image shares with others (P7).
     details = {
         'node': place.node,
-        'moved_bytes': fields['moved_bytes'],
+        'transferred_bytes': fields['transferred_bytes'],
         'sources': fields['sources'],
     }
     return {

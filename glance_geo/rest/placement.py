@@ -28,7 +28,7 @@ from glance_geo.rest.schemas import (
 )
 
 ROUTES = Routes()
-VERDICTS = ('wanted', 'allowed', 'refused')
+VERDICTS = ('required', 'allowed', 'excluded')
 
 _ITEM = {'type': 'string', 'pattern': '^[^,]+$'}
 _FIELDS = {
@@ -51,12 +51,12 @@ _PLACEMENT = all_of(
         **all_of(**_FIELDS),
         'description': "The same, with the operator's defaults.",
     },
-    wanted_at=array('The sites that should have it.'),
+    required_at=array('The sites that should have it.'),
 )
 _REASON = all_of(
     site=SITE,
     placement=word('What placement says of the site.', *VERDICTS),
-    why=text('Its reason.'),
+    reason=text('Its reason.'),
 )
 _PATH = '/images/{image_id}/placement'
 
@@ -93,7 +93,7 @@ def _document(call: Call, image: Image) -> Document:
         'home': bits.home,
         'placement': _typed(image.shown),
         'effective': _typed(effective),
-        'wanted_at': [site for site, its in found.items() if its.wanted],
+        'required_at': [site for site, its in found.items() if its.wanted],
     }
 
 
@@ -158,7 +158,7 @@ def explain_placement(call: Call) -> Document:
         )
     found = placement.explain(site.records, image.record, site.known)
     reasons = (
-        {'site': each, 'placement': its.verdict, 'why': its.why}
+        {'site': each, 'placement': its.verdict, 'reason': its.why}
         for each, its in found.items()
     )
     return {'image': image.id, **call.page('sites', reasons, 'site')}

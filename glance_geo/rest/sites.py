@@ -25,7 +25,7 @@ from glance_geo.rest.schemas import (
 
 ROUTES = Routes()
 
-_STATES = ('alive', 'suspected', 'down', 'unknown')
+_STATES = ('alive', 'suspect', 'down', 'unknown')
 _RTT = or_null(number('Round-trip time, in milliseconds.'))
 _FROM = {'from': name('The site from which round trips count.')}
 _SITE = all_of(
@@ -53,7 +53,7 @@ _LINK = all_of(
 )
 _NODE = all_of(
     node=text('Name of the node.'),
-    state=word('Of its agent.', 'leads', 'runs', 'down', 'not known'),
+    state=word('Of its agent.', 'leader', 'running', 'down', 'unknown'),
     address=or_null(text('Where its agent is reached.')),
 )
 

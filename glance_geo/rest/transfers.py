@@ -37,9 +37,11 @@ _TRANSFER = all_of(
     kind=word('What the line is about.', 'all', 'site', 'image'),
     name=or_null(text('Name of the site, or id of the image.')),
     paused_since=or_null(text('Null: it is not paused.')),
-    rate=or_null(integer('Limit in bytes a second, each way; null: none.')),
-    fetched_bytes=or_null(integer('Received since the agent started.')),
-    given_bytes=or_null(integer('Sent since the agent started.')),
+    rate_limit=or_null(
+        integer('Limit in bytes a second, each way; null: none.')
+    ),
+    received_bytes=or_null(integer('Received since the agent started.')),
+    sent_bytes=or_null(integer('Sent since the agent started.')),
 )
 _PAUSED = all_of(transfers=array('All that is paused now.', _TRANSFER))
 _OF_IMAGE = text(

@@ -524,4 +524,4 @@ def test_p4_tombstones_wait_again_for_a_site_that_went_back():
     meet(made)
     gossip(made)
     tombstones.collect(made['paris'], SITES, 0, found)
-    assert (found.waiting, found.forgotten) == (0, 1)
+    assert (found.waiting, found.collected) == (0, 1)

@@ -19,10 +19,10 @@ def test_p9_an_owner_places_an_image_and_sees_it_arrive(keystone_lab):
         'image placement set "placed by name" --policy sites --sites rennes'
     )
     rows = alice.json(f'image replica list {image} --watch --long')
-    assert column(rows, 'State')['rennes'] == 'whole'
-    assert column(rows, 'Held')['rennes'] == 5000
+    assert column(rows, 'State')['rennes'] == 'complete'
+    assert column(rows, 'Present')['rennes'] == 5000
     rows = alice.json(f'image placement explain {image}')
-    assert column(rows, 'Placement')['nantes'] == 'refused'
+    assert column(rows, 'Placement')['nantes'] == 'excluded'
     alice.run(f'image placement unset {image} --all')
     assert 'geo_sites' not in alice.at['paris'].show(image)
     done = User(keystone_lab, 'bob').run(f'image replica list {image}', 1)
@@ -54,7 +54,7 @@ def test_a_paused_transfer_is_watched_until_it_is_resumed(keystone_lab, rng):
         terminal.expect(r'\x1b\[\d+F')
         admin.run(f'{at_rennes} resume --image {image}')
         assert terminal.wait() == 0
-    assert terminal.text.rpartition('\x1b[J')[2].count('whole') == 2
+    assert terminal.text.rpartition('\x1b[J')[2].count('complete') == 2
     admin.run(f'image placement unset {image} --policy')
     assert 'policy' in admin.json(f'image placement show {image}')['defaults']
 
@@ -67,7 +67,9 @@ def test_what_a_partition_left_is_settled(keystone_lab):
     # Paris frees its replica when it deletes the image.
     assert nantes.read(deleted).content == b'data'
     wait(
-        lambda: geo_api.replicas(paris, deleted)['nantes']['state'] == 'whole'
+        lambda: (
+            geo_api.replicas(paris, deleted)['nantes']['state'] == 'complete'
+        )
     )
     keystone_lab.isolate('nantes')
     paris.set(renamed, name='by paris')

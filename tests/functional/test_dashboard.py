@@ -188,7 +188,7 @@ def test_p9_a_cut_link_reaches_the_alerts_and_the_page(used, query, cut):
     with browsers.chromium() as browser, browsers.opened(browser, url) as page:
         page.locator('#alarms li', has_text='site paris is').wait_for()
         row = page.locator('summary', has_text='debian')
-        row.locator('[title^="rennes · whole"]').wait_for()
+        row.locator('[title^="rennes · complete"]').wait_for()
 
 
 @pytest.mark.skipif(not GRAFANA, reason='needs GLANCE_GEO_TEST_GRAFANA')

@@ -70,7 +70,7 @@ def records_of(lab, site):
 
 def has_replica(user, image, site):
     replica = geo_api.replicas(user, image).get(site)
-    return replica is not None and replica['state'] == 'whole'
+    return replica is not None and replica['state'] == 'complete'
 
 
 def in_conflict(lab, paris, rennes, image, one, other):
@@ -418,7 +418,7 @@ def test_a_batch_skips_and_names_an_image(lab):
     )
     assert done.returncode == 1 and f'Skipped: image {local}' in done.stderr
     (row,) = json.loads(done.stdout)
-    assert (row['image'], row['state']) == (usual, 'whole')
+    assert (row['image'], row['state']) == (usual, 'complete')
 
 
 def test_a_drain_ends_at_a_staged_image(lab, sites):

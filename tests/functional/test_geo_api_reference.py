@@ -34,7 +34,7 @@ class Tour:
 
     def until(self, state):
         """Wait until the image is so at rennes."""
-        wait(lambda: states(self.admin, self.image) == ['whole', state], 90)
+        wait(lambda: states(self.admin, self.image) == ['complete', state], 90)
 
     def link(self):
         return listed(self.admin, '/links', 'links')[0]
@@ -60,7 +60,7 @@ class Tour:
         assert 'paused' in failed['error']
         sample(admin, 'POST /pulls/retry', {'image': self.image})
         sample(admin, 'POST /transfers/resume', {'site': 'paris'})
-        self.until('whole')
+        self.until('complete')
         wait(lambda: not listed(admin, '/images?at_risk=true', 'images'))
         sample(admin, f'GET {path}/replicas')
         assert 'wanted here' in ask(admin, f'POST {path}/evict', status=409)
@@ -71,7 +71,7 @@ class Tour:
     def placement(self):
         sample, user, path = self.sample, self.user, f'{self.path}/placement'
         sample(user, f'PATCH {path}', {'policy': 'sites', 'sites': ['rennes']})
-        self.until('whole')
+        self.until('complete')
         sample(user, f'GET {path}')
         sample(user, f'GET {path}/explanation')
         sample(self.admin, f'DELETE {path}')
@@ -132,7 +132,7 @@ class Tour:
         found = {
             its['type'] for its in listed(admin, '/events?limit=3', 'events')
         }
-        assert found >= {'image.deleted', 'replica.whole'}
+        assert found >= {'image.deleted', 'replica.complete'}
 
 
 def test_p9_each_operation_works_and_answers_like_its_sample(lab):

@@ -65,7 +65,7 @@ def test_p7_protected_properties_are_not_shown_or_changed(paris, admin):
     path = f'/images/{image}/placement'
     assert 'secret' in str(ask(admin, f'GET {path}'))
     assert 'secret' not in str(ask(paris, f'GET {path}'))
-    assert replicas(paris, image)['paris']['why'] is None
+    assert replicas(paris, image)['paris']['reason'] is None
     assert not listed(paris, '/images?policy=sites', 'images')
     ask(paris, f'GET {path}/explanation', status=403)
     ask(paris, f'PATCH {path}', {'sites': ['paris']}, 403)

@@ -20,7 +20,7 @@ FOR_ALL = {
 }
 BODIES = {
     'check_arrival': {'deleted': True},
-    'resolve_conflict': {'id': ABSENT, 'field': 'name', 'keep_shown': True},
+    'resolve_conflict': {'id': ABSENT, 'field': 'name', 'keep_current': True},
     'set_placement': {'policy': 'local'},
 }
 
@@ -116,9 +116,9 @@ def test_p7_users_see_a_failure_without_its_details(
         replicas(its, image)['rennes'] for its in (admin, owner, other)
     )
     assert full['node'] and 'paris' in full['error']
-    assert 'tries again' in own['error'] and 'everywhere' in own['why']
-    assert not any(seen[key] for key in ('why', 'node', 'sources'))
-    assert seen['moved_bytes'] is None
+    assert 'tries again' in own['error'] and 'everywhere' in own['reason']
+    assert not any(seen[key] for key in ('reason', 'node', 'sources'))
+    assert seen['transferred_bytes'] is None
     said = json.dumps([send(owner, route, image) for route in routes.ALL])
     for secret in ('127.0.0.1', str(keystone_lab.folder), full['node']):
         assert secret not in said

@@ -179,7 +179,7 @@ def test_p3_a_store_at_its_limit_refuses_uploads_and_no_reads(lab):
                     )
                 )
             }['rennes']
-            == 'whole'
+            == 'complete'
         ),
         60,
     )
@@ -199,7 +199,7 @@ def test_p3_a_store_at_its_limit_refuses_uploads_and_no_reads(lab):
     answer = rennes.read(image, Range='bytes=4000000-4000999')
     assert answer.content == data[4_000_000:4_001_000]
     status = command(lab, 'rennes', 'glance-geo', 'status', '-f', 'json')
-    assert '"chunks_passed": 0' not in status
+    assert '"chunks_passed_through": 0' not in status
 
 
 @pytest.mark.long
@@ -229,7 +229,7 @@ def test_p8_copies_make_room_for_uploads_and_what_can_not_fit_takes_none(lab):
     wait(
         lambda: (
             rennes.read(copy).status_code == 200
-            and held(copy)['held'] == 'whole'
+            and held(copy)['held'] == 'complete'
         ),
         60,
     )
@@ -238,7 +238,7 @@ def test_p8_copies_make_room_for_uploads_and_what_can_not_fit_takes_none(lab):
     )
     wait(lambda: held(huge)['held'] == 'does not fit', 60)
     assert 'MiB more' in held(huge)['error']
-    assert held(copy)['held'] == 'whole'
+    assert held(copy)['held'] == 'complete'
     image = rennes.create()
     answer = rennes.upload(image, data_of(9_000_000, 5))
     assert answer.status_code == 204, answer.text

@@ -26,7 +26,7 @@ def test_a_site_with_only_an_ipfs_store(tmp_path):
             hashlib.md5(metz.read(image).content).digest()
             == hashlib.md5(data).digest()
         )
-        wait(lambda: held(made, 'lyon', image)['metz'] == 'whole')
+        wait(lambda: held(made, 'lyon', image)['metz'] == 'complete')
         for words in (['store', 'gc'], ['status'], ['image', 'list']):
             command(made, 'lyon', 'glance-geo', *words)
         shown = command(

@@ -215,7 +215,7 @@ def test_p3_what_a_site_pins_is_read_with_the_link_down(
     data = data_of(5_000_000, 4)
     here = create(paris, data, geo_policy='everywhere')
     far = create(paris, data_of(1_000_000, 5))
-    wait(lambda: held(lab, 'rennes', here).get('rennes') == 'whole')
+    wait(lambda: held(lab, 'rennes', here).get('rennes') == 'complete')
     for image in (here, far):
         rennes.wait_active(image)
     lab.isolate('paris')
@@ -229,10 +229,10 @@ def test_p3_what_a_site_pins_is_read_with_the_link_down(
 @pytest.mark.long
 def test_pins_follow_placement_and_holdings_say_which(lab, paris, rennes):
     image = create(paris, data_of(4_000_000, 6))
-    wait(lambda: held(lab, 'rennes', image).get('paris') == 'whole')
+    wait(lambda: held(lab, 'rennes', image).get('paris') == 'complete')
     assert held(lab, 'rennes', image)['rennes'] == 'none'
     paris.set(image, geo_policy='sites', geo_sites='rennes')
-    wait(lambda: held(lab, 'paris', image)['rennes'] == 'whole')
+    wait(lambda: held(lab, 'paris', image)['rennes'] == 'complete')
     assert [row['why'] for row in of(lab, 'rennes', image)] == ['copy']
     paris.set(image, geo_policy='local')
     wait(lambda: held(lab, 'paris', image)['rennes'] == 'none')
@@ -268,7 +268,7 @@ def test_p4_bits_of_a_deletion_that_met_a_change_are_given_back(
 ):
     data = data_of(2_000_000, 17)
     image = create(paris, data, geo_policy='everywhere')
-    wait(lambda: held(lab, 'rennes', image).get('rennes') == 'whole')
+    wait(lambda: held(lab, 'rennes', image).get('rennes') == 'complete')
     lab.isolate('paris')
     assert paris.delete(image).status_code == 204
     rennes.set(image, name='changed meanwhile')

@@ -126,5 +126,5 @@ def test_p3_keys_change_under_load_and_no_request_fails(lab, sites):
     assert owner.delete(image).status_code == 204
     for site in ('paris', 'rennes', 'nantes'):
         command(lab, site, 'glance-geo', 'sync')
-    wait(lambda: not rotate(lab, 'paris')['differ'])
+    wait(lambda: not rotate(lab, 'paris')['mismatches'])
     assert rotate(lab, 'paris')['next'].startswith('Nothing')

@@ -120,11 +120,11 @@ def test_p9_bits_in_one_sites_store_are_named_and_freed_there(
             )
         )
         assert {(row['site'], row['store'], row['held']) for row in rows} == {
-            ('paris', 'file', 'whole'),
+            ('paris', 'file', 'complete'),
             ('rennes', None, 'none'),
         }
         assert {
-            row['id']: row['whole_at']
+            row['id']: row['complete_at']
             for row in json.loads(
                 command(lab, site, 'glance-geo', 'image', 'list', '-f', 'json')
             )

@@ -10,27 +10,27 @@ from tests.support.disk_images import text_of
 from tests.support.labs import Client, Lab, Stores, command, openstack, wait
 
 HOME, NEAR, *OVERSEAS = SITES = ('eu-paris', 'eu-rennes', 'us-york', 'us-rome')
-WHOLE, SHARE, NONE = 'whole', 'share', 'none'
+COMPLETE, SHARD, NONE = 'complete', 'shard', 'none'
 # Placement -> what each site has in the end, and who may read it.
 EXPECTED = {
-    (): ([WHOLE, NONE, NONE, NONE], SITES),
-    ('geo_policy=local',): ([WHOLE, NONE, NONE, NONE], [HOME]),
+    (): ([COMPLETE, NONE, NONE, NONE], SITES),
+    ('geo_policy=local',): ([COMPLETE, NONE, NONE, NONE], [HOME]),
     ('geo_policy=sites', 'geo_sites=us-york'): (
-        [WHOLE, NONE, WHOLE, NONE],
+        [COMPLETE, NONE, COMPLETE, NONE],
         [HOME, 'us-york'],
     ),
-    ('geo_policy=everywhere',): ([WHOLE] * 4, SITES),
+    ('geo_policy=everywhere',): ([COMPLETE] * 4, SITES),
     ('geo_policy=everywhere', 'geo_zones=eu-*'): (
-        [WHOLE, WHOLE, NONE, NONE],
+        [COMPLETE, COMPLETE, NONE, NONE],
         [HOME, NEAR],
     ),
     ('geo_policy=replicas', 'geo_zones=eu-*'): (
-        [WHOLE, WHOLE, NONE, NONE],
+        [COMPLETE, COMPLETE, NONE, NONE],
         [HOME, NEAR],
     ),
-    ('geo_policy=replicas', 'geo_replicas=4'): ([WHOLE] * 4, SITES),
+    ('geo_policy=replicas', 'geo_replicas=4'): ([COMPLETE] * 4, SITES),
     # The home gives the rest up when it needs the room.
-    ('geo_policy=spread',): ([WHOLE, SHARE, SHARE, SHARE], SITES),
+    ('geo_policy=spread',): ([COMPLETE, SHARD, SHARD, SHARD], SITES),
 }
 
 

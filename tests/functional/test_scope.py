@@ -31,7 +31,7 @@ def file(tmp_path, rng):
 def test_an_image_is_made_read_and_deleted_at_two_sites(alice, file):
     made = alice.json(f'{BOTH} create --file {file} two --wait {PATIENT}')
     image = made['id']
-    assert alice.held('nantes', image) == 'whole'
+    assert alice.held('nantes', image) == 'complete'
     placed = alice.json(f'image placement show {image}', OS_SCOPE='nantes')
     assert (placed['home'], placed['policy']) == ('rennes', 'sites')
     assert placed['sites'] == ['rennes', 'nantes']
@@ -134,7 +134,7 @@ def test_a_spread_image_is_read_at_both_sites(alice, file):
         OS_SCOPE='rennes % nantes',
     )
     assert made['properties']['geo_policy'] == 'spread'
-    assert alice.held('nantes', made['id']) == 'share'
+    assert alice.held('nantes', made['id']) == 'shard'
     for site in ('rennes', 'nantes'):
         assert alice.at[site].read(made['id']).content == file.read_bytes()
 
@@ -153,7 +153,7 @@ def test_data_that_is_late_is_shown_and_followed(alice, keystone_lab, file):
     state, advice = terminal.lines()[-2:]
     assert state.startswith('nantes: data ')
     rows = alice.json(advice.partition('with: openstack ')[2])
-    assert {row['Site']: row['State'] for row in rows}['nantes'] == 'whole'
+    assert {row['Site']: row['State'] for row in rows}['nantes'] == 'complete'
 
 
 @pytest.mark.long
@@ -163,7 +163,7 @@ def test_an_import_is_awaited(alice, file):
     )
     alice.run(f'{BOTH} stage --file {file} {image} {PATIENT}')
     alice.run(f'{BOTH} import {image} --wait {PATIENT}')
-    assert alice.held('nantes', image) == 'whole'
+    assert alice.held('nantes', image) == 'complete'
     done = alice.run(
         f'{BOTH} import {alice.at["rennes"].create("lost")} --wait {PATIENT} '
         f'--method web-download --uri https://127.0.0.1/none',

@@ -70,7 +70,7 @@ def test_placement_is_followed(lab):
         )
         return {row['site']: row['held'] for row in rows}
 
-    wait(lambda: held().get('rennes') == 'whole', 60)
+    wait(lambda: held().get('rennes') == 'complete', 60)
     assert rennes.delete(image).status_code == 204
     assert paris.show(image) is None
 

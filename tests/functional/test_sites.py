@@ -398,7 +398,7 @@ def test_p4_one_id_created_at_two_sites(lab, sites):
     collect(lab, 'nantes')
     assert nantes.read(other).content == b'bytes of nantes'
     assert paris.read(other).content == b'bytes of nantes'
-    assert 'moved aside' in command(
+    assert 'displaced' in command(
         lab, 'paris', 'glance-geo', 'conflicts', 'list'
     )
 
@@ -429,8 +429,10 @@ def test_p9_as_many_sites_hold_an_image_as_it_asks_for(lab, sites):
             )
         )
 
-    wait(lambda: [row['held'] for row in places()].count('whole') == 2, 60)
-    chosen = {row['site'] for row in places() if row['placement'] == 'wanted'}
+    wait(lambda: [row['held'] for row in places()].count('complete') == 2, 60)
+    chosen = {
+        row['site'] for row in places() if row['placement'] == 'required'
+    }
     assert len(chosen) == 2 and 'paris' in chosen
     assert all('geo_replicas=2: the far' in row['why'] for row in places())
 
@@ -445,7 +447,9 @@ def test_image_show_says_who_holds_what_and_why(lab, sites):
     sites[2].wait_active(image)
     rows = wait(
         lambda: (
-            lambda found: found if found['rennes']['held'] == 'whole' else None
+            lambda found: (
+                found if found['rennes']['held'] == 'complete' else None
+            )
         )(
             {
                 row['site']: row
@@ -465,9 +469,10 @@ def test_image_show_says_who_holds_what_and_why(lab, sites):
         )
     )
     assert (
-        rows['paris']['held'] == 'whole' and rows['nantes']['held'] == 'none'
+        rows['paris']['held'] == 'complete'
+        and rows['nantes']['held'] == 'none'
     )
-    assert rows['nantes']['placement'] == 'refused'
+    assert rows['nantes']['placement'] == 'excluded'
     assert 'rennes' in rows['rennes']['why']
 
 
@@ -495,7 +500,7 @@ def test_deleting_frees_the_bits_at_every_site(lab, sites, store):
             )
         }
 
-    wait(lambda: held('paris').get('rennes') == 'whole')
+    wait(lambda: held('paris').get('rennes') == 'complete')
     before = {site: kept(lab, site, store) for site in ('paris', 'rennes')}
     assert rennes.delete(image).status_code == 204
     wait(lambda: paris.show(image) is None)

@@ -32,7 +32,7 @@ def test_p9_a_site_that_was_cut_off_gets_what_was_staged(lab, sites):
         'rennes',
         'nantes',
     }
-    wait(lambda: states()['rennes'] == ('whole', True), 60)
+    wait(lambda: states()['rennes'] == ('complete', True), 60)
     wait(lambda: not states()['nantes'][1], 60)
     assert states()['nantes'][0] == 'waiting'
     lab.kill('nantes', 'agent')

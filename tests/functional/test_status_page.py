@@ -40,7 +40,7 @@ def test_p9_a_transfer_is_followed_to_its_end(browser, site):
         expect(transfer).to_contain_text(' left')
         expect(page.locator('.more')).to_contain_text('pulling 60%')
         site.holds(image, 'rennes')
-        expect(cell).to_have_text('whole')
+        expect(cell).to_have_text('complete')
         expect(transfer).to_have_count(0)
         expect(page.locator('summary')).to_be_focused()
         uploads.delete(site.records, image)

@@ -298,7 +298,7 @@ class World:
         site = self.at(at)
         found = tombstones.Tombstones()
         tombstones.collect(site.records, site.members(), _ANY_AGE_DAYS, found)
-        self.forgot = self.forgot or found.forgotten > 0
+        self.forgot = self.forgot or found.collected > 0
         tidying.relieve(site.records, at, site.members())
         tidying.fold(site.records, at, site.members())
         return found.waiting

@@ -31,7 +31,7 @@ class Site(agents.Site):
     def refused(self, who):
         """Return why somebody was refused or cut off."""
         return {
-            found['why']
-            for found in self.serving.state()['refused']
-            if found['who'] == who
+            found['reason']
+            for found in self.serving.state()['rejected']
+            if found['client'] == who
         }

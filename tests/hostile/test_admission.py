@@ -315,7 +315,7 @@ def test_p7_who_is_taken_out_of_peers_everywhere_is_shut_out(sites):
     announces(paris, 'rennes')
     # Rennes names it still, and paris names rennes.
     assert gets_in(paris) and gets_in(rennes)
-    assert paris.agent.status()['let_in'] == {
+    assert paris.agent.status()['trusted_sites'] == {
         'paris': 'paris',
         'rennes': 'paris',
         'nantes': 'rennes',

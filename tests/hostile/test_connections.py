@@ -156,7 +156,7 @@ def test_who_holds_a_connection_up_is_cut_off(
         lambda: (
             not any(
                 lane['running'] + lane['waiting']
-                for lane in victim.serving.state()['lanes'].values()
+                for lane in victim.serving.state()['thread_pools'].values()
             )
         )
     )
@@ -213,15 +213,15 @@ def test_p9_who_goes_away_in_the_middle_is_not_blamed(make):
     attack = attack_of('bits', victim)
     victim.store.view = after_it_left
     connected = attack(other, victim.port)
-    wait(lambda: victim.serving.state()['lanes']['bits']['running'])
+    wait(lambda: victim.serving.state()['thread_pools']['data']['running'])
     connected.close()
     wait(lambda: victim.serving.state()['connections'] == 0)
     left.set()
-    wait(lambda: not victim.serving.state()['lanes']['bits']['running'])
+    wait(lambda: not victim.serving.state()['thread_pools']['data']['running'])
     # Whoever comes after it is the next to be blamed, and the first.
     slow = attack(other, victim.port)
     wait(lambda: not speakers.still_there(slow))
-    (told,) = victim.serving.state()['refused']
+    (told,) = victim.serving.state()['rejected']
     assert told['count'] == 1
     slow.close()
 
@@ -237,7 +237,7 @@ def test_one_site_has_no_more_than_its_connections(make, opened):
     # On all of them something goes on: the fifth is refused.
     wait(
         lambda: (
-            victim.serving.state()['lanes'] is not None
+            victim.serving.state()['thread_pools'] is not None
             and victim.serving.state()['connections'] == 4
         )
     )

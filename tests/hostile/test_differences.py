@@ -50,5 +50,5 @@ def test_p2_false_differences_are_refused(sites, monkeypatch, what):
     monkeypatch.setattr(honest, 'frames', later)
     update.rest(rennes)
     failures = rennes.agent.transfers.traffic.fetched.state()['failures']
-    assert asked and set(failures['paris']) == {'wrong'}
+    assert asked and set(failures['paris']) == {'invalid'}
     assert 'nantes' not in failures

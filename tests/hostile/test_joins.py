@@ -55,8 +55,8 @@ def test_p6_a_flood_of_joins_is_named_and_nobody_waits_for_it(sites, stranger):
             ends = True
         assert sum(each.result() for each in coming) > 16
     told = {
-        (each['who'], each['why'].partition(':')[0])
-        for each in paris.agent.status()['refused_calls']
+        (each['client'], each['reason'].partition(':')[0])
+        for each in paris.agent.status()['rejected_requests']
     }
     assert told == {('lyon', invitations.CALL)}
     assert not paris.records.get('site', 'lyon')

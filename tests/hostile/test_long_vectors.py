@@ -40,7 +40,7 @@ def test_p7_a_million_entries_are_refused(met):
         assert answer.status_code in (400, 413), path
     is_well(paris, rennes, 1)
     (refused,) = {
-        each['who'] for each in paris.agent.status()['refused_calls']
+        each['client'] for each in paris.agent.status()['rejected_requests']
     }
     assert refused == 'nantes'
 
@@ -64,5 +64,5 @@ def test_p4_who_makes_up_incarnations_hides_none(met, site, monkeypatch):
     assert paris.records.vector().get(name)
     assert ('nantes', 'vector') in {
         (each['peer'], each['key'])
-        for each in paris.agent.status()['set_aside']
+        for each in paris.agent.status()['quarantined']
     }

@@ -22,7 +22,7 @@ def named(site, key):
     """Return why a site set something aside that came from the liar."""
     return [
         each['reason']
-        for each in site.agent.status()['set_aside']
+        for each in site.agent.status()['quarantined']
         if each['peer'] == 'nantes' and each['key'] == key
     ]
 

@@ -88,7 +88,7 @@ def test_p7_no_question_of_a_member_does_harm(met, share, rng):
             is_well(paris, rennes, number)
     is_well(paris, rennes, 1 << 30)
     told = json.loads(ordinary.upkeep(paris.agent))
-    assert {each['who'] for each in told['refused_calls']} == {'nantes'}
+    assert {each['client'] for each in told['rejected_requests']} == {'nantes'}
 
 
 def watch(site, peer):

@@ -330,14 +330,14 @@ def test_p9_an_audit_brings_back_what_the_index_lost_and_status_says_so(
     assert (found['merged'], found['unreadable']) == (1, 1)
     assert [r.id for r in paris.records.list('image')] == ['a', 'b']
     status = paris.agent.status()
-    assert status['index']['hidden'] == ['image/b']
-    assert status['index']['mended'] == 1
+    assert status['index']['missing_entries'] == ['image/b']
+    assert status['index']['repaired'] == 1
     assert list(status['unreadable']) == ['image/d']
     # It stays in the status until it is here again.
     paris.agent.actions.act('/audit')
-    assert paris.agent.status()['index']['lost'] == ['image/c']
+    assert paris.agent.status()['index']['lost_records'] == ['image/c']
     paris.records.create('image', 'c', lambda present: {'name': 'x'})
     paris.agent.actions.act('/audit')
-    assert paris.agent.status()['index']['lost'] == []
-    assert paris.agent.status()['index']['hidden'] == []
+    assert paris.agent.status()['index']['lost_records'] == []
+    assert paris.agent.status()['index']['missing_entries'] == []
     paris.store.close()

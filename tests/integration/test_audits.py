@@ -71,7 +71,7 @@ def test_p4_a_site_that_has_just_started_is_audited(pair, monkeypatch):
     assert set(paths) == {'/v1/ranges', '/v1/digest', '/v1/states'}
     assert rennes.agent.syncs['paris'].attempt()
     assert not paris.agent.peer_server.refusals.state()
-    assert not paris.serving.state()['refused']
+    assert not paris.serving.state()['rejected']
 
 
 def test_p4_a_site_without_range_digests_audits(pair, monkeypatch):

@@ -107,7 +107,7 @@ def test_p6_a_tiny_limit_holds_no_worker_that_others_need(sites, seen):
         )
     )
     # Each of them has a worker for a moment, whenever it may send a little.
-    wait(lambda: paris.serving.state()['lanes']['bits']['running'] == 0)
+    wait(lambda: paris.serving.state()['thread_pools']['data']['running'] == 0)
     assert read(nantes, manifest) == data
     peer.close()
 

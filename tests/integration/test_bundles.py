@@ -28,7 +28,7 @@ authority, sites = bundles.authority, bundles.sites  # fixtures
 
 def site_holds(site, holder, image):
     """Say whether a site knows that another one holds an image."""
-    return holder in places.whole_at(site.records).get(image, ())
+    return holder in places.complete_at(site.records).get(image, ())
 
 
 # -- carried -----------------------------------------------------------------

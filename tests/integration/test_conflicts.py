@@ -135,9 +135,9 @@ def test_an_image_that_moved_aside_says_so_until_it_is_seen_to(tmp_path):
     assert (row['field'], row['value'], row['state']) == (
         'id',
         ID,
-        'moved aside',
+        'displaced',
     )
-    command(config, 'conflicts', 'resolve', row['id'], 'id', '--keep-shown')
+    command(config, 'conflicts', 'resolve', row['id'], 'id', '--keep-current')
     assert json.loads(command(config, 'conflicts', 'list', '-f', 'json')) == []
     for data_api in made:
         data_api.close()

@@ -55,7 +55,7 @@ def test_p9_as_many_sites_hold_it_as_were_asked_for(start):
         'allowed',
         f'{found.why}; comes here when it is read',
     )
-    assert {told[site] for site in found.sites} == {('wanted', found.why)}
+    assert {told[site] for site in found.sites} == {('required', found.why)}
     assert read(other, manifest) == data
     # Copies that came so change no decision, and neither does time.
     before = paris.records.get('placement', IMAGE)

@@ -182,7 +182,7 @@ def test_p7_another_authority_and_no_moment_without_each_other(
     each_in_turn(renew)
     identity.trust_alone(new)
     each_in_turn(lambda site: copy(new, site, 'ca.crt'))
-    assert len(paris.credentials.status()['trusts']) == 1
+    assert len(paris.credentials.status()['trusted_cas']) == 1
 
 
 def test_p7_an_authority_that_was_taken_out_is_trusted_no_more(
@@ -260,7 +260,7 @@ def test_p9_both_ends_say_whose_certificate_has_ended(pair, caplog):
 
 
 def refused(site):
-    return [each['why'] for each in site.serving.state()['refused']]
+    return [each['reason'] for each in site.serving.state()['rejected']]
 
 
 def test_p7_a_connection_outlives_no_certificate(pair, monkeypatch):

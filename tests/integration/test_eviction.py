@@ -176,7 +176,7 @@ def test_collections_at_once_evict_no_more_than_one_would(sites):
         thread.start()
     for thread in threads:
         thread.join()
-    assert rennes.agent.storage.evictor.done.copies == 1
+    assert rennes.agent.storage.evictor.done.replicas == 1
 
 
 def test_make_room_takes_the_least_recently_read_and_no_more(sites):
@@ -188,7 +188,7 @@ def test_make_room_takes_the_least_recently_read_and_no_more(sites):
     rennes.store.limit = 1 << 20
     rennes.agent.chunks.collector.collect()
     assert not rennes.store.copies()
-    assert rennes.agent.storage.evictor.done.copies == 1
+    assert rennes.agent.storage.evictor.done.replicas == 1
     assert rennes.agent.status()['evicted']['bytes'] > 1_000_000
     # What is dead is no reason to evict: compaction frees it.
     assert not rennes.store.used_bytes() > rennes.store.limit

@@ -219,11 +219,13 @@ class Cloud:
         departure.drain(commands, silent, False)
 
         def is_over():
-            state = commands.call('/drained', {})['departure']
+            state = commands.call('/drained', {})['drain']
             return state and (
                 state['safe']
                 or (
-                    state['looked'] and state['stuck'] and not state['waiting']
+                    state['scanned']
+                    and state['stuck']
+                    and not state['waiting']
                 )
             )
 

@@ -144,7 +144,7 @@ def test_p9_it_is_said_why_the_rest_comes(sites, caplog):
     )
     assert IMAGE in rennes.agent.status()['pulling']
     slow(rennes, 50_000_000)
-    wait(lambda: place(rennes).progress.state is State.WHOLE)
+    wait(lambda: place(rennes).progress.state is State.COMPLETE)
     assert place(rennes).why.startswith('geo_policy=on-demand')
     wait(lambda: any('geo_fill=always wants it' in m for m in caplog.messages))
 
@@ -199,7 +199,7 @@ def test_p8_no_copy_goes_for_what_nobody_waits_for(sites, rng):
     assert rennes.agent.status()['pulls']['does not fit'] == 0
     rennes.agent.chunks.collector.collect()
     assert rennes.store.holder([SMALL], other)
-    assert rennes.agent.storage.evictor.done.copies == 0
+    assert rennes.agent.storage.evictor.done.replicas == 0
     rennes.store.limit = 20_000_000
     rennes.agent.chunks.hurry()
     wait(lambda: whole(rennes, manifest))

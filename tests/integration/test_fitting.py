@@ -75,7 +75,7 @@ def test_p8_room_is_made_for_what_fits_once_copies_went_and_no_more(
     big = create(paris, BIG, rng.randbytes(7 * MB), geo_policy='everywhere')
     wait(lambda: is_whole(rennes, BIG, big))
     assert is_whole(rennes, OTHER, copies[OTHER])
-    assert rennes.agent.storage.evictor.done.copies == 1
+    assert rennes.agent.storage.evictor.done.replicas == 1
 
 
 def test_p8_a_replica_that_was_just_read_makes_room_for_an_upload(

@@ -78,9 +78,9 @@ def test_a_site_that_is_no_partner_need_not_be_tried(site):
 
 
 @pytest.mark.parametrize(
-    'trouble',
+    'error',
     [
-        {'behind': 'restored'},
+        {'stale_reason': 'restored'},
         {'retired': ['paris']},
         {'metadata_free_bytes': 0},
     ],
@@ -160,7 +160,7 @@ def test_a_real_agent_notifies_and_counts_for_other_processes(
     node.start()
     try:
         assert systemd.recv(99) == b'READY=1'
-        assert 'page' not in node.status()['serving']
+        assert 'page' not in node.status()['servers']
         assert systemd.recv(99) == systemd.recv(99) == b'WATCHDOG=1'
         wait(lambda: http.get('/healthz').json()['status'] == 'ready')
         assert http.head('/healthz').status_code == 200

@@ -124,7 +124,7 @@ def test_p9_status_names_what_only_this_site_had(sites):
         connection.execute('DELETE FROM packs')
     with pytest.raises(errors.StoreUnusable):
         paris.agent.chunks.collector.collect()
-    assert 'rebuild-index' in paris.agent.status()['store']['trouble']
+    assert 'rebuild-index' in paris.agent.status()['store']['error']
 
 
 @pytest.mark.parametrize('part', ['chunk', 'segment'])

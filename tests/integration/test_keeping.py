@@ -47,12 +47,12 @@ def start(tmp_path, authority, monkeypatch):
 
 
 def missing(site):
-    return site.agent.status()['missing_copies']
+    return site.agent.status()['under_replicated']
 
 
 def why(site):
     """Return why the image lacks copies."""
-    return missing(site)['first'].get(IMAGE, {}).get('why', '')
+    return missing(site)['oldest'].get(IMAGE, {}).get('reason', '')
 
 
 def test_p8_copies_of_a_site_that_stays_silent_are_made_elsewhere(start):
@@ -95,8 +95,8 @@ def test_p8_who_takes_all_and_brings_nothing_is_given_up(start):
     manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
     wait(lambda: chosen(paris) and 'lyon' in chosen(paris).sites)
     wait(lambda: 'lyon: waiting' in why(paris))
-    found = missing(paris)['first'][IMAGE]
-    assert (found['copies'], found['wanted']) == (1, 2)
+    found = missing(paris)['oldest'][IMAGE]
+    assert (found['healthy_replicas'], found['required_replicas']) == (1, 2)
     paris.agent.exchange.absent.patience = PATIENCE
     wait(lambda: len(holders(sites, manifest)) == 2)
     assert 'lyon' not in chosen(paris).sites
@@ -151,7 +151,7 @@ def test_p9_what_lacks_copies_is_told_everywhere(start, monkeypatch):
         assert first.endswith(': rennes: waiting')
     # One site alone reports it, and not what is on its way.
     assert [missing(site)['images'] for site in sites] == [1, 0, 0, 0]
-    assert not missing(paris)['for_long']
+    assert not missing(paris)['overdue']
     monkeypatch.setattr(keeping, '_LONG_SECONDS', 0)
     status = paris.agent.status()
     (found,) = (each for each in health.findings(status) if IMAGE in each.text)

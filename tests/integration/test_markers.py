@@ -422,8 +422,8 @@ def test_tombstones_of_images_become_markers_by_themselves():
     found = tombstones.Tombstones()
     store.meet(None, begin=True)
     tombstones.collect(store, ['paris'], 0, found)
-    assert found.forgotten == 1
+    assert found.collected == 1
     tombstones.collect(store, ['paris'], 0, found)
-    assert found.forgotten == 1  # a marker is no tombstone
+    assert found.collected == 1  # a marker is no tombstone
     assert [m.id for m in store.markers()] == [ID]
     assert audit.digests.of(store.everything()) == store.digests()

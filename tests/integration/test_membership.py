@@ -69,7 +69,7 @@ def test_p4_tombstones_wait_for_every_site_and_say_for_which(sites):
     meet(sites, 'paris', 'rennes')
     forget(sites, 'paris')
     found = sites['paris'].agent.exchange.tombstones
-    assert (found.waiting, found.forgotten) == (1, 0)
+    assert (found.waiting, found.collected) == (1, 0)
     assert found.blocked_by == {'nantes': 1}
     registry = CollectorRegistry()
     registry.register(StatusCollector(sites['paris'].agent.status))
@@ -84,7 +84,7 @@ def test_p4_tombstones_wait_for_every_site_and_say_for_which(sites):
     forget(sites)
     for site in sites.values():
         assert site.records.get('image', 'i') is None
-        assert site.agent.exchange.tombstones.forgotten == 1
+        assert site.agent.exchange.tombstones.collected == 1
     # Nothing comes back, however often they meet and compare.
     meet(sites)
     assert compare(sites, 'paris', 'rennes', 'nantes') == (0, 0)
@@ -332,8 +332,8 @@ def test_p4_over_the_wire_a_damaged_record_is_named_and_healed(sites):
     assert compare(sites, 'paris', 'nantes', 'rennes')[1] == 0
     status = sites['paris'].agent.status()
     assert not status['unreadable'] and paris.get('image', 'i') == good
-    (aside,) = status['set_aside']
-    assert (aside['what'], aside['key']) == ('damaged', 'image/i')
+    (aside,) = status['quarantined']
+    assert (aside['kind'], aside['key']) == ('damaged', 'image/i')
     assert 'checksum' in aside['reason'] or 'parse' in aside['reason']
 
 

@@ -62,19 +62,19 @@ def test_one_leads_and_another_takes_over(make, redis):
     )
     if second.leads:
         first, second = second, first
-    until(lambda: states(first).get(second.name) == 'runs')
-    assert sorted(states(second).values()) == ['leads', 'runs']
+    until(lambda: states(first).get(second.name) == 'running')
+    assert sorted(states(second).values()) == ['leader', 'running']
     # It stands still: another one leads, and goes on with what is due.
     first.signal(signal.SIGSTOP)
     until(lambda: second.leads, 60, 'another one leads')
     rennes.records.update('task', 'x', lambda present: {'message': 'new'})
     until(lambda: second.records.get('task', 'x'))
     first.signal(signal.SIGCONT)
-    until(lambda: states(first).get(second.name) == 'leads')
+    until(lambda: states(first).get(second.name) == 'leader')
     assert not first.leads
     second.kill()
     until(lambda: first.leads, 60, 'the first one leads again')
-    assert states(first) == {first.name: 'leads', second.name: 'down'}
+    assert states(first) == {first.name: 'leader', second.name: 'down'}
     rennes.records.update('task', 'x', lambda present: {'message': 'newer'})
     until(lambda: shown(first.records.get('task', 'x'))['message'] == 'newer')
 
@@ -94,7 +94,7 @@ def test_p3_the_loss_of_a_node_is_not_that_of_its_site(make, redis):
     )
     data = agents.data_of(3_000_000)
     manifest = first.create(data)
-    until(lambda: states(second).get(first.name) in ('leads', 'runs'), 60)
+    until(lambda: states(second).get(first.name) in ('leader', 'running'), 60)
     assert second.read(manifest) == data
     until(lambda: second.holds(manifest), 60)
     until(lambda: rennes.records.get('image', agents.IMAGE), 60)
@@ -156,7 +156,7 @@ def test_one_leads_where_sites_share_an_engine(make, shared):
     first.signal(signal.SIGSTOP)
     until(lambda: named(rennes) == second.name, 60, 'another one leads')
     first.signal(signal.SIGCONT)
-    until(lambda: states(first).get(second.name) == 'leads')
+    until(lambda: states(first).get(second.name) == 'leader')
     assert not first.leads and named(rennes) == second.name
     if not shared.startswith('sql'):
         _serves_when_one_is_lost(first, second, rennes)
@@ -165,7 +165,7 @@ def test_one_leads_where_sites_share_an_engine(make, shared):
 def _serves_when_one_is_lost(first, second, rennes):
     data = agents.data_of(3_000_000)
     manifest = first.create(data)
-    until(lambda: states(second).get(first.name) == 'runs', 60)
+    until(lambda: states(second).get(first.name) == 'running', 60)
     assert second.read(manifest) == data
     until(lambda: second.holds(manifest), 60)
     first.kill()
@@ -189,7 +189,8 @@ def test_p8_no_node_of_a_drained_site_grants_a_lease(make, redis):
     assert rennes.read(manifest) == b'data'
     # Without this report, the drain would make rennes the image's home.
     until(
-        lambda: 'rennes' in places.whole_at(first.records).get(IMAGE, ()), 60
+        lambda: 'rennes' in places.complete_at(first.records).get(IMAGE, ()),
+        60,
     )
     command(first.configure(), 'site', 'drain')
     with pytest.raises(errors.CopyNeeded, match='about to leave'):
@@ -203,7 +204,7 @@ def test_p8_no_node_of_a_drained_site_grants_a_lease(make, redis):
 
 def test_p8_a_node_with_an_unreported_upload_is_not_removed(make, redis):
     first, second = make(('paris', 'a', redis), ('paris', 'b', redis))
-    until(lambda: states(first).get(second.name) in ('leads', 'runs'))
+    until(lambda: states(first).get(second.name) in ('leader', 'running'))
     second.kill()
     second.create(b'data')
     until(lambda: states(first)[second.name] == 'down', 60)

@@ -181,7 +181,7 @@ def test_what_can_not_be_freed_now_is_freed_later(sites):
     paris.records.meet(None, begin=True)
     found = tombstones.Tombstones()
     tombstones.collect(paris.records, ['paris'], 0, found)
-    assert found.forgotten == 1
+    assert found.collected == 1
 
 
 def test_bits_in_the_trash_are_freed_when_they_leave_it(sites):

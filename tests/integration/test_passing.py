@@ -102,7 +102,7 @@ def test_p3_a_read_is_served_though_it_can_not_be_kept(
         reader = ImageReader(rennes.store, IMAGE, manifest, through)
         stop = None if length is None else start + length
         assert b''.join(reader.read(start, length)[0]) == data[start:stop]
-    assert rennes.agent.status()['chunks_passed'] > 100
+    assert rennes.agent.status()['chunks_passed_through'] > 100
     # Once it can be kept, it is.
     monkeypatch.undo()
     rennes.store.limit = 0

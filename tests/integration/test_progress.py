@@ -83,11 +83,11 @@ def test_p9_whatever_is_told_one_word_and_true_numbers(
 ):
     found = progress.of(size, decision, ready, holding, 5)
     assert isinstance(found.state, State)
-    assert (found.percent == 100) == (found.state is State.WHOLE)
+    assert (found.percent == 100) == (found.state is State.COMPLETE)
     assert 0 <= found.percent <= 100
     assert size is None or 0 <= found.held <= size
     if ready and decision.wanted:
-        assert found.state is State.WHOLE or found.state in progress.PULLS
+        assert found.state is State.COMPLETE or found.state in progress.PULLS
     else:
         assert found.state not in progress.PULLS
     assert json.dumps(progress.as_fields(found, 7))
@@ -101,7 +101,7 @@ def test_p9_a_report_without_optional_entries_is_read():
         75.0,
     )
     whole = progress.of(4000, WANTED, True, {**MINIMAL, 'here': 40})
-    assert (whole.state, whole.held) == (State.WHOLE, 4000)
+    assert (whole.state, whole.held) == (State.COMPLETE, 4000)
     assert progress.of(4000, WANTED, True, None).state is State.WAITING
 
 
@@ -403,7 +403,7 @@ def test_p9_what_is_told_in_a_page_is_shown_like_the_rest(sites, monkeypatch):
     paris.create(data_of(900_000), geo_policy='sites', geo_sites='rennes')
     wait(lambda: at(nantes, 'rennes'))
     for name in ('paris', 'rennes'):
-        wait(lambda n=name: at(nantes, n).progress.state is State.WHOLE)
+        wait(lambda n=name: at(nantes, n).progress.state is State.COMPLETE)
 
     def rows(site):
         """Less what a page rounds, or does not tell."""
@@ -431,7 +431,7 @@ def test_p9_what_is_told_in_a_page_is_shown_like_the_rest(sites, monkeypatch):
     wait(is_gathered)
     assert rows(nantes) == before
     assert answer(images.ImageList, nantes, monkeypatch) == lists
-    assert {row['held'] for row in before} == {'whole', 'none'}
+    assert {row['held'] for row in before} == {'complete', 'none'}
     assert retirement.only_copies(nantes.records, 'paris') == []
 
 
@@ -458,7 +458,7 @@ def test_p9_a_pull_that_failed_half_way_is_told_alike_everywhere(
         )
         assert found.since and found.pause
         # Its agent counts what it holds by its own clock.
-        wait(lambda s=site: at(s, 'paris').progress.state is State.WHOLE)
+        wait(lambda s=site: at(s, 'paris').progress.state is State.COMPLETE)
         assert at(site, 'nantes').progress.state is State.NONE
     status = rennes.agent.status()
     assert status['pulls']['failed'] == 1
@@ -471,7 +471,7 @@ def test_p9_a_pull_that_failed_half_way_is_told_alike_everywhere(
     (row,) = json.loads(
         answer(images.ImageList, nantes, monkeypatch, '-f', 'json')
     )
-    assert (row['whole_at'], row['missing_at']) == ('paris', 'rennes')
+    assert (row['complete_at'], row['missing_at']) == ('paris', 'rennes')
     assert 'the link is cut' in status['pulling'][IMAGE]['error']
     for site in half[0]:
         rows = {
@@ -479,12 +479,12 @@ def test_p9_a_pull_that_failed_half_way_is_told_alike_everywhere(
             for row in json.loads(show(site, monkeypatch, '-f', 'json'))
         }
         row = rows['rennes']
-        assert (row['held'], row['wanted_bytes'], row['source']) == (
+        assert (row['held'], row['total_bytes'], row['source']) == (
             'failed',
             9_000_000,
             'paris',
         )
-        assert row['held_bytes'] > 2_000_000 and row['since'].endswith('Z')
+        assert row['present_bytes'] > 2_000_000 and row['since'].endswith('Z')
         assert rows['paris']['percent'] == 100
         table = show(site, monkeypatch)
         assert max(map(len, table.splitlines())) <= 120
@@ -493,7 +493,7 @@ def test_p9_a_pull_that_failed_half_way_is_told_alike_everywhere(
     left[0] = 1 << 30
     rennes.agent._reached()
     for site in half[0]:
-        wait(lambda s=site: at(s, 'rennes').progress.state is State.WHOLE)
+        wait(lambda s=site: at(s, 'rennes').progress.state is State.COMPLETE)
     assert at(paris, 'rennes').progress.source == 'paris'
     assert not rennes.agent.status()['pulling']
 

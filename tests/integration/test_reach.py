@@ -68,7 +68,7 @@ def test_p3_a_site_that_others_reach_is_suspected_and_not_down(
             states(paris)
             == {
                 'rennes': (State.ALIVE, None),
-                'nantes': (State.SUSPECTED, 'rennes'),
+                'nantes': (State.SUSPECT, 'rennes'),
             }
         )
     )
@@ -84,8 +84,8 @@ def test_p3_a_site_that_others_reach_is_suspected_and_not_down(
         lambda: (
             states(paris)
             == {
-                'rennes': (State.SUSPECTED, None),
-                'nantes': (State.SUSPECTED, None),
+                'rennes': (State.SUSPECT, None),
+                'nantes': (State.SUSPECT, None),
             }
         )
     )
@@ -127,7 +127,7 @@ def test_p9_who_calls_here_is_not_down_whoever_can_not_call_it(make):
     )
     wait(lambda: paris.agent.syncs.has_asked('nantes'))
     for _ in range(3):
-        wait(lambda: states(paris)['nantes'] == (State.SUSPECTED, None))
+        wait(lambda: states(paris)['nantes'] == (State.SUSPECT, None))
         assert states(paris)['rennes'] == (State.ALIVE, None)
 
 
@@ -151,14 +151,14 @@ def test_p9_all_that_tell_of_a_site_tell_the_same(make, monkeypatch):
             told()
             == {
                 'rennes': (True, 'alive'),
-                'nantes': (False, 'suspected'),
+                'nantes': (False, 'suspect'),
                 'lyon': (False, 'down'),
             }
         )
     )
     assert {name: state for name, (state, _) in states(paris).items()} == {
         'rennes': 'alive',
-        'nantes': 'suspected',
+        'nantes': 'suspect',
         'lyon': 'down',
     }
     # Once rennes has reached it.

@@ -152,7 +152,7 @@ def test_p9_refusals_are_said_once_when_they_begin_and_once_when_they_end(
     assert '192.0.2.1' in begin and 'no TLS handshake' in begin
     assert '100' in end and '99 s' in end
     (told,) = refusals.state()
-    assert told['count'] == 100 and not told['going_on']
+    assert told['count'] == 100 and not told['ongoing']
 
 
 def test_refusals_of_many_addresses_stay_bounded(caplog):
@@ -210,13 +210,15 @@ STATUS = {
     'certificate': {'days_left': 12},
     'peers': [],
     'ipfs': {},
-    'evicted': {'copies': 0, 'bytes': 0},
+    'evicted': {'replicas': 0, 'bytes': 0},
     'store': {},
-    'tombstones': {'waiting': 0, 'blocked_by': {}, 'forgotten': 0},
-    'serving': {
+    'tombstones': {'waiting': 0, 'blocked_by': {}, 'collected': 0},
+    'servers': {
         'peers': {
             'connections': 3,
-            'refused': [{'who': 'nantes', 'why': 'too slow', 'count': 7}],
+            'rejected': [
+                {'client': 'nantes', 'reason': 'too slow', 'count': 7}
+            ],
         }
     },
 }
@@ -275,11 +277,11 @@ def test_without_file_descriptors_the_server_waits_and_goes_on(
         resource.setrlimit(resource.RLIMIT_NOFILE, (free.fileno(), hard))
         try:
             client.connect(('127.0.0.1', site.port))
-            wait(lambda: site.serving.state()['refused'])
+            wait(lambda: site.serving.state()['rejected'])
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    (told,) = site.serving.state()['refused']
-    assert 'file descriptors' in told['why'] and told['count'] < 1000
+    (told,) = site.serving.state()['rejected']
+    assert 'file descriptors' in told['reason'] and told['count'] < 1000
     with site.context(ssl.Purpose.SERVER_AUTH).wrap_socket(
         client, server_hostname='127.0.0.1'
     ) as connected:

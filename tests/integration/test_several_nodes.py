@@ -129,7 +129,7 @@ def test_p9_each_node_of_a_site_is_shown(make, monkeypatch):
     def shown(at):
         said = answer(images.ImageShow, at, monkeypatch, IMAGE, '-f', 'json')
         return {
-            row['node']: (row['held'], bool(row['moved_bytes']))
+            row['node']: (row['held'], bool(row['transferred_bytes']))
             for row in json.loads(said)
         }
 
@@ -138,9 +138,9 @@ def test_p9_each_node_of_a_site_is_shown(make, monkeypatch):
             lambda n=node: (
                 shown(n)
                 == {
-                    'paris/a': ('whole', True),
-                    'paris/b': ('whole', True),
-                    'rennes/rennes': ('whole', False),
+                    'paris/a': ('complete', True),
+                    'paris/b': ('complete', True),
+                    'rennes/rennes': ('complete', False),
                 }
             ),
             60,

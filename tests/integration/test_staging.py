@@ -105,12 +105,15 @@ def test_what_is_taken_back_ends_at_once_and_what_is_late_is_said(sites):
     seen = []
     wait(lambda: seen.append(look(paris)['rennes']) or seen[-1].expected)
     assert seen[-1].is_late and seen[-1].expected > seen[-1].request.by
-    wait(lambda: rennes.agent.status()['late'] == 1)
+    wait(lambda: rennes.agent.status()['prefetches_late'] == 1)
     staging.cancel(paris.records, [IMAGE], ['rennes'])
     paris.agent.exchange.written()
     queue = rennes.agent.chunks.puller.queue
     wait(lambda: not queue._working and not queue._waiting, 8)
-    assert not whole(rennes, manifest) and not rennes.agent.status()['late']
+    assert (
+        not whole(rennes, manifest)
+        and not rennes.agent.status()['prefetches_late']
+    )
 
 
 def test_narrower_zones_end_it(sites):
@@ -147,8 +150,8 @@ def test_the_commands_ask_wait_list_and_cancel(sites, monkeypatch):
     )
     assert whole(rennes, manifest) and whole(nantes, manifest)
     assert {(row['site'], row['state'], row['late']) for row in found} == {
-        ('rennes', 'whole', False),
-        ('nantes', 'whole', False),
+        ('rennes', 'complete', False),
+        ('nantes', 'complete', False),
     }
     rows = run(commands.StageList, '--sites', 'rennes')
     assert [(row['image'], row['site']) for row in rows] == [(IMAGE, 'rennes')]

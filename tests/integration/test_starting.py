@@ -436,7 +436,7 @@ def test_p6_rates_change_while_it_runs_and_a_pause_outlives_it(site):
     process, agent = running(site)
 
     def rates():
-        return agent.call('/transfers', {})['fetched']['rates']
+        return agent.call('/transfers', {})['received']['rate_limits']
 
     assert rates() == {'': 10e6}
     site.option('transfer_rate', '20M\nsite_transfer_rate = rennes 5M')
@@ -457,7 +457,7 @@ def test_p6_rates_change_while_it_runs_and_a_pause_outlives_it(site):
     (before, _) = command(site, 'transfer', 'list')
     assert before['paused_since'] == everything['paused_since']
     (after, _) = command(site, 'transfer', 'resume')
-    assert after['paused_since'] is None and after['rate'] == 20_000_000
+    assert after['paused_since'] is None and after['rate_limit'] == 20_000_000
     end(process)
 
 

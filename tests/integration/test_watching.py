@@ -79,7 +79,7 @@ def looks(*found):
 
     def look():
         places = [
-            Place(site, 'geo', progress, 'wanted', '')
+            Place(site, 'geo', progress, 'required', '')
             for site, progress in next(its).items()
         ]
         return Whereabouts(IMAGE, places, set(), (), None)
@@ -93,7 +93,7 @@ def looks(*found):
 
 
 def test_watching_tells_each_change_once_and_ends_when_all_is_whole():
-    whole = Progress(State.WHOLE, 100, 100)
+    whole = Progress(State.COMPLETE, 100, 100)
     half, more = (Progress(State.PULLING, n, 1000) for n in (500, 504))
     failed, again = (
         Progress(State.FAILED, held, 1000, error=error)
@@ -180,18 +180,24 @@ def test_p9_each_site_shows_what_comes_to_one_while_it_does(slow, monkeypatch):
         assert its['held'] == 'pulling' and its['node'] == 'rennes/rennes'
         assert its['sources'].keys() == {'paris'}
         assert 0 < its['sources']['paris'] < 8_000_000
-        assert its['moved_bytes'] > 0
-        assert its['missing_bytes'] == 12_000_000 - its['held_bytes']
+        assert its['transferred_bytes'] > 0
+        assert its['missing_bytes'] == 12_000_000 - its['present_bytes']
     paris, rennes, _ = slow
     table = answer(images.ImageShow, rennes, monkeypatch, IMAGE)
     assert 'iB/s' in table and 'whole in' in table
     assert max(map(len, table.splitlines())) <= 120
     for site in slow:
-        wait(lambda s=site: rows(s, monkeypatch)['rennes']['held'] == 'whole')
+        wait(
+            lambda s=site: rows(s, monkeypatch)['rennes']['held'] == 'complete'
+        )
         its = rows(site, monkeypatch)['rennes']
         # It is what the link's budget has counted, however much that was.
         paid = rennes.agent.transfers.traffic.fetched.state()['bytes']
-        assert 12_000_000 <= its['moved_bytes'] <= sum(paid['paris'].values())
+        assert (
+            12_000_000
+            <= its['transferred_bytes']
+            <= sum(paid['paris'].values())
+        )
         assert not its['sources'] and its['missing_bytes'] == 0
 
 
@@ -204,12 +210,12 @@ def test_p9_watching_ends_when_it_is_whole(slow, monkeypatch):
     told = [json.loads(line) for line in lines]
     assert all(each['image'] == IMAGE and each['at'] for each in told)
     held = [each['held'] for each in told if each['site'] == 'rennes']
-    assert held[-1] == 'whole' and 'pulling' in held
+    assert held[-1] == 'complete' and 'pulling' in held
     assert len(held) < 110
     # It is whole: one look, and lines that a person reads.
     text = answer(images.ImageShow, nantes, monkeypatch, IMAGE, '--watch')
     assert len(text.splitlines()) == 3
-    assert re.search(r'Z rennes \(geo\): whole, 100.0 %, 11.4 of', text)
+    assert re.search(r'Z rennes \(geo\): complete, 100.0 %, 11.4 of', text)
 
 
 def test_a_terminal_keeps_the_last_picture_alone(slow, monkeypatch):
@@ -221,7 +227,7 @@ def test_a_terminal_keeps_the_last_picture_alone(slow, monkeypatch):
     assert command.run(parsed) == 0
     *pictures, last = re.split('\x1b\\[[0-9]+F\x1b\\[J', app.stdout.getvalue())
     assert len(pictures) > 5 and any('whole in' in each for each in pictures)
-    assert '\x1b' not in last and last.count('whole') == 2
+    assert '\x1b' not in last and last.count('complete') == 2
 
 
 def test_somebody_who_has_seen_enough_ends_it(monkeypatch, capsys):
@@ -266,8 +272,8 @@ def test_p7_what_another_site_makes_up_is_not_shown(slow, monkeypatch):
     monkeypatch.setattr(asking, '_SILENT_SECONDS', 0.0)
     for _ in range(7):
         its = rows(nantes, monkeypatch)
-        assert its['rennes']['moved_bytes'] is None
-        assert its['paris']['held'] == 'whole'
+        assert its['rennes']['transferred_bytes'] is None
+        assert its['paris']['held'] == 'complete'
     assert asked
 
 
@@ -286,5 +292,5 @@ def test_a_peer_that_refuses_the_call_is_not_asked_each_time(
         lambda path, *rest: (asked.append(path), ask(path, *rest))[1],
     )
     for _ in range(10):
-        assert rows(nantes, monkeypatch)['rennes']['moved_bytes'] is None
+        assert rows(nantes, monkeypatch)['rennes']['transferred_bytes'] is None
     assert asked.count(asking.CALL) <= 1

@@ -254,7 +254,7 @@ def test_p7_what_it_said_in_the_name_of_others_ends(sites):
             set(
                 admission.let_in('lyon', ['paris'], paris.records.list('site'))
             ),
-            places.whole_at(paris.records),
+            places.complete_at(paris.records),
         )
 
     assert believed() == ({'lyon', 'paris', 'mallory'}, {HONEST: {'lyon'}})

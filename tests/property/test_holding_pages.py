@@ -199,7 +199,7 @@ class Site:
         found = copies.Copies(
             self.log, map(_bits, IMAGES), self.log.list('holding')
         )
-        return {image for image in IMAGES if found.whole_at(image)}
+        return {image for image in IMAGES if found.complete_at(image)}
 
 
 def _bits(image):

@@ -136,5 +136,5 @@ def test_who_says_that_an_image_does_not_fit_is_not_given_up():
     keeper.once()
     keeper.once()
     assert given_up == ['nantes']
-    (its,) = keeper.status()['first'].values()
-    assert 'rennes: does not fit (x)' in its['why']
+    (its,) = keeper.status()['oldest'].values()
+    assert 'rennes: does not fit (x)' in its['reason']

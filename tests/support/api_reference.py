@@ -22,8 +22,8 @@ REWRITES = bool(os.environ.get('GLANCE_GEO_TEST_WRITE_API_REF'))
 # What is measured, or depends on when it is asked.
 _MEASURED = {
     *('rtt_ms', 'measured', 'bytes_per_s', 'synced_seconds_ago', 'since'),
-    *('writes_to_send', 'writes_to_receive', 'moved_bytes', 'sources'),
-    *('fetched_bytes', 'given_bytes', 'stored_bytes', 'next_attempt', 'error'),
+    *('writes_to_send', 'writes_to_receive', 'transferred_bytes', 'sources'),
+    *('received_bytes', 'sent_bytes', 'stored_bytes', 'next_attempt', 'error'),
     'reported_at',
 }
 _VARYING = re.compile(

@@ -52,7 +52,7 @@ class Sites:
         for store in self.stores.values():
             tombstones.collect(store, SITES, 0, found)
             assert not found.waiting
-        return found.forgotten
+        return found.collected
 
     def compare(self):
         for _ in range(2):

@@ -125,7 +125,7 @@ class RunningNode:
     @property
     def leads(self):
         return self.status()['nodes'].get(self.name, {}).get('state') == (
-            'leads'
+            'leader'
         )
 
     def signal(self, number):

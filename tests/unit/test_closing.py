@@ -70,7 +70,7 @@ def test_p4_tombstones_do_not_wait_for_what_is_closed():
                 gossip(made, to, source)
     found = tombstones.Tombstones()
     tombstones.collect(made['nantes'], list(made), 0, found)
-    assert (found.waiting, found.forgotten) == (0, 1)
+    assert (found.waiting, found.collected) == (0, 1)
 
 
 def test_p4_nothing_is_closed_over_what_a_site_could_not_send():

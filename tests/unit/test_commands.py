@@ -100,16 +100,16 @@ def status(**changes):
     return {
         'site': 'paris',
         'sites': ['paris'],
-        'behind': None,
+        'stale_reason': None,
         'retired': [],
         'unreadable': {},
-        'set_aside': [],
+        'quarantined': [],
         'not_freed': {},
         'ipfs': {},
         'location_keys': {'error': None},
         'certificate': {'days_left': 700},
         'peers': [peer('rennes'), peer('nantes')],
-        'store': {'trouble': None, 'damaged': {}},
+        'store': {'error': None, 'damaged': {}},
         **changes,
     }
 
@@ -119,7 +119,7 @@ def status(**changes):
     [
         ({}, Level.OK, 'site paris, 2 peers reachable'),
         ({'peers': []}, Level.OK, '0 peers'),
-        ({'behind': 'older metadata'}, Level.CRITICAL, 'older metadata'),
+        ({'stale_reason': 'older metadata'}, Level.CRITICAL, 'older metadata'),
         ({'retired': ['paris']}, Level.CRITICAL, 'retired'),
         (
             {
@@ -130,7 +130,7 @@ def status(**changes):
             '0 peers',
         ),
         ({'unreadable': {'image/a': 'x'}}, Level.CRITICAL, 'quarantine list'),
-        ({'set_aside': [{}]}, Level.WARNING, 'quarantine list'),
+        ({'quarantined': [{}]}, Level.WARNING, 'quarantine list'),
         ({'transfers': {'paused': [{}]}}, Level.WARNING, 'transfer list'),
         (
             {'peers': [peer('rennes', reachable=False), peer('nantes')]},
@@ -158,12 +158,12 @@ def status(**changes):
             'not tried yet: rennes',
         ),
         (
-            {'store': {'trouble': 'no index', 'damaged': {}}},
+            {'store': {'error': 'no index', 'damaged': {}}},
             Level.CRITICAL,
             'no index',
         ),
         (
-            {'store': {'trouble': None, 'damaged': {'a': 'x'}}},
+            {'store': {'error': None, 'damaged': {'a': 'x'}}},
             Level.CRITICAL,
             'store check',
         ),
@@ -179,8 +179,12 @@ def status(**changes):
             Level.WARNING,
             '2 images that are wanted here do not fit',
         ),
-        ({'failing': 1}, Level.WARNING, 'can not be fetched'),
-        ({'late': 2}, Level.WARNING, '2 images will be here later than'),
+        ({'pulls_failing': 1}, Level.WARNING, 'can not be fetched'),
+        (
+            {'prefetches_late': 2},
+            Level.WARNING,
+            '2 images will be here later than',
+        ),
         ({'metadata_free_bytes': 5 << 20}, Level.CRITICAL, '5.0 MiB left'),
         ({'certificate': None}, Level.OK, '2 peers'),
         (
@@ -249,7 +253,7 @@ def test_the_check_ends_with_what_monitoring_expects(agent):
         and text.startswith('OK: site paris')
         and (text.count('\n') == 1)
     )
-    agent['set_aside'] = [{}]
+    agent['quarantined'] = [{}]
     code, text = run(check.Check, '-f', 'json')
     assert code == 1 and json.loads(text)['level'] == 'WARNING'
 
@@ -268,7 +272,7 @@ def test_the_sites_are_listed_with_who_let_them_in(agent, monkeypatch):
             ],
             # What it finds out when it is asked.
             rennes={'state': 'alive', 'reached_by': None},
-            metz={'state': 'suspected', 'reached_by': 'rennes'},
+            metz={'state': 'suspect', 'reached_by': 'rennes'},
         )
     )
     _, text = run(sites.SiteList, '-f', 'json')
@@ -282,7 +286,7 @@ def test_the_sites_are_listed_with_who_let_them_in(agent, monkeypatch):
         'nantes': ('let in by rennes', None),
         'paris': ('this site', 700),
         'rennes': ('alive', 700),
-        'metz': ('suspected', 700),
+        'metz': ('suspect', 700),
     }
     assert rows[2]['error'] == 'timed out; site rennes reaches it'
     assert rows[5]['release'] == '1.2'

@@ -403,10 +403,10 @@ def test_p8_a_node_that_gives_an_image_up_speaks_for_itself_alone(node):
         {},
     )
     found = copies.Copies(node.log, [bits], node.log.list('holding'))
-    assert found.whole_at(image(1)) == {'paris'}
+    assert found.complete_at(image(1)) == {'paris'}
     other.end(image(1))
     found = copies.Copies(node.log, [bits], node.log.list('holding'))
-    assert found.whole_at(image(1)) == frozenset()
+    assert found.complete_at(image(1)) == frozenset()
 
 
 @pytest.mark.long

@@ -189,8 +189,8 @@ def test_two_sites_see_the_same_difference(one, other):
     mine = site_keys.difference(one, other)
     theirs = site_keys.difference(other, one)
     assert bool(mine) == bool(theirs) == (one != other)
-    assert mine.get('lacks') == theirs.get('accepts')
-    assert mine.get('another') == theirs.get('another')
+    assert mine.get('missing') == theirs.get('extra')
+    assert mine.get('different') == theirs.get('different')
 
 
 def test_p9_it_is_told_which_sites_have_other_keys():
@@ -217,11 +217,11 @@ def test_p9_it_is_told_which_sites_have_other_keys():
     assert own.status() == {
         'accepted': ['k2', 'k1'],
         'error': None,
-        'differ': {
-            'before': {'silent': True},
-            'lyon': {'another': ['k1']},
-            'nantes': {'accepts': ['k3']},
-            'rennes': {'lacks': ['k2']},
+        'mismatches': {
+            'before': {'unreported': True},
+            'lyon': {'different': ['k1']},
+            'nantes': {'extra': ['k3']},
+            'rennes': {'missing': ['k2']},
         },
     }
 
@@ -290,18 +290,18 @@ def test_the_command_names_what_it_can_not_use(path):
         ({'accepted': ['k1']}, 'Nothing'),
         ({'accepted': ['k2', 'k1']}, '--remove k1'),
         (
-            {'accepted': ['k2'], 'differ': {'rennes': {'accepts': ['k1']}}},
+            {'accepted': ['k2'], 'mismatches': {'rennes': {'extra': ['k1']}}},
             'sites that differ',
         ),
         (
             {
                 'accepted': ['k1'],
-                'differ': {
-                    'lyon': {'silent': True},
-                    'rennes': {'lacks': ['k1']},
+                'mismatches': {
+                    'lyon': {'unreported': True},
+                    'rennes': {'missing': ['k1']},
                 },
             },
-            '"silent" first',
+            '"unreported" first',
         ),
         ({'accepted': [], 'error': 'no file'}, 'no file'),
     ],
@@ -309,7 +309,7 @@ def test_the_command_names_what_it_can_not_use(path):
 def test_p9_at_a_site_the_command_says_the_next_step(
     monkeypatch, standing, says
 ):
-    whole = {'error': None, 'differ': {}, **standing}
+    whole = {'error': None, 'mismatches': {}, **standing}
 
     class Agent:
         def call(self, call, body):

@@ -117,7 +117,7 @@ def test_p9_a_file_is_told_in_bytes_until_it_is_whole(site):
     assert 'next' in pinner.holdings(IMAGE)[0]['pull']
     node.gives = SIZE
     pinner.hurry()
-    wait(lambda: at(records, pinner).state is State.WHOLE)
+    wait(lambda: at(records, pinner).state is State.COMPLETE)
     assert not pinner.attempts.states()
 
 

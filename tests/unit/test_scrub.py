@@ -102,7 +102,7 @@ def test_p2_damage_is_told_and_the_rate_is_kept(two, monkeypatch):
     (worker,) = found.workers
     worker.start()
     try:
-        wait(lambda: found.status()['is_over'])
+        wait(lambda: found.status()['finished'])
     finally:
         worker.stop()
     assert told == [1]

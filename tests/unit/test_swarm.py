@@ -68,8 +68,8 @@ def test_p9_a_node_that_is_down_is_told_and_measured():
         'store': {},
         'ipfs': found,
         'certificate': None,
-        'evicted': {'copies': 0, 'bytes': 0},
-        'tombstones': {'waiting': 0, 'blocked_by': {}, 'forgotten': 0},
+        'evicted': {'replicas': 0, 'bytes': 0},
+        'tombstones': {'waiting': 0, 'blocked_by': {}, 'collected': 0},
     }
     samples = {
         (sample.name, sample.labels.get('store')): sample.value

@@ -64,7 +64,7 @@ def test_p4_a_write_built_before_a_renewal_is_in_the_vector(
         store.meet(None, begin=True)
         found = tombstones.Tombstones()
         tombstones.collect(store, ['paris'], 0, found)
-        assert (found.waiting, found.forgotten) == (0, 1)
+        assert (found.waiting, found.collected) == (0, 1)
     finally:
         store.engine.close()
 

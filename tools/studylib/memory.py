@@ -35,7 +35,7 @@ _CHANGES = 1000
 _SETTLES_SECONDS = 15.0
 _STARTS_SECONDS = 7200.0
 # Whose first run tells that an agent has begun.
-_WORKERS = frozenset(('follower', 'index', 'collector'))
+_WORKERS = frozenset(('watcher', 'index', 'gc'))
 # Nobody listens there: all others are down.
 _NOBODY = '127.0.0.1:9'
 _CONF = """\

@@ -121,7 +121,7 @@ class Node:
             admitted.nodes_of,
             reaching_all(admitted, self._client),
         )
-        self._beside.worker = pool.worker('beside', self._beside._hint)
+        self._beside.worker = pool.worker('same-site', self._beside._hint)
         peers = [self._client(*each) for each in others.items()]
         for peer in peers:
             peer.others = functools.partial(admitted.reached, peer.site)

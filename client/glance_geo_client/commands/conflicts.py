@@ -78,10 +78,10 @@ class ResolveConflict(base.Command):
             help='Keep the value that this site wrote',
         )
         choice.add_argument(
-            '--keep-shown',
+            '--keep-current',
             dest='choice',
             action='store_const',
-            const={'keep_shown': True},
+            const={'keep_current': True},
             help='Keep the value that users see now',
         )
         choice.add_argument(

@@ -40,7 +40,7 @@ _OPTIONS = ', '.join(f'--{name}' for name in _SETTINGS)
 _EXPLAINED = (
     base.Column('Site', 'site'),
     base.Column('Placement', 'placement'),
-    base.Column('Why', 'why'),
+    base.Column('Reason', 'reason'),
 )
 
 
@@ -72,7 +72,7 @@ class ShowPlacement(_OnImage, base.ShowOne):
                     for name, value in found['effective'].items()
                     if value != found['placement'][name]
                 ],
-                'wanted_at': found['wanted_at'],
+                'required_at': found['required_at'],
             }
         )
 

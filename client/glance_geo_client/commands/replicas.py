@@ -15,7 +15,7 @@ _COLUMNS = (
     base.Column('State', 'state'),
     base.Column('Placement', 'placement'),
     base.Column('Progress', 'percent', cells.bar),
-    base.Column('Held', 'held_bytes', cells.size),
+    base.Column('Present', 'present_bytes', cells.size),
     base.Column('Rate', 'bytes_per_s', cells.rate),
     base.Column('ETA', 'seconds_left', cells.duration),
     base.Column('Reachable', 'reachable'),
@@ -25,7 +25,7 @@ _LONG = (
     base.Column('Node', 'node'),
     base.Column('Reported At', 'reported_at'),
     base.Column('Next Attempt', 'next_attempt'),
-    base.Column('Why', 'why'),
+    base.Column('Reason', 'reason'),
 )
 _INTERVAL = 1.0
 _OUTAGE = 60.0
@@ -43,7 +43,7 @@ def _changes(before, now):
             f'{each["site"]}: {each["state"]} '
             f'{int(each["percent"] or 0) // 10 * 10}% {each["error"] or ""}'
             for each in replicas
-            if each['placement'] == 'wanted'
+            if each['placement'] == 'required'
         ]
 
     told = set(lines(before))
@@ -75,7 +75,7 @@ class ListReplica(base.Lister):
         found = self.api.whole(path, 'replicas')
         self._clock.close()
         before: list = []
-        while parsed_args.watch and not found['settled']:
+        while parsed_args.watch and not found['converged']:
             with self._shown(parsed_args, before, found['replicas']):
                 before, found = found['replicas'], self._next(path)
         if not found['live']:
@@ -123,8 +123,8 @@ class ListReplica(base.Lister):
             sorted(
                 replicas,
                 key=lambda each: (
-                    each['placement'] != 'wanted',
-                    each['state'] in ('whole', 'share'),
+                    each['placement'] != 'required',
+                    each['state'] in ('complete', 'shard'),
                 ),
             ),
         )

@@ -8,9 +8,9 @@ _COLUMNS = (
     base.Column('Kind', 'kind'),
     base.Column('Name', 'name'),
     base.Column('Paused Since', 'paused_since'),
-    base.Column('Rate Limit', 'rate'),
-    base.Column('Received', 'fetched_bytes', cells.size),
-    base.Column('Sent', 'given_bytes', cells.size),
+    base.Column('Rate Limit', 'rate_limit'),
+    base.Column('Received', 'received_bytes', cells.size),
+    base.Column('Sent', 'sent_bytes', cells.size),
 )
 
 

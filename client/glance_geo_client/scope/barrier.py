@@ -20,7 +20,7 @@ def _progress(replica: api.Document) -> str:
         parts.append(cells.rate(replica['bytes_per_s']))
     if replica['seconds_left']:
         parts.append(f'{cells.duration(replica["seconds_left"])} left')
-    if replica['placement'] == 'refused':
+    if replica['placement'] == 'excluded':
         parts.append('its placement does not allow it there')
     return ', '.join(filter(None, [*parts, replica['error']]))
 
@@ -191,13 +191,13 @@ class Barrier:
             its
             for its in there.items(f'/geo/images/{image}/replicas', 'replicas')
             if its['site'] == site
-            and (everywhere or its['placement'] == 'wanted')
+            and (everywhere or its['placement'] == 'required')
         ]
         if not own:
             return 'no data yet' if everywhere else None
-        best = max(own, key=lambda its: its['held_bytes'] or 0)
-        is_held = any(its['state'] in ('whole', 'share') for its in own)
+        best = max(own, key=lambda its: its['present_bytes'] or 0)
+        is_held = any(its['state'] in ('complete', 'shard') for its in own)
         if not is_held or name in self._bytes:
-            total = best['wanted_bytes'] or shown['size'] or 0
-            self._bytes[name] = best['held_bytes'] or 0, total
+            total = best['total_bytes'] or shown['size'] or 0
+            self._bytes[name] = best['present_bytes'] or 0, total
         return None if is_held else _progress(best)

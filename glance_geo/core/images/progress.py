@@ -20,8 +20,8 @@ from glance_geo.core.transfer.movement import Movement
 class State(StrEnum):
     """State of an image at a site."""
 
-    WHOLE = 'whole'
-    SHARE = 'share'
+    COMPLETE = 'complete'
+    SHARD = 'shard'
     """The site has all that it keeps of an image that is spread."""
     PULLING = 'pulling'
     """The image is wanted there, and on its way."""
@@ -89,7 +89,7 @@ class Progress:
     def percent(self) -> float:
         """Share of the bytes that is held, in steps of 0.1; 100 only for
         all."""
-        if self.state is State.WHOLE:
+        if self.state is State.COMPLETE:
             return 100.0
         return min(99.9, self.held * 1000 // max(1, self.wanted or 0) / 10)
 
@@ -103,12 +103,12 @@ def as_fields(found: Progress, now: int) -> dict[str, Any]:
     return {
         'state': str(found.state),
         'percent': found.percent,
-        'held_bytes': found.held,
-        'wanted_bytes': found.wanted,
+        'present_bytes': found.held,
+        'total_bytes': found.wanted,
         'missing_bytes': (
             None if found.wanted is None else found.wanted - found.held
         ),
-        'moved_bytes': found.movement and found.movement.moved,
+        'transferred_bytes': found.movement and found.movement.moved,
         'sources': found.movement and dict(found.movement.sources),
         'seconds_left': found.seconds_left,
         'since': None if found.since is None else units.moment(found.since),
@@ -145,7 +145,7 @@ def of(
     movement = Movement.told(holding.get('movement'))
     if holdings.is_whole(holding):
         return Progress(
-            State.WHOLE,
+            State.COMPLETE,
             size or 0,
             size,
             told,
@@ -156,7 +156,7 @@ def of(
     held = _held(size, holding)
     if wanted and decision.share and holding.get('kept'):
         return Progress(
-            State.SHARE,
+            State.SHARD,
             held,
             size,
             told,

@@ -63,10 +63,10 @@ class Decision:
 
     @property
     def verdict(self) -> str:
-        """The decision in a word: ``wanted``, ``allowed`` or ``refused``."""
+        """The decision in a word: ``required``, ``allowed`` or ``excluded``."""
         if self.wanted:
-            return 'wanted'
-        return 'allowed' if self.allowed else 'refused'
+            return 'required'
+        return 'allowed' if self.allowed else 'excluded'
 
 
 def parse_list(value: str | None) -> list[str]:

@@ -119,7 +119,7 @@ class Actions:
 
     def _drained(self) -> dict[str, Any]:
         return {
-            'departure': self._departure.status(),
+            'drain': self._departure.status(),
             'draining': self._departure.is_draining,
         }
 

@@ -98,7 +98,7 @@ class HTTPServer:
 
     def state(self) -> dict[str, Any]:
         """Return how many are connected, and who was refused."""
-        return {**self.door.state(), 'refused': self.refusals.state()}
+        return {**self.door.state(), 'rejected': self.refusals.state()}
 
     def stop(self) -> None:
         with contextlib.suppress(RuntimeError):  # stopped before

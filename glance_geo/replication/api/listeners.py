@@ -52,7 +52,7 @@ class Serving:
         """Return what ``glance-geo status`` shows of it."""
         return {
             **self._server.state(),
-            'lanes': {lane.name: lane.state() for lane in self._lanes},
+            'thread_pools': {lane.name: lane.state() for lane in self._lanes},
             'congestion_control': self._congestion_control,
         }
 
@@ -110,7 +110,7 @@ def serve_peers(
         limits.metadata_threads,
         max(1, limits.metadata_threads // 2),
     )
-    bits = Lane('bits', limits.data_threads, max(1, limits.data_threads // 2))
+    bits = Lane('data', limits.data_threads, max(1, limits.data_threads // 2))
     listener = _listen('listen', address)
     with contextlib.suppress(OSError):  # not every kernel has it, or lets us
         # Others take each lost packet for a sign that the link is full.
@@ -168,13 +168,13 @@ def serve_local(
     lanes = {
         '/fetch': Lane('fetch', limits.local_fetches),
         '/claim': Lane('claim', _CLAIM_THREADS),
-        '/room': Lane('room', _WORK_THREADS),
-        '/audit': Lane('work', _WORK_THREADS),
+        '/room': Lane('space', _WORK_THREADS),
+        '/audit': Lane('maintenance', _WORK_THREADS),
     }
     lanes['/collect'] = lanes['/compact'] = lanes['/pins'] = lanes['/audit']
     lanes['/reach'] = lanes['/leave'] = Lane('sites', _CLAIM_THREADS)
     lanes['/holdings'] = lanes['/latest'] = lanes['/reach']
-    tell = Lane('tell', _TELL_THREADS)
+    tell = Lane('status', _TELL_THREADS)
     try:
         ownership.make_folder(os.path.dirname(path))
         _remove_stale(path)

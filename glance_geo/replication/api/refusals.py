@@ -84,12 +84,12 @@ class Refusals:
             found = sorted(self._found.items(), key=lambda item: -item[1].last)
             return [
                 {
-                    'who': who,
-                    'why': why,
+                    'client': who,
+                    'reason': why,
                     'count': its.count,
                     'since': int(its.began),
                     'last': int(its.last),
-                    'going_on': its.goes_on(now),
+                    'ongoing': its.goes_on(now),
                 }
                 for (who, why), its in found
             ]

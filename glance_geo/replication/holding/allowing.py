@@ -44,7 +44,7 @@ class Allower(Holder):
         self._asked: dict[str, tuple[str, Asked]] = {}
         # The same of those that get nothing, and their home.
         self._refused: dict[str, tuple[str, Asked, str | None]] = {}
-        self.worker = Worker('allowances', self._run, first=_LOOK_SECONDS)
+        self.worker = Worker('quotas', self._run, first=_LOOK_SECONDS)
 
     @property
     def workers(self) -> Sequence[Worker]:

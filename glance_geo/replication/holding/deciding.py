@@ -81,7 +81,7 @@ class Decider(Holder):
         # planned there since.
         self._planned: dict[str, tuple[int, dict[str, int]]] = {}
         self._planner: _Measured | None = None
-        self.worker = Worker('decisions', self._run, gather=_GATHER_SECONDS)
+        self.worker = Worker('placement', self._run, gather=_GATHER_SECONDS)
 
     @property
     def workers(self) -> Sequence[Worker]:

@@ -109,7 +109,7 @@ class Departure:
         # Counts who began or cancelled it: what was found before is old then.
         self._asked = 0
         self.progress: HandingOn | None = None
-        self.worker = Worker('departure', self._run)
+        self.worker = Worker('drain', self._run)
 
     def start(self) -> None:
         """Go on with what was begun before a restart."""

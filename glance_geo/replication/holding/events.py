@@ -36,7 +36,7 @@ class Event(NamedTuple):
 
 def _state(holding: Holding) -> State:
     if is_good(holding):
-        return State.WHOLE if is_whole(holding) else State.SHARE
+        return State.COMPLETE if is_whole(holding) else State.SHARD
     told = (holding.get('pull') or {}).get('state')
     at_rest = State.PARTIAL if holding['here'] else State.NONE
     return next((each for each in PULLS if each == told), at_rest)

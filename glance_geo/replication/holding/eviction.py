@@ -53,7 +53,7 @@ class Evicted:
     :ivar blocked: why the last copy that should have gone did not
     """
 
-    copies: int = 0
+    replicas: int = 0
     bytes: int = 0
     blocked: str | None = None
 
@@ -263,7 +263,7 @@ class Evictor:
             size,
             ', '.join(keepers),
         )
-        self.done.copies += 1
+        self.done.replicas += 1
         self.done.bytes += size
         self.done.blocked = None
         self.evicted(copy.image)

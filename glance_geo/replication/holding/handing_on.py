@@ -109,13 +109,13 @@ class HandingOn:
             'bytes_done': moved,
             'bytes_per_second': known,
             'seconds_left': known and round((self.size - moved) / known),
-            'waits': _first(self.waits),
+            'pending': _first(self.waits),
             'stuck': _first(self.stuck),
             'waiting': len(self.waits),
-            'records_at': self.records_at,
-            'looked': self.looked,
+            'metadata_synced_to': self.records_at,
+            'scanned': self.looked,
             'safe': self.safe,
-            'obstacle': self.obstacle(),
+            'blocked_reason': self.obstacle(),
             'error': self.error,
         }
 

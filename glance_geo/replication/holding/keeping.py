@@ -80,7 +80,7 @@ class CopyKeeper(Holder):
         # Site -> since when it lacks something, and brought nothing; since
         # when it has not brought all of an image.
         self._idle: dict[str, tuple[float, float]] = {}
-        self.worker = Worker('copies', self._run)
+        self.worker = Worker('replicas', self._run)
 
     @property
     def workers(self) -> Sequence[Worker]:
@@ -241,12 +241,12 @@ class CopyKeeper(Holder):
         first = sorted(found, key=lambda image: (found[image].since, image))
         return {
             'images': len(found),
-            'for_long': sum(its.since <= before for its in found.values()),
-            'without_any': sum(
+            'overdue': sum(its.since <= before for its in found.values()),
+            'unavailable': sum(
                 not its.copies and its.since <= before
                 for its in found.values()
             ),
-            'first': {
+            'oldest': {
                 image: found[image].as_fields() for image in first[:_TOLD]
             },
         }

@@ -51,10 +51,10 @@ class Missing:
     def as_fields(self) -> dict[str, Any]:
         """Return what programs get."""
         return {
-            'copies': self.copies,
-            'wanted': self.wanted,
+            'healthy_replicas': self.copies,
+            'required_replicas': self.wanted,
             'since': units.moment(self.since),
-            'why': self.why,
+            'reason': self.why,
         }
 
 

@@ -52,7 +52,7 @@ class OwnStores(Holder):
         self._free = free
         self._trash_us = int(trash_days * 86_400 * 1_000_000)
         self._queue: WorkQueue[str, None] = WorkQueue(
-            'ownstores', self._work, _RETRY_SECONDS
+            'local-stores', self._work, _RETRY_SECONDS
         )
         self.failed: dict[str, str] = {}
         self._later: set[str] = set()

@@ -51,8 +51,8 @@ _BLOCK = 1024 * 1024
 class PinState:
     """What status shows of the pins."""
 
-    kept: int = 0
-    asked: int = 0
+    pinned: int = 0
+    unpin_requested: int = 0
 
 
 class PinHolder(Holder):
@@ -142,8 +142,8 @@ class PinHolder(Holder):
         self._loaded = time.monotonic()
         self._refs = _by_image(self._pins.all())
         self._asked = _by_image(self._pins.asked())
-        self.state.kept = sum(map(len, self._refs.values()))
-        self.state.asked = sum(map(len, self._asked.values()))
+        self.state.pinned = sum(map(len, self._refs.values()))
+        self.state.unpin_requested = sum(map(len, self._asked.values()))
 
     def _release_unwanted(self, name: str) -> None:
         """Give up what metadata has given up of the images under an id."""

@@ -23,7 +23,7 @@ class Place:
 
     :ivar node: None: the store is of no single node
     :ivar is_one_of_several: the site has other nodes
-    :ivar placement: ``wanted``, ``allowed`` or ``refused`` there; ``own``: in
+    :ivar placement: ``required``, ``allowed`` or ``excluded`` there; ``site-local``: in
         a store that other sites can not read
     :ivar why: one sentence for the operator
     :ivar holding: what the node told, if anything
@@ -87,8 +87,8 @@ def of_image(
             yield Place(
                 each.site,
                 each.store,
-                Progress(State.WHOLE, bits.size or 0, bits.size),
-                'own',
+                Progress(State.COMPLETE, bits.size or 0, bits.size),
+                'site-local',
                 f'in a store of site {each.site} alone: other sites can not '
                 f'read it there',
             )
@@ -169,7 +169,7 @@ def _store_of(bits: ImageBits, holding: Holding) -> str | None:
     )
 
 
-def whole_at(log: RecordReader) -> dict[str, frozenset[str]]:
+def complete_at(log: RecordReader) -> dict[str, frozenset[str]]:
     """Return image -> the sites that have all of it."""
     return copies.Copies(
         log,

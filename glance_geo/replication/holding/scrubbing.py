@@ -53,9 +53,9 @@ class Scrubber:
         return done and {
             'read_bytes': done.bytes,
             'damaged_chunks': done.damaged,
-            'began': units.moment(done.began * 1_000_000),
-            'is_over': done.is_over,
-            'last_ended': (
+            'started_at': units.moment(done.began * 1_000_000),
+            'finished': done.is_over,
+            'last_finished_at': (
                 units.moment(done.ended * 1_000_000) if done.ended else None
             ),
         }

@@ -48,7 +48,7 @@ class Swarm:
         self._prefer = prefer
         self._probes = probes or {}
         self._nodes: dict[str, dict[str, Any]] = {}
-        self._watch = Worker('swarm', self._probe_all)
+        self._watch = Worker('ipfs', self._probe_all)
 
     def start(self) -> None:
         if self._probes:

@@ -80,11 +80,11 @@ class Underway:
             'pulls': {
                 str(state): states[str(state)] for state in progress.PULLS
             },
-            'failing': sum(
+            'pulls_failing': sum(
                 each.state is State.FAILED and each.since < before
                 for each in found.values()
             ),
-            'late': self._late(),
+            'prefetches_late': self._late(),
             'pulling': self._first(
                 {**self._chunks.filler.attempts.states(), **found}
             ),

@@ -36,7 +36,7 @@ class StoreUpkeep:
         self._collector = collector
         self._interval = interval
         self._rate = rate
-        self.worker = Worker('collector', self._round)
+        self.worker = Worker('gc', self._round)
         self._rounds = 0
         self._is_in_round = False
         # An upload waits for room; the round was begun for one, so that there

@@ -157,7 +157,7 @@ class Watching:
             its = place.progress
             if place.site != self._site and (
                 its.state in (*PULLS, State.PARTIAL)
-                or its.state is State.WHOLE
+                or its.state is State.COMPLETE
                 and its.source
                 and (its.since or 0) > lately
             ):

@@ -111,9 +111,9 @@ class Credentials:
         own = self.certificate
         return {
             'days_left': own.days_left(time.time_ns() // 1000),
-            'ends': certificates.date(own.ends),
+            'expires_at': certificates.date(own.ends),
             'signed_by': own.authority,
-            'trusts': self._state.trusted,
+            'trusted_cas': self._state.trusted,
         }
 
     def renew(self, at_once: bool = False) -> bool:

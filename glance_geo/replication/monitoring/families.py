@@ -45,12 +45,12 @@ ALL = (
     ),
     Family(
         'server_connections{server}',
-        at('serving.*.connections'),
+        at('servers.*.connections'),
         'open connections',
     ),
     Family(
         'server_waiting{server,lane}',
-        at('serving.*.lanes.*.waiting'),
+        at('servers.*.thread_pools.*.waiting'),
         'requests that wait for a thread',
     ),
     Family(
@@ -61,7 +61,7 @@ ALL = (
     # -- other sites --------------------------------------------------------
     Family(
         'peer_partner{peer}',
-        read.of_peers('partner'),
+        read.of_peers('gossip_peer'),
         '1 if this node syncs with the site regularly',
     ),
     Family(
@@ -116,7 +116,7 @@ ALL = (
     ),
     Family(
         'peer_audit_healed_total{peer}',
-        read.of_peers('audit_healed'),
+        read.of_peers('audit_repaired'),
         'records that audits repaired',
     ),
     # -- metadata -----------------------------------------------------------
@@ -132,7 +132,7 @@ ALL = (
     ),
     Family(
         'records_set_aside',
-        at('set_aside'),
+        at('quarantined'),
         'records that wait for review, up to 100',
     ),
     Family(
@@ -152,7 +152,7 @@ ALL = (
     ),
     Family(
         'tombstones_forgotten_total',
-        at('tombstones.forgotten'),
+        at('tombstones.collected'),
         'deleted records that every site had passed',
     ),
     Family(
@@ -173,17 +173,17 @@ ALL = (
     # -- copies and transfers -----------------------------------------------
     Family(
         'missing_copies_images',
-        at('missing_copies.images'),
+        at('under_replicated.images'),
         'images that this site decides about and that lack copies',
     ),
     Family(
         'missing_copies_for_long',
-        at('missing_copies.for_long'),
+        at('under_replicated.overdue'),
         'images that have lacked copies for an hour',
     ),
     Family(
         'missing_copies_without_any',
-        at('missing_copies.without_any'),
+        at('under_replicated.unavailable'),
         'images that lack copies for an hour and have none in reach',
     ),
     Family(
@@ -193,11 +193,13 @@ ALL = (
     ),
     Family(
         'pulls_failing',
-        at('failing'),
+        at('pulls_failing'),
         'images whose pull has failed for 15 minutes',
     ),
     Family(
-        'pulls_late', at('late'), 'staged images that will miss their deadline'
+        'pulls_late',
+        at('prefetches_late'),
+        'staged images that will miss their deadline',
     ),
     Family(
         'transfer_bytes_total{way,peer,purpose}',
@@ -211,7 +213,7 @@ ALL = (
     ),
     Family(
         'transfer_rate_bytes{peer}',
-        at('transfers.fetched.rates.*'),
+        at('transfers.received.rate_limits.*'),
         'budget in bytes a second, each way; without a peer: of all links',
     ),
     Family(
@@ -227,7 +229,7 @@ ALL = (
     Family(
         'transfer_failures_total{peer,why}',
         read.from_zero(
-            at('transfers.fetched.failures.*.*'), None, [*FAILURES.values()]
+            at('transfers.received.failures.*.*'), None, [*FAILURES.values()]
         ),
         'requests for chunks that failed: unreachable, refused or wrong',
     ),
@@ -246,7 +248,7 @@ ALL = (
     ),
     Family(
         'chunks_passed_total',
-        at('chunks_passed'),
+        at('chunks_passed_through'),
         'chunks served to readers that could not be kept',
     ),
     Family(
@@ -323,7 +325,7 @@ ALL = (
         at('store.scrub.damaged_chunks'),
         'damaged chunks found in this round',
     ),
-    Family('evicted_copies_total', at('evicted.copies'), 'evicted copies'),
+    Family('evicted_copies_total', at('evicted.replicas'), 'evicted copies'),
     Family(
         'evicted_bytes_total',
         at('evicted.bytes'),
@@ -357,7 +359,7 @@ ALL = (
     Family(
         'ipfs_peers{store}', at('ipfs.nodes.*.peers'), 'peers of the IPFS node'
     ),
-    Family('ipfs_pins', at('ipfs.pins.kept'), 'files pinned for images'),
+    Family('ipfs_pins', at('ipfs.pins.pinned'), 'files pinned for images'),
     Family(
         'ipfs_published',
         at('ipfs.published'),

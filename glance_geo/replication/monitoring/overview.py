@@ -8,7 +8,7 @@ from glance_geo.core import health
 
 _ALARMS = 50
 _STORE = ('used_bytes', 'free_bytes')
-_LINK = ('partner', 'rtt_ms', 'estimated_rtt_ms', 'error', 'reached_by')
+_LINK = ('gossip_peer', 'rtt_ms', 'estimated_rtt_ms', 'error', 'reached_by')
 _ALL = ''
 
 Status = Mapping[str, Any]
@@ -34,9 +34,9 @@ def of(status: Status, zones: Mapping[str, str]) -> dict[str, Any]:
             {'level': its.level.name.lower(), 'text': its.text}
             for its in found[:_ALARMS]
         ],
-        'budget': transfers['fetched']['rates'].get(_ALL),
+        'rate_limit': transfers['received']['rate_limits'].get(_ALL),
         'store': {name: status['store'][name] for name in _STORE},
-        'lacking': status['missing_copies']['images'],
+        'under_replicated': status['under_replicated']['images'],
         'conflict_count': status['conflicts'],
         'workers': status['workers'],
         'links': [
@@ -55,13 +55,13 @@ def _link(status: Status, peer: Status) -> dict[str, Any]:
     site, transfers = peer['site'], status['transfers']
     return {
         'site': site,
-        'state': peer['state'] or 'untried',
+        'state': peer['state'] or 'unknown',
         'leaving': site in status['leaving'],
-        'synced': peer['last_sync_seconds_ago'],
-        'budget': transfers['fetched']['rates'].get(site),
+        'last_sync_seconds_ago': peer['last_sync_seconds_ago'],
+        'rate_limit': transfers['received']['rate_limits'].get(site),
         **{name: peer[name] for name in _LINK},
         **{
-            way: sum(transfers[way]['bytes'].get(site, {}).values())
-            for way in ('fetched', 'given')
+            f'{way}_bytes': sum(transfers[way]['bytes'].get(site, {}).values())
+            for way in ('received', 'sent')
         },
     }

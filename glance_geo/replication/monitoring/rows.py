@@ -106,7 +106,7 @@ class Rows:
         cell = {
             'state': its.state,
             'percent': int(its.percent),
-            'why': place.why,
+            'reason': place.why,
             'error': its.error,
         }
         if its.state is not State.PULLING:
@@ -115,7 +115,7 @@ class Rows:
         return {
             **cell,
             'source': its.source,
-            'speed': speed,
+            'bytes_per_s': speed,
             'seconds_left': (
                 (its.wanted - its.held) // speed
                 if speed and its.wanted

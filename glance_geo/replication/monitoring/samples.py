@@ -12,7 +12,7 @@ Status = Mapping[str, Any]
 Samples = Iterator[tuple[tuple[str, ...], Any]]
 """The values of labels, and what the status has for them."""
 Reader = Callable[[Status], Samples]
-WAYS = 'fetched', 'given'
+WAYS = 'received', 'sent'
 
 
 class Family(NamedTuple):
@@ -49,7 +49,7 @@ class Family(NamedTuple):
 
 
 def at(path: str) -> Reader:
-    """Return a reader of what is at a path, such as ``serving.*.connections``.
+    """Return a reader of what is at a path, such as ``servers.*.connections``.
     Each star stands for all keys there, which become the values of a label."""
     return lambda status: _walk(status, path.split('.'), ())
 
@@ -96,7 +96,7 @@ def from_zero(read: Reader, *labels: Sequence[str] | None) -> Reader:
 
     def read_all(status: Status) -> Samples:
         partners = [
-            site for (site,), its in of_peers('partner')(status) if its
+            site for (site,), its in of_peers('gossip_peer')(status) if its
         ]
         known = itertools.product(*(its or partners for its in labels))
         yield from (dict.fromkeys(known, 0) | dict(read(status))).items()
@@ -131,9 +131,9 @@ def worker_failures(status: Status) -> Samples:
 
 
 def refused(status: Status) -> Samples:
-    for server, found in status.get('serving', {}).items():
-        for its in found['refused']:
-            yield (server, its['who'], its['why']), its['count']
+    for server, found in status.get('servers', {}).items():
+        for its in found['rejected']:
+            yield (server, its['client'], its['reason']), its['count']
 
 
 def lost_answers(status: Status) -> Samples:
@@ -142,7 +142,7 @@ def lost_answers(status: Status) -> Samples:
 
 
 def read_chunks(status: Status) -> Samples:
-    for found in ('here', 'missing'):
+    for found in ('local', 'missing'):
         yield from _walk(status, ('reads', f'chunks_{found}'), (found,))
 
 

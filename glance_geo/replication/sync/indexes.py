@@ -85,9 +85,9 @@ class IndexWatch:
                 else round(time.time() - self._at, 1)
             ),
             'entries': last.entries,
-            'mended': self._mended,
-            'hidden': last.hidden[:_TOLD],
-            'strays': last.strays[:_TOLD],
-            'lost': sorted(self._lost)[:_TOLD],
+            'repaired': self._mended,
+            'missing_entries': last.hidden[:_TOLD],
+            'orphans': last.strays[:_TOLD],
+            'lost_records': sorted(self._lost)[:_TOLD],
             'error': self._error,
         }

@@ -325,7 +325,7 @@ class PeerSync:
         return {
             'site': peer.site,
             'address': peer.address,
-            'partner': self.is_partner,
+            'gossip_peer': self.is_partner,
             'reachable': self.reachable,
             'error': self.error or peer.last_error,
             'rtt_ms': _ms(peer.rtt),
@@ -342,7 +342,7 @@ class PeerSync:
             'bytes_received': peer.bytes_received,
             'retired': self.retired,
             'audits': self.upkeep.audits,
-            'audit_healed': self.upkeep.healed,
+            'audit_repaired': self.upkeep.healed,
         }
 
 

@@ -51,7 +51,7 @@ class State(enum.StrEnum):
     """
 
     ALIVE = 'alive'
-    SUSPECTED = 'suspected'
+    SUSPECT = 'suspect'
     DOWN = 'down'
 
 
@@ -78,7 +78,7 @@ class Reach:
         self._confirmed: dict[str, Found] = {}
         self._confirm_due = self._favour_due = -math.inf
         self._pause = _CONFIRM_SECONDS
-        self.worker = Worker('reach', self._run)
+        self.worker = Worker('probes', self._run)
 
     def _run(self) -> float:
         away = [
@@ -114,9 +114,9 @@ class Reach:
         return self._away(sync.peer.site).reached_by
 
     def _away(self, site: str) -> Found:
-        found = self._confirmed.get(site, Found(State.SUSPECTED))
+        found = self._confirmed.get(site, Found(State.SUSPECT))
         if found.state is State.DOWN and self._syncs.has_asked(site):
-            return Found(State.SUSPECTED)
+            return Found(State.SUSPECT)
         return found
 
     # -- asking -----------------------------------------------------------
@@ -174,11 +174,11 @@ class Reach:
             }
             by = next((other for other, does in says.items() if does), None)
             if by is not None:
-                found[site] = Found(State.SUSPECTED, by)
+                found[site] = Found(State.SUSPECT, by)
             elif says:
                 found[site] = Found(State.DOWN)
             else:
-                found[site] = Found(State.SUSPECTED)
+                found[site] = Found(State.SUSPECT)
                 if others:
                     # Those who do not know change nothing.
                     found[site] = self._confirmed.get(site, found[site])

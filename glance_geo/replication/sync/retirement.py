@@ -74,9 +74,9 @@ def _only_copies(
             or any(own.site == site for own in bits.own)
             or (bits.home == site and (bits.locations or bits.files))
         )
-        elsewhere = not members.isdisjoint(copies.whole_at(bits.image)) or any(
-            own.site in members for own in bits.own
-        )
+        elsewhere = not members.isdisjoint(
+            copies.complete_at(bits.image)
+        ) or any(own.site in members for own in bits.own)
         if (
             there
             and not elsewhere

@@ -35,11 +35,11 @@ def difference(own: Prints, theirs: Prints | None) -> dict[str, Any]:
     :param theirs: None: the site has not reported its keys
     """
     if theirs is None:
-        return {'silent': True}
+        return {'unreported': True}
     found = {
-        'lacks': sorted(own.keys() - theirs.keys()),
-        'accepts': sorted(theirs.keys() - own.keys()),
-        'another': sorted(
+        'missing': sorted(own.keys() - theirs.keys()),
+        'extra': sorted(theirs.keys() - own.keys()),
+        'different': sorted(
             name
             for name in own.keys() & theirs.keys()
             if own[name] != theirs[name]
@@ -82,7 +82,7 @@ class SiteKeys:
         return {
             'accepted': list(own),
             'error': error,
-            'differ': {
+            'mismatches': {
                 site: how for site, how in sorted(differ.items()) if how
             },
         }

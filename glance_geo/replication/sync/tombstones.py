@@ -26,12 +26,12 @@ class Tombstones:
     :ivar waiting: old enough, and not passed by every site
     :ivar blocked_by: site -> how many of them it holds up: it did not say yet
         what it has, or has still to free bits
-    :ivar forgotten: removed since the agent began
+    :ivar collected: removed since the agent began
     """
 
     waiting: int = 0
     blocked_by: dict[str, int] = dataclasses.field(default_factory=dict)
-    forgotten: int = 0
+    collected: int = 0
 
 
 def collect(
@@ -59,7 +59,7 @@ def collect(
         elif log.bury(record, token):
             forgotten += 1
     found.waiting, found.blocked_by = waiting, dict(blocked)
-    found.forgotten += forgotten
+    found.collected += forgotten
     if forgotten:
         LOG.info(
             '%d deleted records forgotten: every site has passed them',

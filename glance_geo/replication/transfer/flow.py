@@ -22,7 +22,7 @@ _HELD_UP_SECONDS = 5.0
 FAILURES: dict[type[errors.GeoError], str] = {
     errors.Unreachable: 'unreachable',
     errors.PeerRefused: 'refused',
-    errors.PeerMisbehaved: 'wrong',
+    errors.PeerMisbehaved: 'invalid',
 }
 # How often it is looked whether another rate counts by now.
 _LOOK_SECONDS = 5.0
@@ -227,7 +227,7 @@ class Flow:
                 each.purpose.label for each in self._budget.waiting
             )
             return {
-                'rates': dict(self._counts),
+                'rate_limits': dict(self._counts),
                 'bytes': _by_site(
                     {
                         (site, purpose.label): size

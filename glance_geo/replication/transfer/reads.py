@@ -79,6 +79,6 @@ class Reads:
                     purpose.label: round(self._seconds[purpose], 3)
                     for purpose in self._waits
                 },
-                'chunks_here': self._here,
+                'chunks_local': self._here,
                 'chunks_missing': self._missing,
             }

@@ -88,6 +88,6 @@ class Traffic:
         """Return what is stopped, and what moves."""
         return {
             'paused': self.pauses.state(),
-            'fetched': self.fetched.state(),
-            'given': self.given.state(),
+            'received': self.fetched.state(),
+            'sent': self.given.state(),
         }

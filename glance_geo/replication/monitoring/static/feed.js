@@ -77,8 +77,8 @@ export class Feed {
     const seconds = Math.max(1, overview.at - before.at);
     for (const link of overview.links) {
       const old = counters.get(link.site) ?? link;
-      link.in = Math.max(0, link.fetched - old.fetched) / seconds;
-      link.out = Math.max(0, link.given - old.given) / seconds;
+      link.in = Math.max(0, link.received_bytes - old.received_bytes) / seconds;
+      link.out = Math.max(0, link.sent_bytes - old.sent_bytes) / seconds;
     }
     this.#earlier.push(overview);
     const sum = way => d3.sum(overview.links, link => link[way]);

@@ -19,7 +19,7 @@ const told = cell => (isPart(cell) ? `${cell.state} ${cell.percent}%` : cell.sta
 const cellAt = (row, site) => row.cells.find(cell => cell.sites.includes(site));
 const siteCount = cells => d3.sum(cells, cell => cell.sites.length);
 
-badge(join(d3.select('#legend'), 'span', ['whole', 'pulling', 'waiting', 'failed', 'partial', 'none']), String);
+badge(join(d3.select('#legend'), 'span', ['complete', 'pulling', 'waiting', 'failed', 'partial', 'none']), String);
 
 /** Returns some images' rows with only the cells of some sites. */
 function rowsOf(feed, ids, sites) {
@@ -34,7 +34,7 @@ function rowsOf(feed, ids, sites) {
 }
 
 function summary(row) {
-  const whole = siteCount(row.cells.filter(cell => cell.state === 'whole'));
+  const whole = siteCount(row.cells.filter(cell => cell.state === 'complete'));
   const due = siteCount(row.cells.filter(cell => PULLS.includes(cell.state)));
   return row.error ?? dotted(
     row.size == null ? 'no data' : size(row.size), row.policy, `${whole} whole`, due && `${due} to come`,
@@ -50,7 +50,7 @@ function drawCells(boxes, names, isWordy) {
     if (isWordy) return told(cell);
     return cell.state === 'pulling' ? `${cell.percent}%` : cell.state;
   }).attr('data-tone', cell => tone(cell.state))
-    .attr('title', cell => dotted(cell.site, told(cell), cell.error ?? cell.why))
+    .attr('title', cell => dotted(cell.site, told(cell), cell.error ?? cell.reason))
     .style('--done', cell => `${cell.percent}%`);
 }
 
@@ -79,7 +79,7 @@ function drawDetails(rows) {
   const lines = join(child(more, 'ul.scroll').attr('tabindex', 0), 'li', row => row.cells);
   badge(child(lines, 'span.badge'), cell => cell.state, told);
   write(child(lines, 'span.where'), cell => listed(cell.sites, NAMED_SITES));
-  write(child(lines, 'small'), cell => dotted(cell.error, cell.why));
+  write(child(lines, 'small'), cell => dotted(cell.error, cell.reason));
 }
 
 function drawPaging({count: all, page_size: length, images}, page) {
@@ -132,7 +132,7 @@ export function showTransfers(feed, sites) {
   child(lines, 'div.bar').style('--done', its => `${its.percent}%`);
   write(child(lines, 'small'), its => dotted(
     `${its.source ?? ''} → ${listed(its.sites, 3)}`,
-    its.speed && rate(its.speed),
+    its.bytes_per_s && rate(its.bytes_per_s),
     its.seconds_left != null && `${span(its.seconds_left)} left`,
     its.error,
   ));

@@ -50,7 +50,7 @@ function draw() {
   const {site: own, links} = feed.overview;
   const known = new Map(links.map(link => [link.site, link]));
   const sites = feed.overview.sites
-    .map(its => known.get(its.site) ?? {...its, state: its.site === own ? 'alive' : 'untried'})
+    .map(its => known.get(its.site) ?? {...its, state: its.site === own ? 'alive' : 'unknown'})
     .filter(matches);
   showNode(feed);
   showSites(feed.overview, matches, site => {

@@ -20,13 +20,13 @@ const showWorkers = sortedTable('#workers table', [
 ]);
 
 function figures({overview, history}) {
-  const {links, store, lacking, conflict_count: conflicts} = overview;
-  const states = ['down', 'suspected', 'untried'];
+  const {links, store, under_replicated: lacking, conflict_count: conflicts} = overview;
+  const states = ['down', 'suspect', 'unknown'];
   const counts = states.map(state => links.filter(link => link.state === state).length);
   const traffic = (title, way) => ({
     title,
     value: `${size(history.at(-1)[way])}/s`,
-    note: overview.budget == null ? 'no overall budget' : `budget ${budget(overview.budget)}`,
+    note: overview.rate_limit == null ? 'no overall budget' : `budget ${budget(overview.rate_limit)}`,
     series: history.map(its => its[way]),
   });
   return [

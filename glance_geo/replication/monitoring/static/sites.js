@@ -43,8 +43,8 @@ const showTable = sortedTable('#sites table', [
   {title: 'Round trip', isNumber: true, text: delayText, order: delay},
   number('In', 'in', rate),
   number('Out', 'out', rate),
-  number('Budget', 'budget', budget),
-  number('Synced', 'synced', ago),
+  number('Rate limit', 'rate_limit', budget),
+  number('Synced', 'last_sync_seconds_ago', ago),
 ]);
 
 /** Returns the zones of some sites, as {key, values}, both in the order of their names. */
@@ -91,13 +91,13 @@ function drawRing(links, matches, choose) {
   const layer = (name, tag, data) => join(d3.select(`#ring .${name}`), tag, data)
     .classed('faded', link => !matches(link));
 
-  layer('links', 'line', placed.filter(link => isFew || link.partner || moves(link)))
+  layer('links', 'line', placed.filter(link => isFew || link.gossip_peer || moves(link)))
     .attr({x2: link => link.x, y2: link => link.y})
     .attr('data-tone', link => (moves(link) ? 'busy' : tone(stateOf(link))))
     .classed('outward', link => link.out > link.in);
   const dots = layer('dots', 'circle', placed)
     .attr({cx: link => link.x, cy: link => link.y})
-    .attr('r', link => (isFew ? 8 : ['alive', 'untried'].includes(stateOf(link)) ? 2.8 : 5))
+    .attr('r', link => (isFew ? 8 : ['alive', 'unknown'].includes(stateOf(link)) ? 2.8 : 5))
     .attr('data-tone', link => tone(stateOf(link)))
     .on('click', link => choose(link.site));
   write(child(dots, 'title'), link => dotted(link.site, stateOf(link), delayText(link)));

@@ -8,9 +8,9 @@ const SPANS = [[86400, 'd'], [3600, 'h'], [60, 'min']];
 const TONES = Object.entries({
   bad: ['failing', 'critical', 'down', 'failed', 'does not fit', 'disconnected'],
   busy: ['pulling'],
-  warn: ['degraded', 'warning', 'suspected', 'paused', 'leaving', 'waiting', 'frozen'],
-  part: ['partial', 'share'],
-  good: ['ready', 'alive', 'whole', 'ok', 'live'],
+  warn: ['degraded', 'warning', 'suspect', 'paused', 'leaving', 'waiting', 'frozen'],
+  part: ['partial', 'shard'],
+  good: ['ready', 'alive', 'complete', 'ok', 'live'],
 });
 
 /** Returns 0 for the states that need attention most. */
