@@ -28,13 +28,3 @@ features:
     Another authority takes the place of the first without a moment in which
     sites refuse each other: ``glance-geo ca init --replaces``, ``ca finish``.
     The guide has the steps.
-upgrade:
-  - |
-    Before the upgrade, name all sites in ``peers`` at each, or at least let
-    none be missing everywhere: agents of the release before do not say whom
-    they name, and who is not named is refused. Until all sites are upgraded, a
-    retired site's key takes itself back at those that are not.
-  - |
-    Certificates of earlier releases count on. The authority does not know of
-    them: give ``glance-geo keys renew`` their files with ``--certificate``
-    once.

@@ -1,12 +1,6 @@
 ---
 upgrade:
   - |
-    ``metadata migrate`` recognises an SQLite file as Glance's or ours by its
-    tables, and prints ``present``: how many records were at the target. A
-    source is opened read-only; one that does not exist is an error. A file in
-    which an earlier release made its tables by mistake still counts as
-    Glance's.
-  - |
     The properties ``geo_holdings`` and ``geo_home`` are reserved like
     ``geo_conflicts``: dropped from what clients write, and not shown where
     they were stored.

@@ -1,10 +1,4 @@
 ---
-upgrade:
-  - |
-    The chunk store's index is upgraded to version 4 when it is opened; the
-    release before can't read it any more. Stop glance-api and the agent of a
-    node before upgrading. Agents compare and send metadata in a new way:
-    upgrade all sites before they audit or bootstrap.
 fixes:
   - |
     A collection with nothing to do costs next to nothing: it looks at the

@@ -13,9 +13,6 @@ features:
     ``tools/bench store`` and ``tools/bench index``.
 upgrade:
   - |
-    A chunk store is upgraded when it is opened; the release before can't read
-    it any more. Stop glance-api and the agent of a node before upgrading.
-  - |
     Images of different projects shared their chunks before. They do not any
     more by default; set ``geo_dedup_scope = site`` to keep that.
 security:

@@ -9,8 +9,4 @@ features:
     Sites tell each other in steps how much room they have for copies.
 upgrade:
   - |
-    Upgrade all sites before you set ``geo_policy=replicas``. Those of the
-    releases before pass the decisions on, but do not follow them, and keep such
-    images at their home.
-  - |
     The rule ``geo:set_placement`` covers the property ``geo_replicas``, too.

@@ -8,8 +8,5 @@ features:
     says so.
 upgrade:
   - |
-    Upgrade all sites before you set these limits: those of the releases before
-    take copies that are too much.
-  - |
     Images with ``geo_policy`` are in a new index. The first check of the index
     after the upgrade adds them, and logs that they were lacking in it.

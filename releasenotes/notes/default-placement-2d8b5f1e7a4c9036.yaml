@@ -8,9 +8,6 @@ features:
     where a placement comes from.
 upgrade:
   - |
-    Upgrade all sites before you set ``default_placement``: those of the
-    releases before take such images for ``on-demand``.
-  - |
     Let snapshots not inherit placement: set ``non_inheritable_image_properties``
     in ``nova.conf`` and ``glance_core_properties`` in ``cinder.conf``, as the
     guide says.

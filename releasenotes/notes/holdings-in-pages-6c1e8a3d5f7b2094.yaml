@@ -5,7 +5,3 @@ features:
     there: hundreds of images share one. 100,000 images at 500 sites are 128,000 records
     at each site instead of 50 million. ``glance-geo image show -f json`` does not tell
     the number of chunks (``chunks``, ``of``) of such an image.
-upgrade:
-  - |
-    This begins by itself once every site runs this release, within a day. A site of the
-    release before that joins later works, and does not see which sites hold what.

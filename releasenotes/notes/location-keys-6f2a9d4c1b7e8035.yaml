@@ -6,9 +6,6 @@ features:
     keys.
 upgrade:
   - |
-    Releases before this one read only images whose location key they have:
-    change keys once all sites are upgraded.
-  - |
     A key id that is twice in ``location.keys`` is an error.
 security:
   - |

@@ -7,7 +7,3 @@ features:
     how far that is, and what will be late; ``prefetch cancel`` takes it back.
   - |
     A planned copy that is not wanted any more is not brought to its end.
-upgrade:
-  - |
-    Sites of the releases before pass requests of ``glance-geo prefetch`` on, and
-    do not follow them: upgrade them first.

@@ -5,11 +5,6 @@ features:
     is held at the node, and names what is missing (exit code 2);
     ``--repair`` fetches it. ``glance-geo status`` shows what is damaged
     (``store``: ``damaged``) and what stops collections (``trouble``).
-upgrade:
-  - |
-    The chunk store's index is upgraded to version 3 when it is opened; the
-    release before can't read it any more. Stop glance-api and the agent of a
-    node before upgrading.
 fixes:
   - |
     An index that lost its log, was emptied, or was replaced by an older one is

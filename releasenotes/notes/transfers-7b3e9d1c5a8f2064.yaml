@@ -13,7 +13,3 @@ features:
   - |
     What agents send is paced by BBR where the kernel lets them.
     ``glance-geo status -f json`` has the ``congestion_control`` in use.
-upgrade:
-  - |
-    Sites of the release before can be upgraded one by one. They give and get
-    chunks as before; only among upgraded ones parts are passed on.

@@ -8,7 +8,4 @@ features:
     with 400.
 upgrade:
   - |
-    Upgrade all sites before you set ``geo_zones``: those of the releases before
-    give the bits to every site that asks.
-  - |
     The rule ``geo:set_placement`` covers the property ``geo_zones``, too.
