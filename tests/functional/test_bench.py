@@ -62,7 +62,7 @@ def test_bench_metadata(tmp_path, images, arguments):
     assert 0 <= results['summary']['share_faster'] <= 1
     assert results['summary']['api_show_times_faster_min'] > 0
     assert 'image create' in results['results'][images]['http']
-    assert (tmp_path / 'metadata.svg').stat().st_size > 1000
+    assert (tmp_path / 'metadata.png').stat().st_size > 1000
     assert 'ratio' in (tmp_path / 'metadata.txt').read_text()
 
 
@@ -177,7 +177,7 @@ def test_bench_store_quick(tmp_path):
     assert (
         results['stored']['bytes']['geo'] < results['stored']['bytes']['file']
     )
-    assert (tmp_path / 'store.svg').stat().st_size > 1000
+    assert (tmp_path / 'store.png').stat().st_size > 1000
     assert 'goal' in (tmp_path / 'store.txt').read_text()
 
 
@@ -237,7 +237,7 @@ def test_bench_wan_quick(tmp_path):
     systems = {row['system'] for row in results['rows']}
     assert {'glance_geo', 'web-download'} <= systems
     assert 'goal' in (tmp_path / 'wan.txt').read_text()
-    assert (tmp_path / 'wan.svg').stat().st_size > 1000
+    assert (tmp_path / 'wan.png').stat().st_size > 1000
 
 
 @pytest.mark.long

@@ -97,4 +97,4 @@ def write(results, folder):
     folder.mkdir(parents=True, exist_ok=True)
     (folder / 'metadata.json').write_text(json.dumps(results, indent=1))
     (folder / 'metadata.txt').write_text(table(results) + '\n')
-    plot(results, folder / 'metadata.svg')
+    plot(results, folder / 'metadata.png')

@@ -106,5 +106,5 @@ def plot(results, folder):
     size.invert_yaxis()
     size.set_xlabel('MiB stored for the set of images')
     figure.tight_layout()
-    figure.savefig(folder / 'store.svg')
+    figure.savefig(folder / 'store.png')
     pyplot.close(figure)

@@ -190,5 +190,5 @@ def plot(results: dict[str, Any], folder: Path) -> None:
     sizes.set_title('Bytes over the link / bytes that are not zero')
     sizes.legend()
     figure.tight_layout()
-    figure.savefig(folder / 'wan.svg')
+    figure.savefig(folder / 'wan.png')
     pyplot.close(figure)
