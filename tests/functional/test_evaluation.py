@@ -4,9 +4,9 @@
 import contextlib
 import json
 import os
-import shutil
 import subprocess
 import sys
+import tarfile
 
 import pytest
 from benchlib.backends import GeoRiak
@@ -20,7 +20,8 @@ from tests.support.labs import TOOLS, wait
 from tests.support.studies import command, needs_root, study
 
 FEW = '--sites=2', '--rtts=10', '--losses=0'
-KEPT = sorted((TOOLS.parent / 'doc' / 'evaluation').glob('*/study.json'))
+REPORTS = TOOLS.parent / 'doc' / 'evaluation'
+KEPT = sorted(REPORTS.glob('*/report.md'))
 
 
 def figures(folder):
@@ -32,11 +33,11 @@ def figures(folder):
 
 @pytest.mark.parametrize('kept', KEPT, ids=lambda path: path.parent.name)
 def test_a_kept_report_is_of_its_cells_and_fits_every_screen(kept, tmp_path):
-    folder = shutil.copytree(kept.parent, tmp_path / 'copy')
+    with tarfile.open(REPORTS / 'cells.tar.gz') as archive:
+        archive.extractall(tmp_path)
+    folder = tmp_path / kept.parent.name
     report.write(Results(folder))
-    assert (folder / 'report.md').read_bytes() == kept.with_name(
-        'report.md'
-    ).read_bytes()
+    assert (folder / 'report.md').read_bytes() == kept.read_bytes()
     url = (folder / 'report.html').as_uri()
     with browsers.chromium() as browser:
         for width in (390, 1920):
