@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # promtool test rules alerts.test.yml
-# Each alert waits its time, then fires for "bad" and for nothing else.
+# Each alert must stay inactive during its "for" period, and then fire only for
+# the series labelled "bad". The test clock starts at Unix time 0.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
@@ -34,64 +35,64 @@ tests:
         eval_time: 123m
         exp_samples: [{labels: '{site="bad"}', value: 1}]
       - {expr: *GlanceGeoNodeDegraded, eval_time: 119m, exp_samples: []}
-  - name: GlanceGeoSiteCutOff
+  - name: GlanceGeoSiteDisconnected
     interval: 1m
     input_series:
       - {series: 'glance_geo_peer_reachable{site="bad",peer="a"}', values: 0+0x20}
-      - {series: 'glance_geo_peer_partner{site="bad",peer="a"}', values: 1+0x20}
+      - {series: 'glance_geo_peer_gossip{site="bad",peer="a"}', values: 1+0x20}
       - {series: 'glance_geo_peer_reachable{site="bad",peer="b"}', values: 0+0x20}
-      - {series: 'glance_geo_peer_partner{site="bad",peer="b"}', values: 1+0x20}
+      - {series: 'glance_geo_peer_gossip{site="bad",peer="b"}', values: 1+0x20}
       - {series: 'glance_geo_peer_reachable{site="bad",peer="old"}', values: 1+0x20}
-      - {series: 'glance_geo_peer_partner{site="bad",peer="old"}', values: 0+0x20}
+      - {series: 'glance_geo_peer_gossip{site="bad",peer="old"}', values: 0+0x20}
       - {series: 'glance_geo_peer_reachable{site="good",peer="a"}', values: 0+0x20}
-      - {series: 'glance_geo_peer_partner{site="good",peer="a"}', values: 1+0x20}
+      - {series: 'glance_geo_peer_gossip{site="good",peer="a"}', values: 1+0x20}
       - {series: 'glance_geo_peer_reachable{site="good",peer="b"}', values: 1+0x20}
-      - {series: 'glance_geo_peer_partner{site="good",peer="b"}', values: 1+0x20}
+      - {series: 'glance_geo_peer_gossip{site="good",peer="b"}', values: 1+0x20}
       - {series: 'glance_geo_peer_reachable{site="pair",peer="a"}', values: 0+0x20}
-      - {series: 'glance_geo_peer_partner{site="pair",peer="a"}', values: 1+0x20}
+      - {series: 'glance_geo_peer_gossip{site="pair",peer="a"}', values: 1+0x20}
     promql_expr_test:
-      - expr: &GlanceGeoSiteCutOff count by (site, peer) (ALERTS{alertname="GlanceGeoSiteCutOff",alertstate="firing"})
+      - expr: &GlanceGeoSiteDisconnected count by (site, peer) (ALERTS{alertname="GlanceGeoSiteDisconnected",alertstate="firing"})
         eval_time: 18m
         exp_samples: [{labels: '{site="bad"}', value: 1}]
-      - {expr: *GlanceGeoSiteCutOff, eval_time: 14m, exp_samples: []}
+      - {expr: *GlanceGeoSiteDisconnected, eval_time: 14m, exp_samples: []}
   - name: GlanceGeoSiteUnreachable
     interval: 1m
     input_series:
       - {series: 'glance_geo_peer_reachable{site="a",peer="bad"}', values: 0+0x20}
-      - {series: 'glance_geo_peer_partner{site="a",peer="bad"}', values: 1+0x20}
+      - {series: 'glance_geo_peer_gossip{site="a",peer="bad"}', values: 1+0x20}
       - {series: 'glance_geo_peer_reachable{site="b",peer="bad"}', values: 1+0x20}
-      - {series: 'glance_geo_peer_partner{site="b",peer="bad"}', values: 1+0x20}
+      - {series: 'glance_geo_peer_gossip{site="b",peer="bad"}', values: 1+0x20}
       - {series: 'glance_geo_peer_reachable{site="a",peer="good"}', values: 0+0x20}
-      - {series: 'glance_geo_peer_partner{site="a",peer="good"}', values: 0+0x20}
+      - {series: 'glance_geo_peer_gossip{site="a",peer="good"}', values: 0+0x20}
       - {series: 'glance_geo_peer_reachable{site="b",peer="good"}', values: 1+0x20}
-      - {series: 'glance_geo_peer_partner{site="b",peer="good"}', values: 1+0x20}
+      - {series: 'glance_geo_peer_gossip{site="b",peer="good"}', values: 1+0x20}
     promql_expr_test:
       - expr: &GlanceGeoSiteUnreachable count by (site, peer) (ALERTS{alertname="GlanceGeoSiteUnreachable",alertstate="firing"})
         eval_time: 18m
         exp_samples: [{labels: '{peer="bad"}', value: 1}]
       - {expr: *GlanceGeoSiteUnreachable, eval_time: 14m, exp_samples: []}
-  - name: NobodysPartner
+  - name: UnreachableSiteWithoutGossipPeers
     interval: 1m
     input_series:
       - {series: 'glance_geo_peer_reachable{site="a",peer="bad"}', values: 0+0x20}
-      - {series: 'glance_geo_peer_partner{site="a",peer="bad"}', values: 0+0x20}
+      - {series: 'glance_geo_peer_gossip{site="a",peer="bad"}', values: 0+0x20}
       - {series: 'glance_geo_peer_reachable{site="b",peer="bad"}', values: 1+0x20}
-      - {series: 'glance_geo_peer_partner{site="b",peer="bad"}', values: 0+0x20}
+      - {series: 'glance_geo_peer_gossip{site="b",peer="bad"}', values: 0+0x20}
       - {series: 'glance_geo_peer_reachable{site="a",peer="good"}', values: 0+0x20}
-      - {series: 'glance_geo_peer_partner{site="a",peer="good"}', values: 0+0x20}
-      - {series: 'glance_geo_peer_last_sync_seconds_ago{site="b",peer="good"}', values: 20+0x20}
+      - {series: 'glance_geo_peer_gossip{site="a",peer="good"}', values: 0+0x20}
+      - {series: 'glance_geo_peer_last_sync_age_seconds{site="b",peer="good"}', values: 20+0x20}
     promql_expr_test:
-      - expr: &NobodysPartner count by (site, peer) (ALERTS{alertname="GlanceGeoSiteUnreachable",alertstate="firing"})
+      - expr: &UnreachableSiteWithoutGossipPeers count by (site, peer) (ALERTS{alertname="GlanceGeoSiteUnreachable",alertstate="firing"})
         eval_time: 18m
         exp_samples: [{labels: '{peer="bad"}', value: 1}]
-      - {expr: *NobodysPartner, eval_time: 14m, exp_samples: []}
+      - {expr: *UnreachableSiteWithoutGossipPeers, eval_time: 14m, exp_samples: []}
   - name: GlanceGeoClockSkew
     interval: 1m
     input_series:
-      - {series: 'glance_geo_peer_clock_ahead_seconds{site="a",peer="bad"}', values: -90+0x20}
-      - {series: 'glance_geo_peer_partner{site="a",peer="bad"}', values: 1+0x20}
-      - {series: 'glance_geo_peer_clock_ahead_seconds{site="a",peer="good"}', values: 50+0x20}
-      - {series: 'glance_geo_peer_partner{site="a",peer="good"}', values: 1+0x20}
+      - {series: 'glance_geo_peer_clock_offset_seconds{site="a",peer="bad"}', values: -90+0x20}
+      - {series: 'glance_geo_peer_gossip{site="a",peer="bad"}', values: 1+0x20}
+      - {series: 'glance_geo_peer_clock_offset_seconds{site="a",peer="good"}', values: 50+0x20}
+      - {series: 'glance_geo_peer_gossip{site="a",peer="good"}', values: 1+0x20}
     promql_expr_test:
       - expr: &GlanceGeoClockSkew count by (site, peer) (ALERTS{alertname="GlanceGeoClockSkew",alertstate="firing"})
         eval_time: 18m
@@ -100,8 +101,8 @@ tests:
   - name: GlanceGeoCertificateExpiring
     interval: 1m
     input_series:
-      - {series: 'glance_geo_certificate_days_left{site="bad"}', values: 30+0x20}
-      - {series: 'glance_geo_certificate_days_left{site="good"}', values: 31+0x20}
+      - {series: 'glance_geo_certificate_expiry_timestamp_seconds{site="bad"}', values: 2595600+0x20}  # 30 days and 1 hour
+      - {series: 'glance_geo_certificate_expiry_timestamp_seconds{site="good"}', values: 2682000+0x20}  # 31 days and 1 hour
     promql_expr_test:
       - expr: &GlanceGeoCertificateExpiring count by (site, peer) (ALERTS{alertname="GlanceGeoCertificateExpiring",alertstate="firing"})
         eval_time: 18m
@@ -110,8 +111,8 @@ tests:
   - name: GlanceGeoCertificateAlmostExpired
     interval: 1m
     input_series:
-      - {series: 'glance_geo_certificate_days_left{site="bad"}', values: 3+0x20}
-      - {series: 'glance_geo_certificate_days_left{site="good"}', values: 4+0x20}
+      - {series: 'glance_geo_certificate_expiry_timestamp_seconds{site="bad"}', values: 262800+0x20}  # 3 days and 1 hour
+      - {series: 'glance_geo_certificate_expiry_timestamp_seconds{site="good"}', values: 349200+0x20}  # 4 days and 1 hour
     promql_expr_test:
       - expr: &GlanceGeoCertificateAlmostExpired count by (site, peer) (ALERTS{alertname="GlanceGeoCertificateAlmostExpired",alertstate="firing"})
         eval_time: 18m
@@ -120,23 +121,23 @@ tests:
   - name: GlanceGeoImagesUnavailable
     interval: 1m
     input_series:
-      - {series: 'glance_geo_missing_copies_without_any{site="bad"}', values: 1+0x10}
-      - {series: 'glance_geo_missing_copies_without_any{site="good"}', values: 0+0x10}
+      - {series: 'glance_geo_unavailable_images{site="bad"}', values: 1+0x10}
+      - {series: 'glance_geo_unavailable_images{site="good"}', values: 0+0x10}
     promql_expr_test:
       - expr: &GlanceGeoImagesUnavailable count by (site, peer) (ALERTS{alertname="GlanceGeoImagesUnavailable",alertstate="firing"})
         eval_time: 8m
         exp_samples: [{labels: '{site="bad"}', value: 1}]
       - {expr: *GlanceGeoImagesUnavailable, eval_time: 4m, exp_samples: []}
-  - name: GlanceGeoCopiesMissing
+  - name: GlanceGeoImagesUnderReplicated
     interval: 1m
     input_series:
-      - {series: 'glance_geo_missing_copies_for_long{site="bad"}', values: 1+0x20}
-      - {series: 'glance_geo_missing_copies_for_long{site="good"}', values: 0+0x20}
+      - {series: 'glance_geo_under_replicated_overdue_images{site="bad"}', values: 1+0x20}
+      - {series: 'glance_geo_under_replicated_overdue_images{site="good"}', values: 0+0x20}
     promql_expr_test:
-      - expr: &GlanceGeoCopiesMissing count by (site, peer) (ALERTS{alertname="GlanceGeoCopiesMissing",alertstate="firing"})
+      - expr: &GlanceGeoImagesUnderReplicated count by (site, peer) (ALERTS{alertname="GlanceGeoImagesUnderReplicated",alertstate="firing"})
         eval_time: 18m
         exp_samples: [{labels: '{site="bad"}', value: 1}]
-      - {expr: *GlanceGeoCopiesMissing, eval_time: 14m, exp_samples: []}
+      - {expr: *GlanceGeoImagesUnderReplicated, eval_time: 14m, exp_samples: []}
   - name: GlanceGeoPullsFailing
     interval: 1m
     input_series:
@@ -147,16 +148,16 @@ tests:
         eval_time: 18m
         exp_samples: [{labels: '{site="bad"}', value: 1}]
       - {expr: *GlanceGeoPullsFailing, eval_time: 14m, exp_samples: []}
-  - name: GlanceGeoStagingLate
+  - name: GlanceGeoPrefetchLate
     interval: 1m
     input_series:
-      - {series: 'glance_geo_pulls_late{site="bad"}', values: 1+0x20}
-      - {series: 'glance_geo_pulls_late{site="good"}', values: 0+0x20}
+      - {series: 'glance_geo_prefetches_late{site="bad"}', values: 1+0x20}
+      - {series: 'glance_geo_prefetches_late{site="good"}', values: 0+0x20}
     promql_expr_test:
-      - expr: &GlanceGeoStagingLate count by (site, peer) (ALERTS{alertname="GlanceGeoStagingLate",alertstate="firing"})
+      - expr: &GlanceGeoPrefetchLate count by (site, peer) (ALERTS{alertname="GlanceGeoPrefetchLate",alertstate="firing"})
         eval_time: 18m
         exp_samples: [{labels: '{site="bad"}', value: 1}]
-      - {expr: *GlanceGeoStagingLate, eval_time: 14m, exp_samples: []}
+      - {expr: *GlanceGeoPrefetchLate, eval_time: 14m, exp_samples: []}
   - name: GlanceGeoImagesDoNotFit
     interval: 1m
     input_series:
@@ -220,21 +221,21 @@ tests:
         eval_time: 18m
         exp_samples: [{labels: '{site="bad"}', value: 1}]
       - {expr: *GlanceGeoRecordsUnreadable, eval_time: 14m, exp_samples: []}
-  - name: GlanceGeoRecordsSetAside
+  - name: GlanceGeoRecordsQuarantined
     interval: 1m
     input_series:
-      - {series: 'glance_geo_records_set_aside{site="bad"}', values: 1+0x20}
-      - {series: 'glance_geo_records_set_aside{site="good"}', values: 0+0x20}
+      - {series: 'glance_geo_records_quarantined{site="bad"}', values: 1+0x20}
+      - {series: 'glance_geo_records_quarantined{site="good"}', values: 0+0x20}
     promql_expr_test:
-      - expr: &GlanceGeoRecordsSetAside count by (site, peer) (ALERTS{alertname="GlanceGeoRecordsSetAside",alertstate="firing"})
+      - expr: &GlanceGeoRecordsQuarantined count by (site, peer) (ALERTS{alertname="GlanceGeoRecordsQuarantined",alertstate="firing"})
         eval_time: 18m
         exp_samples: [{labels: '{site="bad"}', value: 1}]
-      - {expr: *GlanceGeoRecordsSetAside, eval_time: 14m, exp_samples: []}
+      - {expr: *GlanceGeoRecordsQuarantined, eval_time: 14m, exp_samples: []}
   - name: GlanceGeoAuditRepairs
     interval: 1m
     input_series:
-      - {series: 'glance_geo_peer_audit_healed_total{site="bad"}', values: 0+1x10}
-      - {series: 'glance_geo_peer_audit_healed_total{site="good"}', values: 7+0x10}
+      - {series: 'glance_geo_peer_audit_repaired_records_total{site="bad"}', values: 0+1x10}
+      - {series: 'glance_geo_peer_audit_repaired_records_total{site="good"}', values: 7+0x10}
     promql_expr_test:
       - expr: &GlanceGeoAuditRepairs count by (site, peer) (ALERTS{alertname="GlanceGeoAuditRepairs",alertstate="firing"})
         eval_time: 8m
@@ -253,8 +254,8 @@ tests:
   - name: GlanceGeoWorkerFailing
     interval: 1m
     input_series:
-      - {series: 'glance_geo_worker_failing{site="bad",worker="follower"}', values: 1+0x35}
-      - {series: 'glance_geo_worker_failing{site="good",worker="follower"}', values: 0+0x35}
+      - {series: 'glance_geo_worker_failing{site="bad",worker="watcher"}', values: 1+0x35}
+      - {series: 'glance_geo_worker_failing{site="good",worker="watcher"}', values: 0+0x35}
       - {series: 'glance_geo_worker_failing{site="good",worker="sync-a"}', values: 1+0x35}
     promql_expr_test:
       - expr: &GlanceGeoWorkerFailing count by (site, peer) (ALERTS{alertname="GlanceGeoWorkerFailing",alertstate="firing"})
@@ -294,9 +295,9 @@ tests:
   - name: GlanceGeoSQLCommitUnknown
     interval: 1m
     input_series:
-      - {series: 'glance_geo_sql_lost_answers_total{site="bad",outcome="unknown"}', values: 0+1x10}
-      - {series: 'glance_geo_sql_lost_answers_total{site="good",outcome="unknown"}', values: 7+0x10}
-      - {series: 'glance_geo_sql_lost_answers_total{site="good",outcome="committed"}', values: 0+1x10}
+      - {series: 'glance_geo_sql_ambiguous_commits_total{site="bad",outcome="unknown"}', values: 0+1x10}
+      - {series: 'glance_geo_sql_ambiguous_commits_total{site="good",outcome="unknown"}', values: 7+0x10}
+      - {series: 'glance_geo_sql_ambiguous_commits_total{site="good",outcome="committed"}', values: 0+1x10}
     promql_expr_test:
       - expr: &GlanceGeoSQLCommitUnknown count by (site, peer) (ALERTS{alertname="GlanceGeoSQLCommitUnknown",alertstate="firing"})
         eval_time: 8m

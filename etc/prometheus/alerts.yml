@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 # Alerts for glance_geo. Each has a runbook in doc/source/runbooks.rst.
-# critical: page somebody; warning: within a working day; info: a ticket.
+# Severities: critical pages the operator, warning needs action within a
+# working day, and info is worth a ticket.
 groups:
   - name: glance-geo
     rules:
@@ -9,7 +10,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: 'The agent at {{ $labels.instance }} can not be scraped'
+          summary: 'Prometheus cannot scrape the agent at {{ $labels.instance }}'
           runbook: runbooks.html#glancegeoagentdown
 
       - alert: GlanceGeoNodeFailing
@@ -17,7 +18,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: 'Node {{ $labels.instance }} of site {{ $labels.site }} can not do its local work'
+          summary: 'Node {{ $labels.instance }} (site {{ $labels.site }}) is failing and cannot serve some local requests'
           runbook: runbooks.html#glancegeonodefailing
 
       - alert: GlanceGeoNodeDegraded
@@ -25,36 +26,36 @@ groups:
         for: 120m
         labels: {severity: info}
         annotations:
-          summary: 'Node {{ $labels.instance }} of site {{ $labels.site }} has needed attention for two hours'
+          summary: 'Node {{ $labels.instance }} (site {{ $labels.site }}) has been degraded for two hours'
           runbook: runbooks.html#glancegeonodedegraded
 
-      - alert: GlanceGeoSiteCutOff
+      - alert: GlanceGeoSiteDisconnected
         expr: |
-          max by (site) (glance_geo_peer_reachable and glance_geo_peer_partner == 1) == 0
-          and count by (site) (count by (site, peer) (glance_geo_peer_partner == 1)) > 1
+          max by (site) (glance_geo_peer_reachable and glance_geo_peer_gossip == 1) == 0
+          and count by (site) (count by (site, peer) (glance_geo_peer_gossip == 1)) > 1
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: 'Site {{ $labels.site }} reaches none of its partners'
-          runbook: runbooks.html#glancegeositecutoff
+          summary: 'Site {{ $labels.site }} cannot reach any of its gossip peers'
+          runbook: runbooks.html#glancegeositedisconnected
 
       - alert: GlanceGeoSiteUnreachable
         expr: |
-          count by (peer) (max by (site, peer) (glance_geo_peer_reachable and glance_geo_peer_partner == 1) == 0)
+          count by (peer) (max by (site, peer) (glance_geo_peer_reachable and glance_geo_peer_gossip == 1) == 0)
           or (
-            # A site that is away may be nobody's partner any more.
+            # A site that is down may no longer be any site's gossip peer.
             count by (peer) (max by (site, peer) (glance_geo_peer_reachable) == 0)
-            unless on (peer) (glance_geo_peer_reachable and glance_geo_peer_partner == 1) == 1
-            unless on (peer) glance_geo_peer_last_sync_seconds_ago < 900
+            unless on (peer) (glance_geo_peer_reachable and glance_geo_peer_gossip == 1) == 1
+            unless on (peer) glance_geo_peer_last_sync_age_seconds < 900
           )
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: 'Site {{ $labels.peer }} does not answer {{ $value }} other sites'
+          summary: 'Site {{ $labels.peer }} is unreachable from {{ $value }} other sites'
           runbook: runbooks.html#glancegeositeunreachable
 
       - alert: GlanceGeoClockSkew
-        expr: abs(quantile by (peer) (0.5, glance_geo_peer_clock_ahead_seconds and glance_geo_peer_partner == 1)) > 60
+        expr: abs(quantile by (peer) (0.5, glance_geo_peer_clock_offset_seconds and glance_geo_peer_gossip == 1)) > 60
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -62,59 +63,59 @@ groups:
           runbook: runbooks.html#glancegeoclockskew
 
       - alert: GlanceGeoCertificateExpiring
-        expr: glance_geo_certificate_days_left <= 30
+        expr: floor((glance_geo_certificate_expiry_timestamp_seconds - time()) / 86400) <= 30
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: 'The certificate of {{ $labels.instance }} of site {{ $labels.site }} has {{ $value }} days left'
+          summary: 'The certificate of node {{ $labels.instance }} (site {{ $labels.site }}) expires in {{ $value }} days'
           runbook: runbooks.html#glancegeocertificateexpiring
 
       - alert: GlanceGeoCertificateAlmostExpired
-        expr: glance_geo_certificate_days_left <= 3
+        expr: floor((glance_geo_certificate_expiry_timestamp_seconds - time()) / 86400) <= 3
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: 'The certificate of {{ $labels.instance }} of site {{ $labels.site }} has {{ $value }} days left'
+          summary: 'The certificate of node {{ $labels.instance }} (site {{ $labels.site }}) expires in {{ $value }} days'
           runbook: runbooks.html#glancegeocertificatealmostexpired
 
       - alert: GlanceGeoImagesUnavailable
-        expr: max by (site) (glance_geo_missing_copies_without_any) > 0
+        expr: max by (site) (glance_geo_unavailable_images) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $value }} images of site {{ $labels.site }} have no good copy in reach'
+          summary: '{{ $value }} images coordinated by site {{ $labels.site }} have no reachable healthy replica'
           runbook: runbooks.html#glancegeoimagesunavailable
 
-      - alert: GlanceGeoCopiesMissing
-        expr: max by (site) (glance_geo_missing_copies_for_long) > 0
+      - alert: GlanceGeoImagesUnderReplicated
+        expr: max by (site) (glance_geo_under_replicated_overdue_images) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} images of site {{ $labels.site }} have lacked copies for an hour'
-          runbook: runbooks.html#glancegeocopiesmissing
+          summary: '{{ $value }} images coordinated by site {{ $labels.site }} have been under-replicated for over an hour'
+          runbook: runbooks.html#glancegeoimagesunderreplicated
 
       - alert: GlanceGeoPullsFailing
         expr: glance_geo_pulls_failing > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} images can not be fetched to {{ $labels.instance }} of site {{ $labels.site }}'
+          summary: 'Downloads of {{ $value }} images keep failing on node {{ $labels.instance }} (site {{ $labels.site }})'
           runbook: runbooks.html#glancegeopullsfailing
 
-      - alert: GlanceGeoStagingLate
-        expr: glance_geo_pulls_late > 0
+      - alert: GlanceGeoPrefetchLate
+        expr: glance_geo_prefetches_late > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} staged images will reach {{ $labels.instance }} of site {{ $labels.site }} too late'
-          runbook: runbooks.html#glancegeostaginglate
+          summary: '{{ $value }} prefetched images will miss their deadline on node {{ $labels.instance }} (site {{ $labels.site }})'
+          runbook: runbooks.html#glancegeoprefetchlate
 
       - alert: GlanceGeoImagesDoNotFit
         expr: glance_geo_pulls{state="does not fit"} > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} images do not fit at {{ $labels.instance }} of site {{ $labels.site }}'
+          summary: 'Node {{ $labels.instance }} (site {{ $labels.site }}) has too little free space for {{ $value }} required replicas'
           runbook: runbooks.html#glancegeoimagesdonotfit
 
       - alert: GlanceGeoStoreFull
@@ -124,7 +125,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: 'The chunk store of {{ $labels.instance }} of site {{ $labels.site }} has {{ $value | humanizePercentage }} left'
+          summary: 'The chunk store of node {{ $labels.instance }} (site {{ $labels.site }}) has {{ $value | humanizePercentage }} free space'
           runbook: runbooks.html#glancegeostorefull
 
       - alert: GlanceGeoMetadataDiskLow
@@ -132,7 +133,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: 'The metadata disk of {{ $labels.instance }} of site {{ $labels.site }} has {{ $value | humanize1024 }}B left'
+          summary: 'The metadata disk of node {{ $labels.instance }} (site {{ $labels.site }}) has {{ $value | humanize1024 }}B of free space'
           runbook: runbooks.html#glancegeometadatadisklow
 
       - alert: GlanceGeoImagesDamaged
@@ -140,7 +141,7 @@ groups:
         for: 30m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $value }} images have damaged bits at {{ $labels.instance }} of site {{ $labels.site }}'
+          summary: '{{ $value }} images have damaged data on node {{ $labels.instance }} (site {{ $labels.site }})'
           runbook: runbooks.html#glancegeoimagesdamaged
 
       - alert: GlanceGeoScrubFoundDamage
@@ -148,7 +149,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'Scrubbing found {{ $value }} damaged chunks at {{ $labels.instance }} of site {{ $labels.site }}'
+          summary: 'Scrubbing found {{ $value }} damaged chunks on node {{ $labels.instance }} (site {{ $labels.site }})'
           runbook: runbooks.html#glancegeoscrubfounddamage
 
       - alert: GlanceGeoRecordsUnreadable
@@ -156,23 +157,23 @@ groups:
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $value }} records can not be read at site {{ $labels.site }}'
+          summary: '{{ $value }} metadata records cannot be read at site {{ $labels.site }}'
           runbook: runbooks.html#glancegeorecordsunreadable
 
-      - alert: GlanceGeoRecordsSetAside
-        expr: max by (site) (glance_geo_records_set_aside) > 0
+      - alert: GlanceGeoRecordsQuarantined
+        expr: max by (site) (glance_geo_records_quarantined) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} records wait for review at site {{ $labels.site }}'
-          runbook: runbooks.html#glancegeorecordssetaside
+          summary: '{{ $value }} metadata records are in quarantine at site {{ $labels.site }}'
+          runbook: runbooks.html#glancegeorecordsquarantined
 
       - alert: GlanceGeoAuditRepairs
-        expr: sum by (site) (increase(glance_geo_peer_audit_healed_total[6h])) > 0
+        expr: sum by (site) (increase(glance_geo_peer_audit_repaired_records_total[6h])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'Audits had to repair records at site {{ $labels.site }}'
+          summary: 'Audits repaired metadata records at site {{ $labels.site }} in the last 6 hours'
           runbook: runbooks.html#glancegeoauditrepairs
 
       - alert: GlanceGeoConflicts
@@ -188,7 +189,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: 'Worker {{ $labels.worker }} fails at {{ $labels.instance }} of site {{ $labels.site }}'
+          summary: 'Background worker {{ $labels.worker }} is failing on node {{ $labels.instance }} (site {{ $labels.site }})'
           runbook: runbooks.html#glancegeoworkerfailing
 
       - alert: GlanceGeoIPFSUnreachable
@@ -196,7 +197,7 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: 'The IPFS node of {{ $labels.instance }} of site {{ $labels.site }} does not answer'
+          summary: 'The IPFS daemon of node {{ $labels.instance }} (site {{ $labels.site }}) does not respond'
           runbook: runbooks.html#glancegeoipfsunreachable
 
       - alert: GlanceGeoSQLFailures
@@ -204,7 +205,7 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: 'Calls to the database keep failing at site {{ $labels.site }}'
+          summary: 'SQL database calls keep failing at site {{ $labels.site }}'
           runbook: runbooks.html#glancegeosqlfailures
 
       - alert: GlanceGeoSQLRetries
@@ -212,13 +213,13 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: 'Site {{ $labels.site }} repeats {{ $value | humanize }} transactions a second'
+          summary: 'Site {{ $labels.site }} retries {{ $value | humanize }} SQL transactions per second'
           runbook: runbooks.html#glancegeosqlretries
 
       - alert: GlanceGeoSQLCommitUnknown
-        expr: sum by (site) (increase(glance_geo_sql_lost_answers_total{outcome="unknown"}[1h])) > 0
+        expr: sum by (site) (increase(glance_geo_sql_ambiguous_commits_total{outcome="unknown"}[1h])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'The outcome of a commit at site {{ $labels.site }} is unknown'
+          summary: 'The outcome of an SQL commit at site {{ $labels.site }} is unknown'
           runbook: runbooks.html#glancegeosqlcommitunknown

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-# What to add to a Prometheus's configuration. The alerts and the dashboard
-# expect this job name.
+# Add these settings to your Prometheus configuration. The alerts and the
+# dashboard expect this job name.
 rule_files:
   - alerts.yml
 
@@ -8,5 +8,6 @@ scrape_configs:
   - job_name: glance-geo
     scrape_interval: 30s
     static_configs:
-      # The metrics_listen of every node. Add no label "site": agents do.
+      # List the metrics_listen address of every node. Do not add a "site"
+      # label, because the agents set it.
       - targets: ['127.0.0.1:9495']

@@ -7,7 +7,7 @@ features:
     several nodes has a line for each.
   - |
     New metrics: ``glance_geo_read_chunks_total``, ``glance_geo_read_waits_total``,
-    ``glance_geo_read_waited_seconds_total`` and ``glance_geo_reads_waiting`` tell what
+    ``glance_geo_read_wait_seconds_total`` and ``glance_geo_reads_waiting`` tell what
     readers found at a node and how long they waited for the rest;
     ``glance_geo_transfer_failures_total`` what sites did not give.
 fixes:

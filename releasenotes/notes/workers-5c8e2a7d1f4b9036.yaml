@@ -3,7 +3,7 @@ features:
   - |
     ``glance-geo status`` lists what the agent does again and again (``workers``):
     when each last did so, how long that took, and what fails. The metrics are
-    ``glance_geo_worker_last_run_seconds`` and ``glance_geo_worker_failing``.
+    ``glance_geo_worker_last_run_age_seconds`` and ``glance_geo_worker_failing``.
 fixes:
   - |
     What fails in the agent is said as what it is where glance-api asked for it, not

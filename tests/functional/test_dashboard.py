@@ -28,12 +28,12 @@ _NOT_HERE = (
     'ipfs_',
     'nodes',
     'transfer_rate',
-    'transfer_wait',
-    'server_refused',
+    'transfer_throttled',
+    'server_rejections',
     'scrub_',
     'tombstones_blocked',
     'peer_estimated',
-    'peer_bytes_per_s',
+    'peer_throughput',
 )
 
 pytestmark = [

@@ -238,6 +238,7 @@ def test_p9_both_ends_say_whose_certificate_has_ended(pair, caplog):
     ):
         asks.hint()
     assert asks.certificate_days_left < 0
+    assert asks.certificate_expiry_timestamp < time.time()
     wait(
         lambda: any(
             'says that the certificate of this node has ended' in why

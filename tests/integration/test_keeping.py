@@ -162,5 +162,5 @@ def test_p9_what_lacks_copies_is_told_everywhere(start, monkeypatch):
         for metric in StatusCollector(lambda: status).collect()
         for sample in metric.samples
     }
-    assert told['glance_geo_missing_copies_for_long'] == 1
-    assert told['glance_geo_missing_copies_without_any'] == 0
+    assert told['glance_geo_under_replicated_overdue_images'] == 1
+    assert told['glance_geo_unavailable_images'] == 0

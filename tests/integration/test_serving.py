@@ -207,7 +207,7 @@ def test_a_second_agent_is_refused(local):
 
 STATUS = {
     'site': 'paris',
-    'certificate': {'days_left': 12},
+    'certificate': {'expiry_timestamp': 1_900_000_000},
     'peers': [],
     'ipfs': {},
     'evicted': {'replicas': 0, 'bytes': 0},
@@ -233,8 +233,8 @@ def test_p9_metrics_are_served_beside_silent_connections():
         f'http://127.0.0.1:{serving.address[1]}/metrics', trust_env=False
     ).text
     assert (
-        'glance_geo_server_refused_total{server="peers",site="paris",'
-        'who="nantes",why="too slow"} 7.0'
+        'glance_geo_server_rejections_total{client="nantes",'
+        'reason="too slow",server="peers",site="paris"} 7.0'
     ) in text
     assert serving.state()['connections'] < 50
     for each in silent:

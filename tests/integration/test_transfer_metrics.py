@@ -43,12 +43,12 @@ def test_p9_metrics_tell_what_readers_found_and_waited_for(sites, tmp_path):
     site = ('site', 'rennes')
     found = metrics(rennes)
     assert found['glance_geo_reads_waiting', site] == 0
-    purpose = ('purpose', 'read')
+    purpose = ('priority', 'read')
     assert found['glance_geo_read_waits_total', purpose, site] > 0
-    assert found['glance_geo_read_waited_seconds_total', purpose, site] > 0
-    for where, count in (('here', 7), ('missing', 3)):
+    assert found['glance_geo_read_wait_seconds_total', purpose, site] > 0
+    for where, count in (('local', 7), ('missing', 3)):
         name = 'glance_geo_read_chunks_total'
-        assert found[name, ('found', where), site] == count
+        assert found[name, ('result', where), site] == count
 
 
 def test_p9_the_first_transfer_over_a_link_is_an_increase(sites):
@@ -77,6 +77,6 @@ def test_p9_metrics_count_what_a_site_did_not_give(sites):
         provider.chunks(IMAGE, bytes(32), [manifest]) as frames,
     ):
         list(frames)
-    labels = ('peer', 'paris'), ('site', 'rennes'), ('why', 'refused')
+    labels = ('peer', 'paris'), ('reason', 'refused'), ('site', 'rennes')
     name = 'glance_geo_transfer_failures_total'
     assert (before[name, *labels], metrics(rennes)[name, *labels]) == (0, 1)

@@ -79,7 +79,7 @@ def test_p9_a_node_that_is_down_is_told_and_measured():
     assert samples['glance_geo_ipfs_reachable', 'swarm'] == 0
     assert samples['glance_geo_ipfs_reachable', 'geo'] == 1
     assert samples['glance_geo_ipfs_repository_bytes', 'geo'] == 5
-    assert samples['glance_geo_ipfs_failing', None] == 0
+    assert samples['glance_geo_ipfs_pending_images', None] == 0
 
 
 def test_a_node_without_a_chunk_store_says_so():

@@ -112,6 +112,7 @@ class Credentials:
         return {
             'days_left': own.days_left(time.time_ns() // 1000),
             'expires_at': certificates.date(own.ends),
+            'expiry_timestamp': own.ends // certificates.SECOND_US,
             'signed_by': own.authority,
             'trusted_cas': self._state.trusted,
         }

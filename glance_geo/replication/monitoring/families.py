@@ -11,363 +11,410 @@ ALL = (
     Family(
         'health{state}',
         read.health,
-        '1 for the state that /healthz answers: ready, degraded or failing',
+        '1 for the current health state (ready, degraded or failing), 0 for '
+        'the others.',
     ),
     Family(
         'build_info{node,release}',
         read.build,
-        '1, with the release that this agent runs',
+        'Always 1. The labels give the node name and the glance_geo release.',
     ),
     Family(
         'uptime_seconds',
         at('uptime_seconds'),
-        'seconds since the agent started',
+        'Seconds since the agent started.',
     ),
     Family(
         'nodes{state}',
         read.nodes,
-        'nodes of this site, if it has several, by state',
+        'Number of nodes at this site, by state. Reported only by sites '
+        'with several nodes.',
     ),
     Family(
-        'certificate_days_left',
-        at('certificate.days_left'),
-        'days until the certificate of this node expires',
+        'certificate_expiry_timestamp_seconds',
+        at('certificate.expiry_timestamp'),
+        'Unix time at which the certificate of this node expires.',
     ),
     Family(
-        'worker_last_run_seconds{worker}',
+        'worker_last_run_age_seconds{worker}',
         read.worker_ages,
-        'seconds since a worker last finished a run',
+        'Seconds since the background worker last finished a run.',
     ),
     Family(
         'worker_failing{worker}',
         read.worker_failures,
-        '1 while some of its work fails',
+        '1 if a task of the background worker is failing, otherwise 0.',
     ),
     Family(
         'server_connections{server}',
         at('servers.*.connections'),
-        'open connections',
+        "Number of open connections to each of the agent's servers.",
     ),
     Family(
-        'server_waiting{server,lane}',
+        'server_queued_requests{server,pool}',
         at('servers.*.thread_pools.*.waiting'),
-        'requests that wait for a thread',
+        'Number of requests that are waiting for a thread in the thread pool.',
     ),
     Family(
-        'server_refused_total{server,who,why}',
+        'server_rejections_total{server,client,reason}',
         read.refused,
-        'connections and requests that were refused or cut off',
+        'Connections and requests that the server rejected or aborted.',
     ),
     # -- other sites --------------------------------------------------------
     Family(
-        'peer_partner{peer}',
+        'peer_gossip{peer}',
         read.of_peers('gossip_peer'),
-        '1 if this node syncs with the site regularly',
+        '1 if the peer site is a gossip peer, with which this node syncs '
+        'regularly, otherwise 0.',
     ),
     Family(
         'peer_reachable{peer}',
         read.of_peers('reachable'),
-        '1 if the last exchange succeeded',
+        '1 if the last request to the peer site succeeded, otherwise 0.',
     ),
     Family(
-        'peer_rtt_ms{peer}',
-        read.of_peers('rtt_ms'),
-        'measured round-trip time, in milliseconds',
+        'peer_rtt_seconds{peer}',
+        read.ms_to_seconds(read.of_peers('rtt_ms')),
+        'Measured round-trip time to the peer site.',
     ),
     Family(
-        'peer_estimated_rtt_ms{peer}',
-        read.of_peers('estimated_rtt_ms'),
-        'round-trip time by the network coordinates of both sites',
+        'peer_estimated_rtt_seconds{peer}',
+        read.ms_to_seconds(read.of_peers('estimated_rtt_ms')),
+        'Round-trip time to the peer site, estimated from network '
+        'coordinates.',
     ),
     Family(
-        'peer_bytes_per_s{peer}',
+        'peer_throughput_bytes_per_second{peer}',
         read.of_peers('bytes_per_s'),
-        'bytes a second that came in its latest transfers',
+        'Throughput of the most recent downloads from the peer site.',
     ),
     Family(
-        'peer_last_sync_seconds_ago{peer}',
+        'peer_last_sync_age_seconds{peer}',
         read.of_peers('last_sync_seconds_ago'),
-        'age of the last exchange of records',
+        'Seconds since the last metadata sync with the peer site.',
     ),
     Family(
-        'peer_clock_ahead_seconds{peer}',
+        'peer_clock_offset_seconds{peer}',
         read.of_peers('clock_ahead_seconds'),
-        'how far its clock is ahead; negative: behind',
+        'Clock of the peer site minus the local clock. Positive if the peer '
+        'is ahead.',
     ),
     Family(
-        'peer_certificate_days_left{peer}',
-        read.of_peers('certificate_days_left'),
-        'days until its certificate expires',
+        'peer_certificate_expiry_timestamp_seconds{peer}',
+        read.of_peers('certificate_expiry_timestamp'),
+        "Unix time at which the peer's certificate expires. 0 if it expired "
+        'at an unknown time.',
     ),
     Family(
         'peer_records_received_total{peer}',
         read.of_peers('records_received'),
-        'records from the site that changed something here',
+        'Records received from the peer site that changed the local metadata.',
     ),
     Family(
-        'peer_bytes_received_total{peer}',
+        'peer_received_bytes_total{peer}',
         read.of_peers('bytes_received'),
-        'bytes that came from the site, metadata included',
+        'Bytes of image data and metadata received from the peer site.',
     ),
     Family(
         'peer_audits_total{peer}',
         read.of_peers('audits'),
-        'audits of the metadata with the site',
+        'Audits (anti-entropy comparisons of the metadata) run with the '
+        'peer site.',
     ),
     Family(
-        'peer_audit_healed_total{peer}',
+        'peer_audit_repaired_records_total{peer}',
         read.of_peers('audit_repaired'),
-        'records that audits repaired',
+        'Records repaired by audits with the peer site.',
     ),
     # -- metadata -----------------------------------------------------------
     Family(
         'conflicts',
         at('conflicts'),
-        'images and namespaces with unresolved conflicts',
+        'Number of images and metadata namespaces with unresolved conflicts.',
     ),
     Family(
         'records_unreadable',
         at('unreadable'),
-        'records that can not be read, up to 100',
+        'Number of metadata records that cannot be read, capped at 100.',
     ),
     Family(
-        'records_set_aside',
+        'records_quarantined',
         at('quarantined'),
-        'records that wait for review, up to 100',
+        'Number of metadata records in quarantine, capped at 100.',
     ),
     Family(
         'metadata_free_bytes',
         at('metadata_free_bytes'),
-        'free space on the disk of the metadata (SQLite only)',
+        'Free space on the disk that holds the metadata (SQLite only).',
     ),
     Family(
         'tombstones_waiting',
         at('tombstones.waiting'),
-        'deleted records that some site has not passed',
+        'Number of tombstones that are old enough to collect but still wait '
+        'for a site.',
     ),
     Family(
         'tombstones_blocked{blocked_by}',
         at('tombstones.blocked_by.*'),
-        'deleted records that wait for a site',
+        'Number of tombstones whose garbage collection waits for the site '
+        'in the label.',
     ),
     Family(
-        'tombstones_forgotten_total',
+        'tombstones_collected_total',
         at('tombstones.collected'),
-        'deleted records that every site had passed',
+        'Tombstones removed by garbage collection.',
     ),
     Family(
         'sql_retries_total',
         at('sql.retry'),
-        'transactions repeated after a conflict or a lost connection',
+        'SQL transactions retried after a conflict or a lost connection.',
     ),
     Family(
         'sql_failures_total',
         at('sql.failure'),
-        'calls to the database that were given up',
+        'SQL database calls that failed and were not retried further.',
     ),
     Family(
-        'sql_lost_answers_total{outcome}',
+        'sql_ambiguous_commits_total{outcome}',
         read.lost_answers,
-        'commits without an answer: committed, aborted or unknown',
+        'Commits whose response was lost, by outcome: committed, aborted or '
+        'unknown.',
     ),
-    # -- copies and transfers -----------------------------------------------
+    # -- replicas and transfers ---------------------------------------------
     Family(
-        'missing_copies_images',
+        'under_replicated_images',
         at('under_replicated.images'),
-        'images that this site decides about and that lack copies',
+        'Number of images coordinated by this site that have too few '
+        'healthy replicas.',
     ),
     Family(
-        'missing_copies_for_long',
+        'under_replicated_overdue_images',
         at('under_replicated.overdue'),
-        'images that have lacked copies for an hour',
+        'Number of images that have been under-replicated for an hour or '
+        'more.',
     ),
     Family(
-        'missing_copies_without_any',
+        'unavailable_images',
         at('under_replicated.unavailable'),
-        'images that lack copies for an hour and have none in reach',
+        'Number of images under-replicated for an hour or more that have no '
+        'reachable replica.',
     ),
     Family(
         'pulls{state}',
         at('pulls.*'),
-        'images wanted here: pulling, waiting, failed or does not fit',
+        'Number of replicas to download, by state: pulling, waiting, failed '
+        'or does not fit.',
     ),
     Family(
         'pulls_failing',
         at('pulls_failing'),
-        'images whose pull has failed for 15 minutes',
+        'Number of images whose download has been failing for 15 minutes or '
+        'more.',
     ),
     Family(
-        'pulls_late',
+        'prefetches_late',
         at('prefetches_late'),
-        'staged images that will miss their deadline',
+        'Number of prefetched images that are expected to miss their '
+        'deadline.',
     ),
     Family(
-        'transfer_bytes_total{way,peer,purpose}',
+        'transfer_bytes_total{direction,peer,priority}',
         read.from_zero(
             read.each_way('bytes.*.*'),
             read.WAYS,
             None,
             [each.label for each in Purpose],
         ),
-        'bytes of images that were fetched from a site, or given to it',
+        'Bytes of image data received from or sent to the peer site.',
     ),
     Family(
-        'transfer_rate_bytes{peer}',
+        'transfer_rate_limit_bytes_per_second{peer}',
         at('transfers.received.rate_limits.*'),
-        'budget in bytes a second, each way; without a peer: of all links',
+        'Current bandwidth limit in each direction. An empty peer label '
+        'means all links together.',
     ),
     Family(
-        'transfer_waiting{way,purpose}',
+        'transfer_throttled_requests{direction,priority}',
         read.each_way('waiting.*'),
-        'requests that wait for the budget',
+        'Number of requests that are waiting because of a bandwidth limit.',
     ),
     Family(
-        'transfer_waited_seconds_total{way,purpose}',
+        'transfer_throttled_seconds_total{direction,priority}',
         read.each_way('waited_seconds.*'),
-        'time that requests waited for the budget',
+        'Time that requests spent waiting because of a bandwidth limit.',
     ),
     Family(
-        'transfer_failures_total{peer,why}',
+        'transfer_failures_total{peer,reason}',
         read.from_zero(
             at('transfers.received.failures.*.*'), None, [*FAILURES.values()]
         ),
-        'requests for chunks that failed: unreachable, refused or wrong',
+        'Failed chunk requests to the peer site, by reason: unreachable, '
+        'refused or invalid.',
     ),
     Family(
         'transfers_paused',
         at('transfers.paused'),
-        'sites and images whose transfers are paused',
+        'Number of sites and images whose transfers are paused.',
     ),
     Family(
-        'chunks_sent_total', at('chunks_sent'), 'chunks sent to other nodes'
+        'chunks_sent_total', at('chunks_sent'), 'Chunks sent to other nodes.'
     ),
     Family(
         'chunks_received_total',
         at('chunks_received'),
-        'chunks received from other nodes',
+        'Chunks received from other nodes.',
     ),
     Family(
-        'chunks_passed_total',
+        'chunks_passed_through_total',
         at('chunks_passed_through'),
-        'chunks served to readers that could not be kept',
+        'Chunks passed through to a reader because this node could not '
+        'store them.',
     ),
     Family(
         'reads_waiting',
         at('reads.waiting'),
-        'reads that wait for chunks from elsewhere',
+        'Number of image reads that are waiting for chunks from other nodes.',
     ),
     Family(
-        'read_waits_total{purpose}',
+        'read_waits_total{priority}',
         at('reads.waits.*'),
-        'how often reads waited for chunks from elsewhere',
+        'Times that an image read had to wait for chunks from other nodes.',
     ),
     Family(
-        'read_waited_seconds_total{purpose}',
+        'read_wait_seconds_total{priority}',
         at('reads.waited_seconds.*'),
-        'time that reads waited for chunks',
+        'Time that image reads spent waiting for chunks from other nodes.',
     ),
     Family(
-        'read_chunks_total{found}',
+        'read_chunks_total{result}',
         read.read_chunks,
-        'chunks that were read: here or missing',
+        'Chunks requested by image reads, by result: local (already stored) '
+        'or missing.',
     ),
     # -- stores -------------------------------------------------------------
     Family(
         'store_used_bytes',
         at('store.used_bytes'),
-        'what the packs take on the disk',
+        'Disk space used by the pack files of the chunk store.',
     ),
     Family(
         'store_limit_bytes',
         at('store.limit_bytes'),
-        'what the packs may take; 0: no limit',
+        'Size limit of the chunk store, or 0 if it has no limit.',
     ),
     Family(
         'store_free_bytes',
         at('store.free_bytes'),
-        'what uploads may still take, by the limit or the disk',
+        'Space available for uploads, given the size limit and the free '
+        'disk space.',
     ),
     Family(
         'store_reserve_bytes',
         at('store.reserve_bytes'),
-        'free space that copies from other sites leave to uploads',
+        'Space reserved for uploads, which replicas from other sites cannot '
+        'use.',
     ),
-    Family('store_images', at('store.images'), 'images that have bits here'),
     Family(
-        'store_logical_bytes', at('store.logical_bytes'), 'sizes of the images'
+        'store_images',
+        at('store.images'),
+        'Number of images that have data in the chunk store.',
+    ),
+    Family(
+        'store_logical_bytes',
+        at('store.logical_bytes'),
+        'Total size of the stored images before deduplication and '
+        'compression.',
     ),
     Family(
         'store_unique_bytes',
         at('store.unique_bytes'),
-        'bytes of the images without zeros and duplicates',
+        'Total size of the stored images after zeros and duplicate chunks '
+        'are removed.',
     ),
     Family(
         'store_stored_bytes',
         at('store.stored_bytes'),
-        'unique bytes, compressed',
+        'Total size of the stored images after deduplication and compression.',
     ),
     Family(
         'store_evictable_bytes',
         at('store.evictable_bytes'),
-        'stored bytes that eviction could free',
+        'Space that evicting cached replicas could free.',
     ),
-    Family('store_chunks', at('store.chunks'), 'chunks that are stored'),
     Family(
-        'store_damaged_images', at('store.damaged'), 'images with damaged bits'
+        'store_chunks',
+        at('store.chunks'),
+        'Number of chunks in the chunk store.',
+    ),
+    Family(
+        'store_damaged_images',
+        at('store.damaged'),
+        'Number of images with damaged data in the chunk store.',
     ),
     Family(
         'scrub_read_bytes',
         at('store.scrub.read_bytes'),
-        'bytes read in this round of scrubbing',
+        'Bytes verified so far in the current scrub pass.',
     ),
     Family(
         'scrub_damaged_chunks',
         at('store.scrub.damaged_chunks'),
-        'damaged chunks found in this round',
+        'Number of damaged chunks found in the current scrub pass.',
     ),
-    Family('evicted_copies_total', at('evicted.replicas'), 'evicted copies'),
+    Family(
+        'evicted_replicas_total',
+        at('evicted.replicas'),
+        'Replicas evicted from the chunk store.',
+    ),
     Family(
         'evicted_bytes_total',
         at('evicted.bytes'),
-        'stored bytes of evicted copies',
+        'Stored bytes of the replicas that were evicted from the chunk store.',
     ),
     Family(
         'images_not_freed',
         at('not_freed'),
-        'deleted images that other stores of this site failed to free',
+        'Number of deleted images whose data could not be removed from a '
+        'site-local store.',
     ),
     Family(
         'images_not_materialized',
         at('not_materialized'),
-        'images that could not be copied into other stores of this site',
+        'Number of images that could not be copied into a site-local store.',
     ),
     Family(
         'ipfs_reachable{store}',
         at('ipfs.nodes.*.reachable'),
-        '1 if the IPFS node answered last',
+        '1 if the IPFS node responded to the last probe, otherwise 0.',
     ),
     Family(
         'ipfs_repository_bytes{store}',
         at('ipfs.nodes.*.repository_bytes'),
-        'size of the IPFS repository',
+        'Size of the IPFS repository.',
     ),
     Family(
-        'ipfs_repository_limit{store}',
+        'ipfs_repository_limit_bytes{store}',
         at('ipfs.nodes.*.repository_limit'),
-        'bytes that the IPFS repository may take',
+        'Size limit of the IPFS repository.',
     ),
     Family(
-        'ipfs_peers{store}', at('ipfs.nodes.*.peers'), 'peers of the IPFS node'
+        'ipfs_peers{store}',
+        at('ipfs.nodes.*.peers'),
+        'Number of peers connected to the IPFS node.',
     ),
-    Family('ipfs_pins', at('ipfs.pins.pinned'), 'files pinned for images'),
     Family(
-        'ipfs_published',
+        'ipfs_pins',
+        at('ipfs.pins.pinned'),
+        'Number of image files pinned in IPFS.',
+    ),
+    Family(
+        'ipfs_published_images',
         at('ipfs.published'),
-        'images of the geo store that are offered in IPFS',
+        'Number of images in the geo store that are published to IPFS.',
     ),
     Family(
-        'ipfs_failing',
+        'ipfs_pending_images',
         read.ipfs_failing,
-        'images that are not pinned or offered yet',
+        'Number of images that are not yet pinned in IPFS or published to it.',
     ),
 )

@@ -86,6 +86,15 @@ def of_peers(name: str) -> Reader:
     )
 
 
+def ms_to_seconds(read: Reader) -> Reader:
+    """Wrap a reader so that it converts milliseconds to seconds."""
+    return lambda status: (
+        (labels, milliseconds / 1000)
+        for labels, milliseconds in read(status)
+        if milliseconds is not None
+    )
+
+
 def from_zero(read: Reader, *labels: Sequence[str] | None) -> Reader:
     """Return a reader of counters, which are there for each partner before
     anything was counted: Prometheus takes the first value of a series for

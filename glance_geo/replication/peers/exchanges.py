@@ -126,6 +126,17 @@ class Exchanges:
         return self.certificate.days_left(time.time_ns() // 1000)
 
     @property
+    def certificate_expiry_timestamp(self) -> int | None:
+        """Unix time in seconds at which the node's certificate expires.
+
+        The value is 0 if the handshake rejected the certificate as expired,
+        and None if the node has not presented a certificate yet.
+        """
+        if self.certificate is None:
+            return 0 if self.has_ended else None
+        return self.certificate.ends // 1_000_000
+
+    @property
     def is_silent(self) -> bool:
         """Whether the node did not answer when it was asked just now."""
         return (

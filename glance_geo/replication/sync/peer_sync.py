@@ -338,6 +338,7 @@ class PeerSync:
                 else round(time.monotonic() - self._pulled, 1)
             ),
             'certificate_days_left': peer.certificate_days_left,
+            'certificate_expiry_timestamp': peer.certificate_expiry_timestamp,
             'records_received': self.records_received,
             'bytes_received': peer.bytes_received,
             'retired': self.retired,
