@@ -8,14 +8,14 @@ import glance_store
 from glance_store import exceptions
 from oslo_config import cfg
 
-from glance_geo.assembly import metadata, own_stores, stores
+from glance_geo.assembly import metadata, site_local_stores, stores
 from glance_geo.conf import location_keys, placement_options, store_options
 from glance_geo.core import errors
-from glance_geo.db.calls.placing import ImagePlacement, Placing
-from glance_geo.operations.adoption.copying import Copier
-from glance_geo.operations.adoption.deleting import Deleter
-from glance_geo.operations.adoption.old_copies import NotAdopted, State
-from glance_geo.operations.adoption.verified import GeoStore
+from glance_geo.db.calls.placement import ImagePlacement, Placing
+from glance_geo.operations.adoption.cleanup import Deleter
+from glance_geo.operations.adoption.copier import Copier
+from glance_geo.operations.adoption.source_store import NotAdopted, State
+from glance_geo.operations.adoption.verification import GeoStore
 
 
 class GlanceStore:
@@ -26,7 +26,7 @@ class GlanceStore:
     """
 
     def __init__(self, conf: cfg.ConfigOpts, name: str):
-        names = own_stores.names(conf)
+        names = site_local_stores.names(conf)
         if name not in names:
             raise errors.ConfigurationInvalid(
                 f'--from {name}: enabled_backends has '
@@ -106,5 +106,5 @@ def opened(conf: cfg.ConfigOpts, old: str) -> Iterator[tuple[Copier, Deleter]]:
             Copier(
                 records, source, geo, signing, ImagePlacement(records, placing)
             ),
-            Deleter(records, source, geo, own_stores.usual(conf)),
+            Deleter(records, source, geo, site_local_stores.usual(conf)),
         )

@@ -22,7 +22,7 @@ from glance_geo.conf import (
     store_options,
     transfer_options,
 )
-from glance_geo.conf.glance_folders import glance_folders
+from glance_geo.conf.glance_directories import glance_folders
 from glance_geo.core import errors
 from glance_geo.core.topology import Address, NodeName
 
@@ -31,11 +31,11 @@ if TYPE_CHECKING:
 
     from glance_geo.core.interfaces.nodes import SiteNodes
     from glance_geo.replication.agent import Agent
-    from glance_geo.replication.holding.chunks import HoldingRules
-    from glance_geo.replication.keys.certificates import Certificate
-    from glance_geo.replication.keys.credentials import Credentials
-    from glance_geo.replication.peers.client import PeerClient
-    from glance_geo.replication.peers.limits import Limits
+    from glance_geo.replication.pki.certificates import Certificate
+    from glance_geo.replication.pki.credentials import Credentials
+    from glance_geo.replication.replicas.chunk_backend import HoldingRules
+    from glance_geo.replication.rpc.limits import Limits
+    from glance_geo.replication.rpc.peer_client import PeerClient
 
 
 def credentials(conf: cfg.ConfigOpts) -> Credentials:
@@ -44,7 +44,7 @@ def credentials(conf: cfg.ConfigOpts) -> Credentials:
 
     :raises ConfigurationInvalid: a file is missing, or they do not fit
     """
-    from glance_geo.replication.keys.credentials import Credentials
+    from glance_geo.replication.pki.credentials import Credentials
 
     registration.register(conf)
     options.check_site(conf)
@@ -57,7 +57,7 @@ def credentials(conf: cfg.ConfigOpts) -> Credentials:
 def admission_check(conf: cfg.ConfigOpts) -> Callable[[Certificate], None]:
     """Return what raises PeerRefused, or SiteRetired, for the certificate of a
     site that is not let in here."""
-    from glance_geo.replication.sync.admission import Admission
+    from glance_geo.replication.cluster.admission import Admission
 
     return Admission(
         records(conf),
@@ -93,7 +93,7 @@ def peer(
     for named, host, port in agent_options.peers(conf):
         if named == site:
             return _client(conf, shows, site, Address(host, port))
-    from glance_geo.replication.sync import admission
+    from glance_geo.replication.cluster import admission
 
     record = records(conf).get('site', site)
     said = None if record is None else admission.address_of(record)
@@ -111,7 +111,7 @@ def certificate(conf: cfg.ConfigOpts, site: str) -> Certificate:
 
     :raises Unreachable: one can't be asked
     """
-    from glance_geo.replication.sync import membership
+    from glance_geo.replication.cluster import membership
 
     shows = credentials(conf)
     nodes = membership.nodes_of(records(conf).get('site', site), site)
@@ -137,8 +137,8 @@ def _client(
     conf: cfg.ConfigOpts, shows: Credentials, site: str, address: Address
 ) -> PeerClient:
     """Return a client of a site's agent that is at an address."""
-    from glance_geo.replication.peers.client import PeerClient
-    from glance_geo.replication.sync import admission
+    from glance_geo.replication.cluster import admission
+    from glance_geo.replication.rpc.peer_client import PeerClient
 
     return PeerClient(
         site,
@@ -153,8 +153,8 @@ def _client(
 
 def limits(conf: cfg.ConfigOpts) -> Limits:
     """Return the limits on what others may take of this node's agent."""
-    from glance_geo.replication.peers.limits import Limits
-    from glance_geo.replication.peers.patience import Pace
+    from glance_geo.replication.rpc.deadlines import Pace
+    from glance_geo.replication.rpc.limits import Limits
 
     group = conf[options.GROUP]
     return Limits(
@@ -177,9 +177,9 @@ def assemble(conf: cfg.ConfigOpts, shows: Credentials) -> Agent:
     :param shows: what it shows others
     :raises ConfigurationInvalid, StoreUnusable: naming what is wrong
     """
-    from glance_geo.assembly import ipfs, own_stores
+    from glance_geo.assembly import ipfs, site_local_stores
     from glance_geo.replication.agent import Agent
-    from glance_geo.replication.sync.peers import Intervals
+    from glance_geo.replication.sync.gossip import Intervals
 
     registration.register(conf)
     options.check_site(conf)
@@ -203,7 +203,7 @@ def assemble(conf: cfg.ConfigOpts, shows: Credentials) -> Agent:
         ),
         _holding_rules(conf),
         ipfs.assemble(conf, records(conf), chunks),
-        own_stores.freeing(conf),
+        site_local_stores.freeing(conf),
         location_keys.of(conf).standing,
         lambda: agent_options.advertised(conf, shows.addresses),
         functools.partial(_client, conf, shows),
@@ -216,9 +216,9 @@ def assemble(conf: cfg.ConfigOpts, shows: Credentials) -> Agent:
     made.exchange.absent.patience = group.site_dead_after_hours * 3600
     made.storage.passer.patience = group.read_stall_timeout
     materializer = made.storage.materializer
-    materializer.stores = own_stores.names(conf)
-    materializer.usual = own_stores.usual(conf)
-    materializer.copy = own_stores.copying(conf)
+    materializer.stores = site_local_stores.names(conf)
+    materializer.usual = site_local_stores.usual(conf)
+    materializer.copy = site_local_stores.copying(conf)
     return made
 
 
@@ -239,17 +239,19 @@ def reload(conf: cfg.ConfigOpts, made: Agent) -> None:
 def _nodes(conf: cfg.ConfigOpts) -> SiteNodes | None:
     """Return the nodes of this node's site, which share its records; None,
     where no other node can reach them."""
-    from glance_geo.core.interfaces.engine import Trait
-    from glance_geo.db.records import roster
+    from glance_geo.core.interfaces.backend import Trait
+    from glance_geo.db.records import node_registry
 
     log = records(conf)
     if Trait.SHARED not in log.engine.traits:
         return None
-    return roster.Roster(
+    return node_registry.Roster(
         log.notes,
         NodeName(options.node_name(conf)),
         f'{_host()} {conf[options.GROUP].agent_socket}',
-        roster.ACROSS_SITES if log.replicates else roster.AT_SITE,
+        node_registry.ACROSS_SITES
+        if log.replicates
+        else node_registry.AT_SITE,
     )
 
 
@@ -265,7 +267,7 @@ def _host() -> str:
 
 
 def _holding_rules(conf: cfg.ConfigOpts) -> HoldingRules:
-    from glance_geo.replication.holding.chunks import HoldingRules
+    from glance_geo.replication.replicas.chunk_backend import HoldingRules
 
     group, name = conf[options.GROUP], store_options.geo_store(conf)
     if name is None:

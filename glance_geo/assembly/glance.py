@@ -29,10 +29,10 @@ from glance_geo.conf import (
     limit_options,
     location_keys,
     options,
+    parsing,
     placement_options,
-    reading,
     registration,
-    starting,
+    startup,
     store_options,
 )
 from glance_geo.core import errors
@@ -103,14 +103,14 @@ class ProcessDataAPI:
 
     def _runs_with(self, conf: cfg.ConfigOpts) -> None:
         """Note, and say, which configuration this process serves."""
-        self._values = reading.values(conf)
-        self._files = reading.sources(conf)
+        self._values = parsing.values(conf)
+        self._files = parsing.sources(conf)
         group = conf[options.GROUP]
         LOG.info(
             'Site %s runs with the configuration of %s; its metadata is in %s',
             group.site_name,
             self._files,
-            reading.without_secrets(
+            parsing.without_secrets(
                 conf.database.connection
                 if group.metadata_backend == options.SQL
                 else group.metadata_backend
@@ -124,14 +124,14 @@ class ProcessDataAPI:
 
         One with other values is named in the log, once for the same files.
         """
-        files = reading.sources(conf)
+        files = parsing.sources(conf)
         with self._lock:
             if files in self._others:
                 return
-            self._others[files] = reading.values(conf)
+            self._others[files] = parsing.values(conf)
             if self._values is not None:
                 self._compare(files, self._others[files])
-            elif reading.is_parsed(cfg.CONF) and (
+            elif parsing.is_parsed(cfg.CONF) and (
                 options.GROUP not in cfg.CONF.config_source
             ):
                 LOG.warning(
@@ -180,7 +180,7 @@ def _open_records(conf: cfg.ConfigOpts) -> RecordStore:
 def _data_api_over(records: RecordStore, conf: cfg.ConfigOpts) -> DataAPI:
     from glance_geo.assembly.local import local_agent
     from glance_geo.db.api import DataAPI
-    from glance_geo.db.calls.placing import Placing
+    from glance_geo.db.calls.placement import Placing
 
     return DataAPI(
         records,
@@ -230,7 +230,7 @@ def configuration_read(conf: cfg.ConfigOpts) -> None:
         # Programs that use Glance's SQL without the data API, such as
         # glance-manage, must find the connection set up too.
         sql.configure(conf)
-    if not starting.is_ours(conf):
+    if not startup.is_ours(conf):
         replace_get_api()
 
 
@@ -251,7 +251,7 @@ def replace_get_api_if_loaded() -> None:
     first, ours too: from then on, asking for the data API checks that nobody
     meant us.
     """
-    if 'glance' in sys.modules and not starting.is_ours(cfg.CONF):
+    if 'glance' in sys.modules and not startup.is_ours(cfg.CONF):
         replace_get_api()
 
 
@@ -270,14 +270,14 @@ def _following(stock: Any) -> Any:
 def _open_or_exit(conf: cfg.ConfigOpts) -> None:
     """Open the data API; where it can't be, Glance must not go on."""
     try:
-        if not reading.names_our_driver(conf):
+        if not parsing.names_our_driver(conf):
             raise errors.ConfigurationInvalid(
                 '[DEFAULT] config_source names glance_geo, but [glance_geo] '
                 'driver is not glance_geo'
             )
         opened = PROCESS.open(conf)
     except errors.GeoError as error:
-        starting.end(conf, error)
+        startup.end(conf, error)
     # This is the one module of the API service that imports the SQL API
     # directly.
     import glance.quota.keystone

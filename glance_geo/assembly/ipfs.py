@@ -12,9 +12,9 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordLog
 from glance_geo.operations.ipfs import StoreNode
-from glance_geo.replication.holding.pins import PinHolder
-from glance_geo.replication.holding.publishing import Publisher
-from glance_geo.replication.holding.swarm import Probe, Swarm
+from glance_geo.replication.replicas.ipfs_backend import Probe, Swarm
+from glance_geo.replication.replicas.pins import PinHolder
+from glance_geo.replication.replicas.publisher import Publisher
 
 if TYPE_CHECKING:
     from glance_geo.store.ipfs.chunks import SwarmChunks

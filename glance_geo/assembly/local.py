@@ -11,7 +11,7 @@ from glance_geo.conf import agent_options, options, registration
 from glance_geo.core import errors
 
 if TYPE_CHECKING:
-    from glance_geo.replication.peers.local import LocalAgent
+    from glance_geo.replication.rpc.local import LocalAgent
 
 
 _local_agents: dict[str, LocalAgent] = {}
@@ -19,7 +19,7 @@ _local_agents: dict[str, LocalAgent] = {}
 
 def local_agent(conf: cfg.ConfigOpts) -> LocalAgent:
     """Return this process's way to the node's agent."""
-    from glance_geo.replication.peers.local import LocalAgent
+    from glance_geo.replication.rpc.local import LocalAgent
 
     registration.register(conf)
     group = conf[options.GROUP]

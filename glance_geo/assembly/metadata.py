@@ -15,8 +15,8 @@ from glance_geo.core import errors
 
 if TYPE_CHECKING:
     from glance_geo.db.api import DataAPI
-    from glance_geo.db.moving.copying import Source
-    from glance_geo.db.moving.reading import EngineReader
+    from glance_geo.db.migration.copy import Source
+    from glance_geo.db.migration.read_only import EngineReader
     from glance_geo.db.records.record_store import RecordStore
 
 
@@ -60,11 +60,11 @@ def metadata_source(conf: cfg.ConfigOpts, url: str) -> Iterator[Source]:
 
     :raises ConfigurationInvalid: nothing like that is there
     """
-    from glance_geo.db.moving import opening
+    from glance_geo.db.migration import sources
 
     registration.register(conf)
     options.check_site(conf)
-    source = opening.open_source(url, conf[options.GROUP].site_name)
+    source = sources.open_source(url, conf[options.GROUP].site_name)
     try:
         yield source
     finally:
@@ -77,7 +77,7 @@ def metadata_reader(conf: cfg.ConfigOpts, url: str) -> Iterator[EngineReader]:
 
     :raises ConfigurationInvalid: there are none
     """
-    from glance_geo.db.moving import reading
+    from glance_geo.db.migration import read_only
 
     registration.register(conf)
     options.check_site(conf)
@@ -86,7 +86,7 @@ def metadata_reader(conf: cfg.ConfigOpts, url: str) -> Iterator[EngineReader]:
             "[glance_geo] metadata_backend = sql: metadata is in Glance's "
             "own database, and this is for glance_geo's own engines"
         )
-    reader = reading.open_reader(url, conf[options.GROUP].site_name)
+    reader = read_only.open_reader(url, conf[options.GROUP].site_name)
     try:
         yield reader
     finally:
@@ -101,7 +101,7 @@ def present_records(conf: cfg.ConfigOpts) -> Iterator[EngineReader | None]:
     :raises ConfigurationInvalid: what is there can't be read
     """
     from glance_geo.db.engines import open_engine
-    from glance_geo.db.moving.reading import EngineReader
+    from glance_geo.db.migration.read_only import EngineReader
 
     group = conf[options.GROUP]
     try:

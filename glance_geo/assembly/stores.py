@@ -13,11 +13,11 @@ from oslo_config import cfg
 from glance_geo.assembly import glance
 from glance_geo.assembly.metadata import records
 from glance_geo.conf import options, registration, store_options
-from glance_geo.core import errors, telling
+from glance_geo.core import errors, user_messages
 
 if TYPE_CHECKING:
     from glance_geo.core.decisions import Placement
-    from glance_geo.core.images.bits import ImageBits
+    from glance_geo.core.images.image_info import ImageBits
     from glance_geo.core.interfaces.chunks import LocalChunks
     from glance_geo.core.records.record import Record
     from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -58,7 +58,7 @@ def dedup_project(
 
     :param context: says whose an image is that metadata does not know
     """
-    from glance_geo.core.images.bits import chunk_project, image_bits
+    from glance_geo.core.images.image_info import chunk_project, image_bits
 
     site_wide = conf[store].geo_dedup_scope == 'site'
     data_api = glance.PROCESS.opened()
@@ -78,7 +78,7 @@ def local_chunks(conf: cfg.ConfigOpts) -> LocalChunks:
     if store_options.geo_store(conf) is None and store_options.ipfs_store(
         conf
     ):
-        from glance_geo.store.chunks.absent import AbsentChunks
+        from glance_geo.store.chunks.null_store import AbsentChunks
 
         return AbsentChunks()
     return chunk_store(conf)
@@ -95,7 +95,7 @@ def _known_images(
     Yields nothing if the site has no records (Glance's SQL without an agent).
     """
     from glance_geo.core.decisions import Placement
-    from glance_geo.core.images.bits import image_bits
+    from glance_geo.core.images.image_info import image_bits
 
     try:
         known = records(conf)
@@ -122,7 +122,7 @@ def check_placement(conf: cfg.ConfigOpts, image: str, cid: str) -> None:
     for bits, placement in _known_images(conf, image):
         decision = placement.at(site)
         if not decision.allowed and any(its.cid == cid for its in bits.files):
-            raise telling.not_readable(image, site, decision.why)
+            raise user_messages.not_readable(image, site, decision.why)
 
 
 def check_read_zone(conf: cfg.ConfigOpts, image: str, manifest: bytes) -> None:
@@ -136,7 +136,9 @@ def check_read_zone(conf: cfg.ConfigOpts, image: str, manifest: bytes) -> None:
         if bits.ready and manifest in bits.manifests:
             if placement.is_in_zones(site):
                 return
-            raise telling.not_readable(image, site, placement.at(site).why)
+            raise user_messages.not_readable(
+                image, site, placement.at(site).why
+            )
 
 
 def check_upload_zone(conf: cfg.ConfigOpts, image: str) -> None:

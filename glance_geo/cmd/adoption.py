@@ -7,7 +7,7 @@ import textwrap
 
 from glance_geo.assembly import metadata
 from glance_geo.cmd import output
-from glance_geo.cmd.bars import Bars
+from glance_geo.cmd.progress_bars import Bars
 from glance_geo.conf import options
 from glance_geo.core import errors
 
@@ -95,14 +95,14 @@ class StoreAdopt(output.Lister):
                 )
 
     def _migrate(self, conf, url):
-        from glance_geo.operations.adoption import copying
+        from glance_geo.operations.adoption import copier
 
         here = conf[options.GROUP].metadata_backend
         with (
             metadata.metadata_source(conf, url) as source,
             metadata.metadata_target(conf, here) as target,
         ):
-            done = copying.migrate(source, target, Bars())
+            done = copier.migrate(source, target, Bars())
         self.say(
             f'Metadata is migrated ({done.created} new records); glance-api '
             f'may be started.'

@@ -17,7 +17,7 @@ from oslo_log import log
 
 from glance_geo.assembly import agent
 from glance_geo.cmd import configuration
-from glance_geo.conf import options, starting, store_options
+from glance_geo.conf import options, startup, store_options
 from glance_geo.core import errors
 from glance_geo.disk import ownership
 
@@ -83,7 +83,7 @@ def main() -> int:
         log.setup(conf, 'glance_geo')
         running = _start(conf)
     except (errors.GeoError, log.LogConfigError, OSError) as error:
-        starting.end(cfg.CONF, error)
+        startup.end(cfg.CONF, error)
     # Signals that came together are one.
     while set(os.read(told, _SIGNALS)) == {signal.SIGHUP}:
         _reload(conf, running)

@@ -4,7 +4,7 @@
 import dataclasses
 
 from glance_geo.assembly import local
-from glance_geo.cmd import bars, output
+from glance_geo.cmd import output, progress_bars
 from glance_geo.operations import agents
 
 
@@ -31,7 +31,7 @@ class Audit(output.Lister):
 
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))
-        results = agents.audit(bars.Followed(agent))
+        results = agents.audit(progress_bars.Followed(agent))
         failed = [each.site for each in results if each.error]
         if failed:
             self.exit_code = 1

@@ -5,13 +5,13 @@ import contextlib
 import dataclasses
 from pathlib import Path
 
-from glance_geo.assembly import bits, local, metadata, stores
+from glance_geo.assembly import image_data, local, metadata, stores
 from glance_geo.cmd import output
-from glance_geo.cmd.bars import Bars
+from glance_geo.cmd.progress_bars import Bars
 from glance_geo.conf import options, registration, store_options
 from glance_geo.core import errors
-from glance_geo.disk import users
-from glance_geo.operations import backups, restoring
+from glance_geo.disk import open_files
+from glance_geo.operations import backups, restore
 
 
 class _OnFolder(output.ShowOne):
@@ -116,7 +116,7 @@ class BackupCreate(_OnFolder):
             store,
             Bars(),
             Bars(in_bytes=True),
-            bits.site_records(conf) if records is None else None,
+            image_data.site_records(conf) if records is None else None,
         )
 
 
@@ -192,7 +192,7 @@ class BackupRestore(_OnFolder):
     def take_action(self, parsed_args):
         conf = self._conf(parsed_args)
         folder = parsed_args.folder
-        backup = restoring.chosen(
+        backup = restore.chosen(
             folder, not parsed_args.no_metadata, parsed_args.data == 'packs'
         )
         if not parsed_args.dry_run:
@@ -206,7 +206,7 @@ class BackupRestore(_OnFolder):
         ) as present:
             found = [
                 *_users(conf, node),
-                *restoring.obstacles(
+                *restore.obstacles(
                     folder, backup, node, present, parsed_args.merge
                 ),
             ]
@@ -214,7 +214,7 @@ class BackupRestore(_OnFolder):
             return _planned(conf, backup, found)
         if found:
             raise errors.ConfigurationInvalid('; '.join(found))
-        done = restoring.restore(
+        done = restore.restore(
             folder, backup, node, Bars(), Bars(in_bytes=True)
         )
         if done.rejected:
@@ -240,7 +240,7 @@ def _users(conf, node):
     paths = filter(None, (node.store, options.database_file(conf)))
     return [
         f'{each.name} (process {each.process}) has {each.path} open: stop it'
-        for each in users.users(paths)
+        for each in open_files.users(paths)
     ]
 
 
@@ -250,12 +250,12 @@ def _node(conf, backup):
     if backup.packs is not None:
         name, folder = store_options.store_folder(conf)
         owner = store_options.store_owner(conf, name)
-    return restoring.Node(
+    return restore.Node(
         options.node_name(conf),
         folder,
         owner,
         lambda: metadata.records(conf),
-        lambda: bits.known(conf, name),
+        lambda: image_data.known(conf, name),
     )
 
 

@@ -6,9 +6,14 @@ from pathlib import Path
 
 from glance_geo.assembly import agent, local, metadata, stores
 from glance_geo.cmd import output
-from glance_geo.cmd.bars import Bars
+from glance_geo.cmd.progress_bars import Bars
 from glance_geo.conf import agent_options, options, store_options
-from glance_geo.operations import bundles, images, site_chunks, unbundling
+from glance_geo.operations import (
+    bundle_import,
+    bundles,
+    images,
+    site_inventory,
+)
 
 
 class _OnFolder(output.ShowOne):
@@ -91,7 +96,7 @@ class BundleCreate(_OnFolder):
         """Make the bundle, or say how large it would be."""
         site, listed = parsed_args.site, None
         if parsed_args.inventory is not None:
-            listed = site_chunks.read(parsed_args.inventory, site)
+            listed = site_inventory.read(parsed_args.inventory, site)
         others = [
             images.find(
                 metadata.records(conf), wanted, conf[options.GROUP].site_name
@@ -148,23 +153,23 @@ class BundleImport(_OnFolder):
         conf = self.app.configuration()
         store = stores.chunk_store(conf)
         name, _ = store_options.store_folder(conf)
-        node = unbundling.Node(
+        node = bundle_import.Node(
             conf[options.GROUP].site_name,
             metadata.records(conf),
             store,
             conf[name].geo_dedup_scope == 'site',
         )
         try:
-            found = unbundling.opened(
+            found = bundle_import.opened(
                 parsed_args.folder,
                 node,
                 agent.credentials(conf).signer,
                 agent.admission_check(conf),
             )
             done = (
-                unbundling.planned(found, node)
+                bundle_import.planned(found, node)
                 if parsed_args.dry_run
-                else unbundling.take(
+                else bundle_import.take(
                     found,
                     node,
                     local.local_agent(conf),
@@ -220,7 +225,7 @@ class BundleHoldings(output.ShowOne):
         conf = self.app.configuration()
         store = stores.chunk_store(conf)
         try:
-            images, chunks = site_chunks.write(
+            images, chunks = site_inventory.write(
                 parsed_args.file,
                 conf[options.GROUP].site_name,
                 metadata.records(conf),

@@ -4,7 +4,7 @@
 import errno
 import logging
 
-from glance_geo.cmd import bars
+from glance_geo.cmd import progress_bars
 from glance_geo.core import errors
 
 _AS_OWNER = 'run the command as the user that glance-api runs as'
@@ -78,5 +78,5 @@ class Console(logging.StreamHandler):
         text = self.format(record)
         if text != self._last:
             self._last = text
-            with bars.aside():
+            with progress_bars.aside():
                 super().emit(record)

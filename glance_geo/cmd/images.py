@@ -6,7 +6,7 @@ import time
 
 from glance_geo.assembly import local, metadata
 from glance_geo.cmd import output
-from glance_geo.cmd.watching import Screen
+from glance_geo.cmd.screen import Screen
 from glance_geo.conf import options
 from glance_geo.core import errors, units
 from glance_geo.core.images import progress

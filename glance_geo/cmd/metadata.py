@@ -3,7 +3,7 @@
 
 from glance_geo.assembly import metadata
 from glance_geo.cmd import output
-from glance_geo.cmd.bars import Bars
+from glance_geo.cmd.progress_bars import Bars
 from glance_geo.conf import options
 
 

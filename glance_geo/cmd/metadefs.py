@@ -5,7 +5,7 @@ from pathlib import Path
 
 from glance_geo.assembly import metadata
 from glance_geo.cmd import output
-from glance_geo.cmd.bars import Bars
+from glance_geo.cmd.progress_bars import Bars
 
 
 class MetadefsLoad(output.ShowOne):

@@ -9,7 +9,7 @@ from typing import Any
 
 from cliff import columns, command, lister, show
 
-from glance_geo.cmd import bars
+from glance_geo.cmd import progress_bars
 from glance_geo.cmd.console import printable
 
 # Columns of a nested value's lines in a table.
@@ -125,7 +125,7 @@ class _Exits(Command):
 
     def say(self, *lines: str) -> None:
         """Tell people what is no part of the result."""
-        with bars.aside():
+        with progress_bars.aside():
             for line in lines:
                 self.app.stderr.write(f'{printable(line)}\n')
 
@@ -135,15 +135,15 @@ class _Exits(Command):
 
     def run(self, parsed_args: Any) -> int:
         if self.shows_elapsed:
-            bars.show_elapsed(self.cmd_name or 'glance-geo')
+            progress_bars.show_elapsed(self.cmd_name or 'glance-geo')
         try:
             return super().run(parsed_args) or self.exit_code
         finally:
-            bars.clear()
+            progress_bars.clear()
 
     def _run_after_hooks(self, parsed_args: Any, data: Any) -> Any:
         # cliff calls this between the work and its output.
-        bars.clear()
+        progress_bars.clear()
         return super()._run_after_hooks(parsed_args, data)
 
 

@@ -5,7 +5,7 @@ import dataclasses
 
 from glance_geo.assembly import agent, local, metadata
 from glance_geo.cmd import output
-from glance_geo.cmd.bars import Bars
+from glance_geo.cmd.progress_bars import Bars
 from glance_geo.conf import agent_options, options
 from glance_geo.operations import sites
 

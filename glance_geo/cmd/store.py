@@ -5,9 +5,9 @@ import dataclasses
 import random
 import re
 
-from glance_geo.assembly import bits, local, stores
+from glance_geo.assembly import image_data, local, stores
 from glance_geo.cmd import output
-from glance_geo.cmd.bars import Bars, Followed
+from glance_geo.cmd.progress_bars import Bars, Followed
 from glance_geo.conf import store_options
 from glance_geo.core import errors
 from glance_geo.operations import stores as operations
@@ -137,7 +137,7 @@ class StoreCheck(output.Lister):
             stores.chunk_store(conf),
             share,
             seed,
-            bits.expected(conf),
+            image_data.expected(conf),
             local.local_agent(conf) if parsed_args.repair else None,
             Bars(),
         )
@@ -169,7 +169,7 @@ class StoreRebuildIndex(output.ShowOne):
         name, folder = store_options.store_folder(conf)
         owner = store_options.store_owner(conf, name)
         done = operations.rebuild_index(
-            folder, owner, bits.known(conf, name), Bars()
+            folder, owner, image_data.known(conf, name), Bars()
         )
         if done.unknown:
             self.say(_UNKNOWN.format(done.unknown))

@@ -10,8 +10,8 @@ from oslo_config import cfg, types
 from glance_geo.conf.options import GROUP, SQL
 from glance_geo.core import errors
 from glance_geo.core.placement import defaults
-from glance_geo.core.placement.allowance import Allowances
 from glance_geo.core.placement.defaults import Default
+from glance_geo.core.placement.quota import Allowances
 
 _GIB = 1 << 30
 

@@ -11,7 +11,7 @@ from oslo_config import cfg
 from glance_geo.conf.options import node_name
 from glance_geo.conf.registration import register
 from glance_geo.core import errors
-from glance_geo.core.placement.room import UPLOAD_SHARE
+from glance_geo.core.placement.capacity import UPLOAD_SHARE
 
 _chunk_opts = [
     cfg.StrOpt(

@@ -13,19 +13,19 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.bits import ImageBits
+from glance_geo.core.images.image_info import ImageBits
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import (
-    allowance,
-    chosen,
     defaults,
     policy,
-    staged,
+    prefetch,
+    quota,
+    replica_set,
 )
-from glance_geo.core.placement.allowance import Asked
-from glance_geo.core.placement.chosen import Chosen
 from glance_geo.core.placement.policy import Decision
-from glance_geo.core.placement.staged import Request
+from glance_geo.core.placement.prefetch import Request
+from glance_geo.core.placement.quota import Asked
+from glance_geo.core.placement.replica_set import Chosen
 from glance_geo.core.records.families import PROPERTIES, STAGED
 from glance_geo.core.records.image_fields import present_properties
 from glance_geo.core.records.record import Record
@@ -40,8 +40,8 @@ def zone_of(record: Record | None) -> str:
 
 def chosen_by(record: Record | None) -> Chosen | None:
     """Return the decision that a placement's record tells."""
-    return chosen.of_document(
-        None if record is None else shown(record).get(chosen.FIELD)
+    return replica_set.of_document(
+        None if record is None else shown(record).get(replica_set.FIELD)
     )
 
 
@@ -52,11 +52,9 @@ def asked(values: Mapping[str, Any]) -> Asked | None:
     own = PROPERTIES.field('geo_policy') in values
     if not (own or default):
         return None  # so it is for nearly all images
-    if values.get(allowance.FIELD) or (values.get('deletion') or {}).get(
-        'status'
-    ):
+    if values.get(quota.FIELD) or (values.get('deletion') or {}).get('status'):
         return None
-    return allowance.asked(
+    return quota.asked(
         defaults.applied(default, present_properties(values)),
         values.get('home'),
         (values.get('data') or {}).get('size'),
@@ -67,7 +65,7 @@ def requests_in(record: Record | None) -> dict[str, Request]:
     """Return site -> the request that it has an image early, which a
     placement's record tells."""
     values = {} if record is None else shown(record)
-    return {site: staged.of_document(its) for site, its in STAGED.of(values)}
+    return {site: prefetch.of_document(its) for site, its in STAGED.of(values)}
 
 
 def zones(found: Iterable[Record]) -> dict[str, str]:
@@ -121,7 +119,7 @@ class Placement:
             )
         if found.wanted and not found.share or not found.allowed:
             return found
-        return staged.applied(found, self.requests.get(site))
+        return prefetch.applied(found, self.requests.get(site))
 
     @functools.cached_property
     def chosen(self) -> Chosen | None:

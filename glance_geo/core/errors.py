@@ -11,7 +11,7 @@ from typing import Self
 class GeoError(Exception):
     """Base of everything that glance_geo raises on purpose.
 
-    Its text is for operators: no user sees it (``core.telling``).
+    Its text is for operators: no user sees it (``core.user_messages``).
 
     :ivar plain: the same in words that everybody may read: no path, address,
         key, or text of a library; None: nothing but the kind of error is told

@@ -16,7 +16,7 @@ from glance_geo import green
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import NodeAgent
 from glance_geo.core.records.limits import Limits
-from glance_geo.db.calls import answers
+from glance_geo.db.calls import error_mapping
 from glance_geo.db.calls.image_cache import ImageCacheCalls
 from glance_geo.db.calls.image_lists import ImageListCalls, TagCalls
 from glance_geo.db.calls.image_locations import LocationCalls
@@ -31,7 +31,7 @@ from glance_geo.db.calls.namespace_contents import (
 )
 from glance_geo.db.calls.namespaces import NamespaceCalls
 from glance_geo.db.calls.new_locations import Verify, trusting
-from glance_geo.db.calls.placing import ANYWHERE, ImagePlacement, Placing
+from glance_geo.db.calls.placement import ANYWHERE, ImagePlacement, Placing
 from glance_geo.db.calls.resource_types import ResourceTypeCalls
 from glance_geo.db.calls.tasks import TaskCalls
 from glance_geo.db.records.record_store import RecordStore
@@ -60,7 +60,7 @@ def _answering(
     def answer(*arguments: Any, **options: Any) -> Any:
         try:
             found = call(*arguments, **options)
-            answers.worked()
+            error_mapping.worked()
             # Glance counts on it: its own calls wait for a database server.
             green.give_way()
             return found
@@ -72,7 +72,7 @@ def _answering(
             ) from error
         except (errors.GeoError, OSError, ValueError) as error:
             # Glance would show a ValueError's text to whoever uploads.
-            raise answers.refusal(
+            raise error_mapping.refusal(
                 call.__name__, error, records.site
             ) from error
 

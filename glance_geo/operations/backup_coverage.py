@@ -11,16 +11,16 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from glance_geo.core import backups, copies
+from glance_geo.core import backups, replicas
 from glance_geo.core.backups import SavedFile
 from glance_geo.core.decisions import Placement
-from glance_geo.core.images.bits import ImageBits, image_bits
-from glance_geo.core.images.holdings import is_whole
-from glance_geo.core.images.unwanted import COPY
+from glance_geo.core.images.image_info import ImageBits, image_bits
+from glance_geo.core.images.replica_reports import is_whole
+from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.progress import Progress
 from glance_geo.core.interfaces.records import RecordReader
-from glance_geo.replication.sync import membership
-from glance_geo.store.chunks import saved
+from glance_geo.replication.cluster import membership
+from glance_geo.store.chunks import pack_backup
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.inventory import Inventory
 
@@ -123,7 +123,7 @@ def _active(records: RecordReader | None, node: str) -> Iterator[_Replicas]:
     for bits in map(image_bits, records.list('image')):
         if not bits.ready or not bits.manifests:
             continue
-        told = list(copies.of_image(records, bits, {node, *nodes}))
+        told = list(replicas.of_image(records, bits, {node, *nodes}))
         is_spread = Placement(records, bits).spread is not None
         for manifest in bits.manifests:
             reports = [
@@ -137,7 +137,7 @@ def _active(records: RecordReader | None, node: str) -> Iterator[_Replicas]:
                 manifest,
                 node in complete,
                 bool(complete - {node})
-                or copies.have_parts(records, bits, reports),
+                or replicas.have_parts(records, bits, reports),
                 is_spread,
             )
 
@@ -145,7 +145,7 @@ def _active(records: RecordReader | None, node: str) -> Iterator[_Replicas]:
 def _is_readable(path: Path) -> bool:
     """Return False for a file that a restore could not copy."""
     try:
-        saved.digest(path)
+        pack_backup.digest(path)
     except OSError:
         return False
     return True
@@ -195,5 +195,5 @@ def check(
                 damaged.add(need.image)
     retained: list[SavedFile] = []
     for path in sorted(old):
-        retained.append(saved.retain(path, [*current, *retained]))
+        retained.append(pack_backup.retain(path, [*current, *retained]))
     return Coverage(retained, frozenset(covered), sorted(damaged))

@@ -17,17 +17,17 @@ from pathlib import Path
 
 from glance_geo.core import backups, errors, units
 from glance_geo.core.backups import MANIFEST, Backup, SavedFile
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.interfaces.progress import Progress, silent
 from glance_geo.core.interfaces.records import RecordReader
-from glance_geo.db.moving.reading import EngineReader
-from glance_geo.disk import own_folder, ownership
+from glance_geo.db.migration.read_only import EngineReader
+from glance_geo.disk import exclusive_directory, ownership
 from glance_geo.operations import backup_coverage, metadata
 from glance_geo.operations.backup_coverage import Coverage
-from glance_geo.replication.sync import retirement
-from glance_geo.store.chunks import saved
+from glance_geo.replication.cluster import retirement
+from glance_geo.store.chunks import pack_backup
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from glance_geo.store.chunks.folder import disk_errors, sync_folder
+from glance_geo.store.chunks.directory import disk_errors, sync_folder
 
 _PACKS = 'packs'
 
@@ -101,7 +101,10 @@ def create(
         there stays
     :raises DiskFull: the folder's disk has no room
     """
-    with disk_errors(str(folder)), own_folder.locked(folder, 'backup'):
+    with (
+        disk_errors(str(folder)),
+        exclusive_directory.locked(folder, 'backup'),
+    ):
         ownership.make_folder(packs_folder(folder), 0o700)
         before = _before(folder, node, records is not None, store is not None)
         made = units.moment(time.time_ns() // 1000)
@@ -175,7 +178,7 @@ def _still_stored(
 
 def _save_packs(
     folder: Path, store: ChunkStore, before: Backup | None, progress: Progress
-) -> saved.Saved:
+) -> pack_backup.Saved:
     """Copy the store's packs into the backup.
 
     :raises ConfigurationInvalid: the previous backup is of another store
@@ -183,7 +186,7 @@ def _save_packs(
     digests = {
         each.name: each.digest for each in (before and before.packs) or ()
     }
-    done = saved.save(store, packs_folder(folder), digests, progress)
+    done = pack_backup.save(store, packs_folder(folder), digests, progress)
     if before and backups.has_lost_packs(before, done.packs, done.store):
         raise _lost(folder, before, 'chunk store')
     return done
@@ -254,7 +257,9 @@ def _with_metadata(
         ) from error
     return dataclasses.replace(
         backup,
-        metadata=SavedFile(path.name, path.stat().st_size, saved.digest(path)),
+        metadata=SavedFile(
+            path.name, path.stat().st_size, pack_backup.digest(path)
+        ),
         records=count,
         vector=vector,
     )
@@ -298,7 +303,7 @@ def verify(folder: Path, backup: Backup, progress: Progress = silent) -> None:
         progress('verify', done, total)
         path = path_of(folder, file, backup)
         try:
-            if saved.digest(path) != file.digest:
+            if pack_backup.digest(path) != file.digest:
                 damaged.append(f'{path} is damaged')
         except OSError as error:
             damaged.append(f'{path}: {error.strerror}')

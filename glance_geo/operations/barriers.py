@@ -6,7 +6,7 @@ import json
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import RecordReader
-from glance_geo.core.records import markers, validation
+from glance_geo.core.records import deletion_markers, validation
 from glance_geo.core.records.record import GONE, Context, Record, includes
 from glance_geo.core.records.resolution import shown
 
@@ -46,7 +46,9 @@ def is_deleted(records: RecordReader, image: str, owner: str | None) -> bool:
     if not isinstance(record, Record):
         return False
     if record.is_marker:
-        return owner is None or record.extra[GONE] == markers.owner_hash(owner)
+        return owner is None or record.extra[
+            GONE
+        ] == deletion_markers.owner_hash(owner)
     values = shown(record)
     return owner in (None, values.get('owner')) and bool(
         (values.get('deletion') or {}).get('deleted')

@@ -22,10 +22,10 @@ from glance_geo.core import errors, units
 from glance_geo.core.images.manifest import NAME_BYTES, name_of
 from glance_geo.core.records import fields, validation
 from glance_geo.core.records.record import Context
-from glance_geo.disk import ownership, room
-from glance_geo.replication.keys.certificates import Certificate
-from glance_geo.replication.keys.signing import Signed, Signer
-from glance_geo.replication.peers import wire
+from glance_geo.disk import free_space, ownership
+from glance_geo.replication.pki.certificates import Certificate
+from glance_geo.replication.pki.signing import Signed, Signer
+from glance_geo.replication.rpc import framing
 
 BUNDLE, RECORDS = 'bundle.geo', 'records.geo'
 TABLES, CHUNKS = 'tables', 'chunks'
@@ -98,7 +98,7 @@ def put(path: Path, pieces: Iterable[bytes]) -> None:
     try:
         # A new one: behind a name that is there could be any file.
         with open(part, 'xb', opener=ownership.with_mode(0o600)) as file:
-            room.write(pieces, file, str(path.parent))
+            free_space.write(pieces, file, str(path.parent))
             file.flush()
             os.fsync(file.fileno())
         part.replace(path)
@@ -163,7 +163,7 @@ def signed(bundle: Bundle, signer: Signer) -> bytes:
 
     :raises ConfigurationInvalid: the site can't sign, or there is too much
     """
-    body = wire.pack(
+    body = framing.pack(
         {
             'format': _FORMAT,
             'site': bundle.site,
@@ -183,7 +183,7 @@ def signed(bundle: Bundle, signer: Signer) -> bytes:
             '[glance_geo] key_file is of another kind than "glance-geo site '
             'init" makes: nothing can be signed with it'
         )
-    data = wire.pack([body, *signature])
+    data = framing.pack([body, *signature])
     if len(data) > _BUNDLE_MAXIMUM:
         raise errors.ConfigurationInvalid(
             f'{len(bundle.images)} images are too many for one bundle'
@@ -210,13 +210,13 @@ def read(folder: Path, signer: Signer) -> tuple[Bundle, Certificate]:
     with file:
         data = _read(file, _BUNDLE_MAXIMUM + 1)
     try:
-        found = wire.unpack(data, _BUNDLE_MAXIMUM)
+        found = framing.unpack(data, _BUNDLE_MAXIMUM)
         body, certificate, signature = found
         if not all(isinstance(each, bytes) for each in found):
             raise ValueError('it is none')
         # Nothing of it is looked at before.
         its = signer.who(_PURPOSE + body, Signed(certificate, signature))
-        return _bundle(wire.unpack(body, _BUNDLE_MAXIMUM)), its
+        return _bundle(framing.unpack(body, _BUNDLE_MAXIMUM)), its
     except (
         AttributeError,
         KeyError,
@@ -277,7 +277,7 @@ def write_records(folder: Path, encoded: Iterable[bytes]) -> bytes:
     hasher = blake3.blake3()
 
     def hashed() -> Iterator[bytes]:
-        for piece in wire.frames(encoded, b''):
+        for piece in framing.frames(encoded, b''):
             hasher.update(piece)
             yield piece
 
@@ -301,7 +301,7 @@ def read_records(folder: Path, digest: bytes) -> IO[bytes]:
                 hasher.update(piece)
                 yield piece
 
-        room.write(hashed(), copy, 'the records are copied to $TMPDIR')
+        free_space.write(hashed(), copy, 'the records are copied to $TMPDIR')
     if hasher.digest() != digest:
         raise errors.BundleInvalid(
             f'{folder / RECORDS} is not as it was signed: copy the bundle '
@@ -316,7 +316,7 @@ def records(file: IO[bytes]) -> Iterator[bytes]:
     :raises Unreachable, PeerMisbehaved: it is cut short, or damaged
     """
     file.seek(0)
-    yield from wire.FrameReader(pieces(file), wire.RECORD_MAXIMUM)
+    yield from framing.FrameReader(pieces(file), framing.RECORD_MAXIMUM)
 
 
 # -- chunks -------------------------------------------------------------------
@@ -334,7 +334,7 @@ def write_chunks(
         yield head
         yield from data
 
-    put(folder / name, wire.frames(frames(), b''))
+    put(folder / name, framing.frames(frames(), b''))
     return name, (folder / name).stat().st_size
 
 
@@ -348,7 +348,9 @@ class ChunkFile:
     def __init__(self, path: Path):
         self._path = path
         self._file = opened(path)
-        self._frames = wire.FrameReader(pieces(self._file), wire.BLOB_MAXIMUM)
+        self._frames = framing.FrameReader(
+            pieces(self._file), framing.BLOB_MAXIMUM
+        )
         self._frames.most = 1 + CHUNKS_MAXIMUM
         self._each = iter(self._frames)
         try:

@@ -14,23 +14,23 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 
 from glance_geo.core import errors, units
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.interfaces.progress import Progress, silent
 from glance_geo.core.interfaces.sources import ChunkSource
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.disk import own_folder, room
-from glance_geo.operations import bundle_files, lacking, stores
+from glance_geo.disk import exclusive_directory, free_space
+from glance_geo.operations import bundle_files, missing_data, stores
 from glance_geo.operations.bundle_files import Bundle, ChunkFile
-from glance_geo.operations.lacking import Lacking
-from glance_geo.operations.site_chunks import SiteChunks
-from glance_geo.replication.api.peers import sendable
-from glance_geo.replication.keys.signing import Signer
-from glance_geo.replication.sync import membership
+from glance_geo.operations.missing_data import Lacking
+from glance_geo.operations.site_inventory import SiteChunks
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.pki.signing import Signer
+from glance_geo.replication.rpc.peer_server import sendable
 from glance_geo.store.chunks.check import Problem
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from glance_geo.store.chunks.folder import disk_errors, sync_folder
+from glance_geo.store.chunks.directory import disk_errors, sync_folder
 
 # Chunks that are read at a time.
 _LOADED = 64
@@ -94,7 +94,7 @@ class Maker:
         :raises SiteRetired: it does not take part any more
         """
         self._members(site)
-        images, held = lacking.find_images(
+        images, held = missing_data.find_images(
             self._records, site, others, listed is not None
         )
         found = Lacking(self._store, images)
@@ -185,7 +185,10 @@ class Maker:
             none was left; what is there stays for the next time
         """
         made = time.time_ns() // 1000
-        with disk_errors(str(folder)), own_folder.locked(folder, 'bundle'):
+        with (
+            disk_errors(str(folder)),
+            exclusive_directory.locked(folder, 'bundle'),
+        ):
             # Its files may go now.
             (folder / bundle_files.BUNDLE).unlink(missing_ok=True)
             done = self.estimate(site, found)
@@ -304,7 +307,7 @@ def _fit(folder: Path, found: Lacking) -> list[str]:
 
     :raises DiskFull: none fits
     """
-    free = room.free(folder) - room.RESERVE
+    free = free_space.free(folder) - free_space.RESERVE
     size = found.left_bytes
     left_out = found.fit(free)
     if left_out and not found.images:
@@ -341,7 +344,9 @@ def _write(
     progress('write', total, total)
 
 
-def _load(batch: Iterable[lacking.Place], lost: set[bytes]) -> Iterator[bytes]:
+def _load(
+    batch: Iterable[missing_data.Place], lost: set[bytes]
+) -> Iterator[bytes]:
     """Yield the bytes of chunks; b'' for those that are damaged here."""
     for view, its in itertools.groupby(batch, lambda each: each[0]):
         names = [name for _, name in its]

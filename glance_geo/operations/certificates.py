@@ -9,10 +9,10 @@ from pathlib import Path
 from glance_geo.conf import options
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import RecordLog
-from glance_geo.replication.keys import certificates, identity, issued
-from glance_geo.replication.keys.certificates import Certificate
-from glance_geo.replication.keys.issued import Issued
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.pki import certificates, identity, issued
+from glance_geo.replication.pki.certificates import Certificate
+from glance_geo.replication.pki.issued import Issued
 
 DAYS = identity.DAYS
 """Days for which a certificate counts by default."""

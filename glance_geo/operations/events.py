@@ -2,7 +2,7 @@
 """The latest changes that this node has noticed."""
 
 from glance_geo.core.interfaces.agent import AgentCalls
-from glance_geo.replication.holding.events import Event
+from glance_geo.replication.monitoring.events import Event
 
 
 def latest(

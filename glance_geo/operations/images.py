@@ -11,18 +11,18 @@ from collections.abc import (
     Set,
 )
 
-from glance_geo.core import copies, decisions, errors
-from glance_geo.core.images.bits import ImageBits, image_bits
-from glance_geo.core.images.holdings import Holding, is_good, is_whole
+from glance_geo.core import decisions, errors, replicas
+from glance_geo.core.images.image_info import ImageBits, image_bits
 from glance_geo.core.images.progress import PULLS, Progress, State
+from glance_geo.core.images.replica_reports import Holding, is_good, is_whole
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record
-from glance_geo.replication.holding import places
-from glance_geo.replication.holding.places import Place
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.replicas import replica_status
+from glance_geo.replication.replicas.replica_status import Place
 
 
 @dataclasses.dataclass(frozen=True)
@@ -81,8 +81,10 @@ def places_of(
     :param live: holdings as they are at this moment, if somebody told
     """
     bits = image_bits(image)
-    nodes = places.members(records, {*known, *filter(None, [bits.home])})
-    return list(places.of_image(records, bits, nodes, map(dict, live)))
+    nodes = replica_status.members(
+        records, {*known, *filter(None, [bits.home])}
+    )
+    return list(replica_status.of_image(records, bits, nodes, map(dict, live)))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -233,7 +235,7 @@ class Summarizer:
 
     def __init__(self, records: RecordReader, known: Iterable[str]):
         self._records = records
-        self.sites = places.members(records, known)
+        self.sites = replica_status.members(records, known)
         self._gone = membership.retired_sites(records.list('site'))
 
     def one(self, image: Record) -> ImageSummary | None:
@@ -245,7 +247,7 @@ class Summarizer:
 
     def all(self) -> Iterator[ImageSummary]:
         """Yield the images that have bits."""
-        whole = places.complete_at(self._records)
+        whole = replica_status.complete_at(self._records)
         # Few have any, and each would be one more read.
         staged = {
             record.id
@@ -263,7 +265,7 @@ class Summarizer:
         nodes = [node for its in self.sites.values() for node in its]
         return {
             told.holding['site']
-            for told in copies.of_image(self._records, bits, nodes)
+            for told in replicas.of_image(self._records, bits, nodes)
             if counts(told.holding)
         }
 
@@ -285,7 +287,7 @@ class Summarizer:
             name or policy.DEFAULT_POLICY,
             tuple(sorted(whole)),
             tuple(
-                places.missing_at(
+                replica_status.missing_at(
                     self._records, bits, here, self.sites, staged
                 )
             ),

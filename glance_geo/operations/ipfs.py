@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from glance_geo.core import errors
-from glance_geo.core.images.unwanted import COPY
+from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.agent import AgentCalls
 
 if TYPE_CHECKING:

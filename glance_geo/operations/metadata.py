@@ -11,7 +11,7 @@ from glance_geo.core.interfaces.progress import (
     silent,
     stepping,
 )
-from glance_geo.db.moving import copying
+from glance_geo.db.migration import copy
 from glance_geo.db.records.entries import RecordEntries
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import record_files
@@ -94,7 +94,7 @@ def merge_file(
 
 
 def migrate(
-    source: copying.Source, target: RecordStore, progress: Progress = silent
+    source: copy.Source, target: RecordStore, progress: Progress = silent
 ) -> Taken:
     """Copy metadata, and compare both. May be cut off and repeated.
 
@@ -108,7 +108,7 @@ def migrate(
 
 
 def compare(
-    source: copying.Source, target: RecordEntries, progress: Progress = silent
+    source: copy.Source, target: RecordEntries, progress: Progress = silent
 ) -> Taken:
     """Make sure that all that a source has is at another place.
 
@@ -150,9 +150,7 @@ def _refuse_differing(differing: Collection[str], total: int) -> None:
     if not differing:
         return
     defined = [
-        key
-        for key in differing
-        if key.partition('/')[0] in copying.DEFINITIONS
+        key for key in differing if key.partition('/')[0] in copy.DEFINITIONS
     ]
     advice = 'If nothing else writes there, run the command again'
     if len(defined) == len(differing):

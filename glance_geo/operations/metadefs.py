@@ -7,7 +7,7 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import Progress, silent, stepping
-from glance_geo.db.moving import metadef_files
+from glance_geo.db.migration import metadef_files
 
 
 @dataclasses.dataclass(frozen=True)

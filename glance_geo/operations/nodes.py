@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.copies import is_complete, of_image
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.records import roster
+from glance_geo.core.replicas import is_complete, of_image
+from glance_geo.db.records import node_registry
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import membership, retirement
-from glance_geo.replication.sync.retirement import OnlyCopy
+from glance_geo.replication.cluster import membership, retirement
+from glance_geo.replication.cluster.retirement import OnlyCopy
 
 
 @dataclasses.dataclass(frozen=True)
@@ -62,7 +62,7 @@ def remove(
             f'{retirement.also_holds(lost)}. Start it until other nodes have '
             f'them, or give them up with --force'
         )
-    roster.forget(records.notes, node)
+    node_registry.forget(records.notes, node)
     records.update(
         'site', records.site, lambda present: _without(present, node)
     )

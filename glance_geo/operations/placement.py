@@ -4,11 +4,11 @@
 from collections.abc import Iterable
 
 from glance_geo.core.decisions import Placement
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement.policy import Decision
 from glance_geo.core.records.record import Record
-from glance_geo.replication.holding import places
+from glance_geo.replication.replicas import replica_status
 
 
 def explain(
@@ -19,6 +19,6 @@ def explain(
 
     :param known: sites that may have no record yet
     """
-    sites = places.members(records, known)
+    sites = replica_status.members(records, known)
     placement = Placement(records, image_bits(image))
     return {site: placement.at(site, sites) for site in sorted(sites)}

@@ -13,8 +13,8 @@ from pathlib import Path
 from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record
-from glance_geo.disk import ownership, room
-from glance_geo.replication.peers import wire
+from glance_geo.disk import free_space, ownership
+from glance_geo.replication.rpc import framing
 
 _FORMAT = 'glance-geo-metadata'
 _VERSION = 1
@@ -38,19 +38,19 @@ def write(
     """
 
     def frames() -> Iterator[bytes]:
-        yield wire.pack(
+        yield framing.pack(
             {'format': _FORMAT, 'version': _VERSION, 'records': count}
         )
         for record in records:
             yield codec.encode(record)
 
-    from glance_geo.store.chunks.folder import sync_folder
+    from glance_geo.store.chunks.directory import sync_folder
 
     part = Path(f'{path}.part')
     try:
         # Nobody else may read the file: it holds all projects' images.
         with open(part, 'wb', opener=ownership.with_mode(0o600)) as file:
-            room.write(wire.frames(frames(), b''), file, path)
+            free_space.write(framing.frames(frames(), b''), file, path)
             file.flush()
             os.fsync(file.fileno())
         if lacks and os.path.exists(path):
@@ -82,15 +82,15 @@ def read(path: str) -> tuple[int, Iterator[Record], dict[str, str]]:
             f'{path}: {error.strerror}'
         ) from error
     frames = iter(
-        wire.FrameReader(
-            iter(lambda: file.read(_PIECE), b''), wire.RECORD_MAXIMUM
+        framing.FrameReader(
+            iter(lambda: file.read(_PIECE), b''), framing.RECORD_MAXIMUM
         )
     )
     cut = errors.ConfigurationInvalid(
         f'{path} is cut short; what came before it is taken in'
     )
     try:
-        head = wire.unpack(next(frames))
+        head = framing.unpack(next(frames))
         if head['format'] != _FORMAT or not isinstance(head['records'], int):
             raise ValueError
         version = head['version']

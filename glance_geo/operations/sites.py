@@ -14,17 +14,13 @@ from glance_geo.core.interfaces.progress import Progress
 from glance_geo.core.interfaces.records import RecordLog
 from glance_geo.core.records import validation
 from glance_geo.core.records.record import Record
-from glance_geo.db.records import bounds
+from glance_geo.db.records import limits
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import record_files, review
-from glance_geo.replication.peers.client import PeerClient
-from glance_geo.replication.sync import (
-    admission,
-    bootstrap,
-    membership,
-    retirement,
-)
-from glance_geo.replication.sync.retirement import OnlyCopy
+from glance_geo.operations import quarantine, record_files
+from glance_geo.replication.cluster import admission, membership, retirement
+from glance_geo.replication.cluster.retirement import OnlyCopy
+from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.sync import bootstrap
 
 
 @dataclasses.dataclass(frozen=True)
@@ -266,7 +262,7 @@ def begin_anew(
             )
         if unseen:
             record_files.write(export, unseen, len(unseen))
-        review.begin_anew(records)
+        quarantine.begin_anew(records)
 
     found = bootstrap.run(
         records,
@@ -274,7 +270,7 @@ def begin_anew(
         begin,
         progress,
         str(Path(export).absolute().parent),
-        lambda count, size: bounds.check_room_for(records.engine, count, size),
+        lambda count, size: limits.check_room_for(records.engine, count, size),
     )
     return BegunAnew(
         found.compared,

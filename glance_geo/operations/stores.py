@@ -10,8 +10,8 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.progress import Progress, silent
 from glance_geo.core.interfaces.sources import ChunkSource
-from glance_geo.core.transfer.purpose import Purpose
-from glance_geo.operations.listed_bits import Known
+from glance_geo.core.transfer.priority import Purpose
+from glance_geo.operations.referenced_data import Known
 from glance_geo.store.chunks import check, rebuild
 from glance_geo.store.chunks.check import Expected, Problem
 from glance_geo.store.chunks.chunkstore import ChunkStore

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from glance_geo.core import errors, units
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.records.record import Record
 

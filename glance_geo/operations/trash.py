@@ -8,9 +8,9 @@ import uuid
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from glance_geo.core import copies, errors
-from glance_geo.core.images.bits import ImageBits, image_bits
-from glance_geo.core.images.holdings import is_whole
+from glance_geo.core import errors, replicas
+from glance_geo.core.images.image_info import ImageBits, image_bits
+from glance_geo.core.images.replica_reports import is_whole
 from glance_geo.core.placement import defaults, policy
 from glance_geo.core.records import clock, image_fields, resolution
 from glance_geo.core.records.collisions import MOVED_FROM
@@ -18,7 +18,7 @@ from glance_geo.core.records.families import LOCATIONS, PROPERTIES
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
 
 if TYPE_CHECKING:
     from glance_geo.db.api import DataAPI
@@ -157,12 +157,16 @@ def _holder(records: RecordStore, bits: ImageBits) -> str | None:
     ]
     reports = [
         told.holding
-        for told in copies.of_image(records, bits, membership.nodes_at(sites))
+        for told in replicas.of_image(
+            records, bits, membership.nodes_at(sites)
+        )
     ]
     complete = {report['site'] for report in reports if is_whole(report)}
     if complete:
         return min(complete, key=lambda site: (site != records.site, site))
-    return records.site if copies.have_parts(records, bits, reports) else None
+    return (
+        records.site if replicas.have_parts(records, bits, reports) else None
+    )
 
 
 def _fresh_id(records: RecordStore, record: Record) -> str:

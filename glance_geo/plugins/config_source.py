@@ -12,7 +12,7 @@ from typing import Any
 
 from oslo_config import cfg, sources
 
-from glance_geo.conf import installation, starting
+from glance_geo.conf import installation, startup
 
 
 class _NoValues(sources.ConfigurationSource):
@@ -48,7 +48,7 @@ class GlanceGeoSourceDriver(sources.ConfigurationSourceDriver):
         # oslo.config logs and swallows an Exception from here, and Glance
         # would start on its SQL database: only SystemExit gets through.
         try:
-            if starting.is_glances(conf):
+            if startup.is_glances(conf):
                 installation.check(unused=installation.OF_THE_AGENT)
             from glance_geo.assembly import glance
             from glance_geo.conf import options
@@ -62,5 +62,5 @@ class GlanceGeoSourceDriver(sources.ConfigurationSourceDriver):
         except Exception as error:
             if conf is not cfg.CONF:
                 raise  # Glance does not run with it: logged, and no more
-            starting.end(conf, error)
+            startup.end(conf, error)
         return _NoValues()

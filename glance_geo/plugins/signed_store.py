@@ -21,8 +21,8 @@ from glance_store import location as store_location
 from oslo_config import cfg
 
 from glance_geo import logs
-from glance_geo.conf import location_keys, options, registration, starting
-from glance_geo.core import errors, telling
+from glance_geo.conf import location_keys, options, registration, startup
+from glance_geo.core import errors, user_messages
 from glance_geo.core.images import location
 from glance_geo.core.images.location import Elsewhere, Location
 from glance_geo.store.body import SizeMismatch
@@ -154,8 +154,8 @@ class SignedStore(driver.Store):
             self._configure()
             self._keys.all()  # the last: what is here is read without
         except errors.GeoError as error:
-            if starting.is_glances(self.conf):
-                starting.end(self.conf, error)
+            if startup.is_glances(self.conf):
+                startup.end(self.conf, error)
             raise exceptions.BadStoreConfiguration(
                 store_name=self.backend_group or self.SCHEME, reason=str(error)
             ) from error
@@ -173,7 +173,7 @@ class SignedStore(driver.Store):
         try:
             yield
         except (errors.GeoError, OSError, *_UNFORESEEN) as error:
-            text = telling.told(
+            text = user_messages.told(
                 error, self.conf[options.GROUP].site_name, image
             )
             if text != str(error):

@@ -15,9 +15,23 @@ from glance_geo.core.interfaces.records import RecordLog
 from glance_geo.core.records.record import Context
 from glance_geo.core.topology import Address
 from glance_geo.replication import status
-from glance_geo.replication.api.actions import Actions
-from glance_geo.replication.api.giving import Giving
-from glance_geo.replication.api.listeners import (
+from glance_geo.replication.cluster import liveness, site_keys
+from glance_geo.replication.cluster.peer_directory import Contacts
+from glance_geo.replication.monitoring.monitor import Monitor
+from glance_geo.replication.pki.credentials import Credentials
+from glance_geo.replication.pki.expiry import Expiry
+from glance_geo.replication.placement import drain
+from glance_geo.replication.replicas import (
+    leases,
+    remote_progress,
+    shards,
+    site_local_stores,
+)
+from glance_geo.replication.replicas.chunk_backend import ARRIVED, HoldingRules
+from glance_geo.replication.replicas.ipfs_backend import Swarm
+from glance_geo.replication.replicas.service import Storage
+from glance_geo.replication.rpc.limits import Limits
+from glance_geo.replication.rpc.listeners import (
     LIMITS,
     HintListener,
     Serving,
@@ -26,34 +40,21 @@ from glance_geo.replication.api.listeners import (
     serve_page,
     serve_peers,
 )
-from glance_geo.replication.api.peers import PeerServer
-from glance_geo.replication.contacts import Contacts
-from glance_geo.replication.exchange import SiteExchange
-from glance_geo.replication.holding import (
-    departure,
-    own_stores,
-    promises,
-    shares,
-    watching,
-)
-from glance_geo.replication.holding.chunks import ARRIVED, HoldingRules
-from glance_geo.replication.holding.swarm import Swarm
-from glance_geo.replication.keys.credentials import Credentials
-from glance_geo.replication.monitoring.monitor import Monitor
-from glance_geo.replication.peers.client import PeerClient
-from glance_geo.replication.peers.expiry import Expiry
-from glance_geo.replication.peers.limits import Limits
-from glance_geo.replication.peers.local import (
+from glance_geo.replication.rpc.local import (
     LocalServer,
     hint_path,
     retired_path,
 )
-from glance_geo.replication.peers.nodes import Connect
-from glance_geo.replication.storage import Storage
-from glance_geo.replication.sync import hearsay, home, reach, site_keys
-from glance_geo.replication.sync.peers import Intervals
-from glance_geo.replication.transfers import Transfers
-from glance_geo.replication.worker import Worker
+from glance_geo.replication.rpc.local_actions import Actions
+from glance_geo.replication.rpc.node_clients import Connect
+from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.peer_server import PeerServer
+from glance_geo.replication.rpc.throttled_response import Giving
+from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.sync import claim_verification, home
+from glance_geo.replication.sync.gossip import Intervals
+from glance_geo.replication.sync.service import SiteExchange
+from glance_geo.replication.transfer.service import Transfers
 
 LOG = logging.getLogger(__name__)
 
@@ -71,7 +72,7 @@ class Agent:
         intervals: Intervals,
         rules: HoldingRules,
         swarm: Swarm | None = None,
-        free: own_stores.Free = own_stores.no_stores,
+        free: site_local_stores.Free = site_local_stores.no_stores,
         location_keys: site_keys.Keys = site_keys.no_keys,
         address: Callable[[], Address | None] = lambda: None,
         connect: Connect | None = None,
@@ -147,13 +148,15 @@ class Agent:
             exchange.asked,
             exchange.joins,
             {
-                reach.CALL: lambda caller, asked: exchange.reach.answer(asked),
-                departure.CALL: exchange.leaves,
-                promises.CALL: functools.partial(
-                    promises.answer, storage.evictor.promise_all
+                liveness.CALL: lambda caller, asked: exchange.reach.answer(
+                    asked
                 ),
-                shares.CALL: storage.evictor.promise_share,
-                watching.CALL: storage.watching.answer,
+                drain.CALL: exchange.leaves,
+                leases.CALL: functools.partial(
+                    leases.answer, storage.evictor.promise_all
+                ),
+                shards.CALL: storage.evictor.promise_share,
+                remote_progress.CALL: storage.watching.answer,
             },
             exchange.digests,
             exchange.attested,
@@ -189,8 +192,8 @@ class Agent:
                 '/invite': self.exchange.invitations.offer,
                 '/holdings': storage.watching.everywhere,
                 ARRIVED: self.chunks.arrived,
-                hearsay.CALL: functools.partial(
-                    hearsay.answer, self.syncs.ask
+                claim_verification.CALL: functools.partial(
+                    claim_verification.answer, self.syncs.ask
                 ),
                 '/transfers': traffic.state,
                 '/links': self.exchange.links,

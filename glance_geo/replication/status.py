@@ -11,7 +11,7 @@ from glance_geo.core.interfaces.records import RecordLog
 from glance_geo.core.records import vectors
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.topology import NodeName
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
 
 # How much of a long list is told.
 _TOLD = 100

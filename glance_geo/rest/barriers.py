@@ -4,7 +4,7 @@
 from glance_geo.operations import barriers
 from glance_geo.rest import policies
 from glance_geo.rest.calls import Call, Document, Routes
-from glance_geo.rest.refusals import Refused
+from glance_geo.rest.errors import Refused
 from glance_geo.rest.schemas import HERE, IMAGE, all_of, flag, some_of, text
 
 ROUTES = Routes()

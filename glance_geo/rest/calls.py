@@ -15,9 +15,9 @@ from glance_geo.db.api import DataAPI
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations.trash import IsLocal
 from glance_geo.rest import policies, schemas
+from glance_geo.rest.errors import Refused
 from glance_geo.rest.glance_images import GlanceImages, Shown
 from glance_geo.rest.policies import Rule
-from glance_geo.rest.refusals import Refused
 from glance_geo.rest.schemas import Schema
 
 PREFIX = '/v2/geo'

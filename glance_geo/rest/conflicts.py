@@ -10,7 +10,7 @@ from glance_geo.db.api import DataAPI
 from glance_geo.operations import conflicts, trash
 from glance_geo.rest import policies
 from glance_geo.rest.calls import Call, Document, Routes
-from glance_geo.rest.refusals import Refused, as_conflict
+from glance_geo.rest.errors import Refused, as_conflict
 from glance_geo.rest.schemas import (
     IMAGE,
     all_of,

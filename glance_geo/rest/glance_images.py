@@ -14,7 +14,7 @@ from typing import Any
 
 import webob
 
-from glance_geo.rest.refusals import Refused
+from glance_geo.rest.errors import Refused
 
 Shown = Mapping[str, Any]
 """An image as ``GET /v2/images/{id}`` has it."""

@@ -10,7 +10,7 @@ from glance_geo.core.images import progress
 from glance_geo.core.images.progress import State
 from glance_geo.core.placement.policy import POLICIES
 from glance_geo.operations import images
-from glance_geo.replication.holding.places import Place
+from glance_geo.replication.replicas.replica_status import Place
 from glance_geo.rest import placement, policies, sites
 from glance_geo.rest.calls import Call, Document, Image, Routes
 from glance_geo.rest.glance_images import Shown

@@ -12,10 +12,11 @@ import webob.exc
 from glance.api import policy
 
 from glance_geo.core import errors
-from glance_geo.rest import refusals, routes
+from glance_geo.rest import errors as rest_errors
+from glance_geo.rest import routes
 from glance_geo.rest.calls import PREFIX, Call, Document, Site
+from glance_geo.rest.errors import Refused
 from glance_geo.rest.glance_images import GlanceImages
-from glance_geo.rest.refusals import Refused
 from glance_geo.rest.schemas import Schema
 
 _VERSION_HEADER, _SERVICE = 'OpenStack-API-Version', 'image-geo'
@@ -62,7 +63,7 @@ class GeoMiddleware:
         except webob.exc.HTTPError as error:  # the data API's, for users
             refused = Refused(error.code, error.explanation)
         except Exception as error:
-            refused = refusals.of_failure(
+            refused = rest_errors.of_failure(
                 error, self._site.name if self._site else None
             )
         return refused.response(getattr(context, 'request_id', None))
@@ -105,7 +106,7 @@ class GeoMiddleware:
                 try:
                     self._site = self._open_site()
                 except errors.ConfigurationInvalid as error:
-                    refusals.INCIDENTS.failed('Opening /v2/geo', error)
+                    rest_errors.INCIDENTS.failed('Opening /v2/geo', error)
                     raise Refused(
                         501,
                         'This Glance is not set up as a site of a cloud. Its '

@@ -4,14 +4,14 @@
 from collections.abc import Mapping
 from typing import Any
 
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.placement import policy
 from glance_geo.core.records.image_fields import present_properties
 from glance_geo.core.records.resolution import shown
 from glance_geo.operations import placement
 from glance_geo.rest import policies
 from glance_geo.rest.calls import Call, Document, Image, Routes
-from glance_geo.rest.refusals import Refused
+from glance_geo.rest.errors import Refused
 from glance_geo.rest.schemas import (
     IMAGE,
     SITE,

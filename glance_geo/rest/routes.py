@@ -15,7 +15,7 @@ from glance_geo.rest import (
     transfers,
 )
 from glance_geo.rest.calls import Call, Document, Route, Routes
-from glance_geo.rest.refusals import Refused
+from glance_geo.rest.errors import Refused
 from glance_geo.rest.schemas import HERE, all_of, or_null, text
 
 VERSION = '1.0'

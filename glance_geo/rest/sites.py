@@ -7,7 +7,7 @@ from glance_geo.core import errors
 from glance_geo.operations import links, nodes
 from glance_geo.rest import policies
 from glance_geo.rest.calls import Call, Document, Routes
-from glance_geo.rest.refusals import Refused
+from glance_geo.rest.errors import Refused
 from glance_geo.rest.schemas import (
     HERE,
     SITE,

@@ -7,12 +7,12 @@ from collections.abc import Iterable
 from dataclasses import asdict
 
 from glance_geo.core import units
-from glance_geo.core.placement.staged import Request
-from glance_geo.operations import pulls, staging, transfers
+from glance_geo.core.placement.prefetch import Request
+from glance_geo.operations import prefetch, pulls, transfers
 from glance_geo.rest import policies
 from glance_geo.rest.calls import Call, Document, Routes
+from glance_geo.rest.errors import as_conflict
 from glance_geo.rest.images import PROGRESS
-from glance_geo.rest.refusals import as_conflict
 from glance_geo.rest.schemas import (
     HERE,
     IMAGE,
@@ -147,8 +147,8 @@ def pull_image(call: Call) -> Document:
     site, days = call.site, int(call.body.get('keep_days', _KEEP_DAYS))
     until = time.time_ns() // 1000 + days * _DAY_US
     with as_conflict(call.sees_details):
-        here = staging.find_sites(site.records, site.name, [site.name])
-        staging.stage(site.records, [call.image.record], here, Request(until))
+        here = prefetch.find_sites(site.records, site.name, [site.name])
+        prefetch.stage(site.records, [call.image.record], here, Request(until))
     return {
         'image': call.image.id,
         'site': site.name,
@@ -167,7 +167,7 @@ def cancel_pull(call: Call) -> Document:
     What has come stays until it is evicted.
     """
     site, image = call.site, call.image.id
-    ended = staging.cancel(site.records, [image], [site.name])
+    ended = prefetch.cancel(site.records, [image], [site.name])
     return {'image': image, 'site': site.name, 'cancelled': bool(ended)}
 
 

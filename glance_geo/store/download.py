@@ -25,9 +25,9 @@ from glance_geo.core import errors
 from glance_geo.core.images import manifest
 from glance_geo.core.images.manifest import Extent, Manifest, SegmentRef
 from glance_geo.core.interfaces.sources import ChunkSource, Reading
-from glance_geo.core.transfer.purpose import Purpose
+from glance_geo.core.transfer.priority import Purpose
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from glance_geo.store.chunks.opened import LRUCache
+from glance_geo.store.chunks.shared_state import LRUCache
 
 _WINDOW = 1024 * 1024
 # Windows that are decoded ahead of the reader, and windows after the one that

@@ -3,11 +3,11 @@
 
 import pytest
 
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.engines import open_engine
-from glance_geo.db.engines.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync.own_digests import OwnDigests
-from glance_geo.replication.sync.upkeep import Upkeep
+from glance_geo.replication.sync.digest_cache import OwnDigests
+from glance_geo.replication.sync.peer_maintenance import Upkeep
 from tests.property.sync import Peer, pull
 from tests.support import engines
 

@@ -9,7 +9,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of
 from glance_geo.core.transfer.rates import Rates
-from glance_geo.replication.keys import identity
+from glance_geo.replication.pki import identity
 from glance_geo.store.ipfs.chunks import SwarmChunks, SwarmPublisher
 from glance_geo.store.ipfs.pins import PinReferences
 from tests.support.agents import IMAGE, Site, data_of

@@ -6,8 +6,8 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import SegmentRef, name_of
-from glance_geo.store.chunks.absent import AbsentChunks
 from glance_geo.store.chunks.chunkstore import ChunkStore
+from glance_geo.store.chunks.null_store import AbsentChunks
 
 IMAGE = '11111111-2222-3333-4444-555555555555'
 DATA = b'some bytes ' * 1000

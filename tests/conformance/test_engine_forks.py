@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.engine import Trait
+from glance_geo.core.interfaces.backend import Trait
 from glance_geo.db import api
 from glance_geo.db.engines import open_engine
 from glance_geo.db.records.record_store import RecordStore

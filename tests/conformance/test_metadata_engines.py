@@ -9,7 +9,7 @@ import threading
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.engine import Repair, Term, Trait
+from glance_geo.core.interfaces.backend import Repair, Term, Trait
 from glance_geo.db.engines import open_engine
 from tests.support import engines
 

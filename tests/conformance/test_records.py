@@ -9,8 +9,8 @@ import sqlalchemy as sa
 from glance.db.sqlalchemy import models
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.engine import Trait
-from glance_geo.core.records.aside import REFUSED
+from glance_geo.core.interfaces.backend import Trait
+from glance_geo.core.records.quarantine import REFUSED
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.db.engines import open_engine

@@ -8,15 +8,15 @@ import time
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.engine import Trait
+from glance_geo.core.interfaces.backend import Trait
 from glance_geo.core.records.resolution import shown
 from glance_geo.db.engines import open_engine
-from glance_geo.db.records import roster
-from glance_geo.db.records.notes import Notes
+from glance_geo.db.records import node_registry
+from glance_geo.db.records.local_state import Notes
+from glance_geo.db.records.node_registry import AT_SITE, Heartbeat, Roster
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.db.records.roster import AT_SITE, Heartbeat, Roster
-from glance_geo.replication import site_work
-from glance_geo.replication.sync.standing import Standing
+from glance_geo.replication.cluster import leader_tasks
+from glance_geo.replication.cluster.site_status import Standing
 from tests.support import engines
 from tests.support.site_nodes import NAMES, Nodes
 
@@ -125,7 +125,7 @@ def test_an_agent_that_was_replaced_while_it_stood_still_says_so(site):
 
 def test_a_node_that_will_not_return_is_forgotten(site):
     first, second = site.start(NAMES[0]), site.start(NAMES[1])
-    roster.forget(site.notes, NAMES[0])
+    node_registry.forget(site.notes, NAMES[0])
     second.tell(None)
     assert list(second.known()) == [NAMES[1]]
     # It did return.
@@ -181,7 +181,7 @@ class Work:
         self._standing = Standing(
             'paris',
             name,
-            site_work.led(self.records, lambda: self.node.leads),
+            leader_tasks.led(self.records, lambda: self.node.leads),
             (),
         )
 
@@ -225,7 +225,7 @@ def test_a_leader_buries_nothing_once_another_one_leads(site):
     records.update('task', 'x', lambda present: {'deleted': True})
     (found,) = [its for its in records.list('task')]
     token = site.engine.get(found.key).token
-    led = site_work.led(records, lambda: first.node.leads)
+    led = leader_tasks.led(records, lambda: first.node.leads)
     take_over(site, second.node)
     assert not led.bury(found, token)
     assert records.get('task', 'x')

@@ -7,7 +7,7 @@ import subprocess
 import sys
 import time
 
-from glance_geo.store.chunks.folder import RESERVE
+from glance_geo.store.chunks.directory import RESERVE
 from tests.faults.placement_rounds import ZONES
 from tests.faults.transfer_faults import flapping, killed, one_way
 from tests.support import preloaded

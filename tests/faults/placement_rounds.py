@@ -12,7 +12,7 @@ import uuid
 from geolab import uploads
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.images.manifest import all_of
 from glance_geo.core.placement import policy
 from glance_geo.store.download import ImageReader, NoSource

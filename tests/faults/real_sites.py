@@ -10,7 +10,7 @@ import time
 from geolab import processes
 
 from glance_geo.core import errors
-from glance_geo.replication.keys import identity
+from glance_geo.replication.pki import identity
 from tests.support import nodes, preloaded
 from tests.support.disks import SmallDisks
 from tests.support.links import Links

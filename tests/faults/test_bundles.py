@@ -12,12 +12,12 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.db.engines import open_engine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.disk import room
-from glance_geo.operations import bundle_files, site_chunks
-from glance_geo.replication.keys import identity
+from glance_geo.disk import free_space
+from glance_geo.operations import bundle_files, site_inventory
+from glance_geo.replication.pki import identity
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.session import WriteSession
 from glance_geo.store.download import ImageReader, NoSource
@@ -45,7 +45,9 @@ authority, sites = bundles.authority, bundles.sites  # fixtures
 def test_a_medium_gets_the_images_that_fit(sites, tmp_path, monkeypatch):
     paris, rennes = sites
     create(paris, IMAGE, data_of(900_000), geo_policy='everywhere')
-    monkeypatch.setattr(room, 'free', lambda path: room.RESERVE + 800_000)
+    monkeypatch.setattr(
+        free_space, 'free', lambda path: free_space.RESERVE + 800_000
+    )
     with pytest.raises(errors.DiskFull, match='no image fits'):
         make(paris, rennes, tmp_path / 'usb')
     assert not chunk_files(tmp_path / 'usb')
@@ -57,7 +59,7 @@ def test_a_medium_gets_the_images_that_fit(sites, tmp_path, monkeypatch):
     # On another medium, with what the site has by then.
     monkeypatch.undo()
     has = tmp_path / 'has.geo'
-    site_chunks.write(has, 'rennes', rennes.records, rennes.store)
+    site_inventory.write(has, 'rennes', rennes.records, rennes.store)
     done = make(paris, rennes, tmp_path / 'next', holdings=has)
     assert 900_000 < done.chunk_bytes < 910_000 and not done.left_out
     assert IMAGE in take(rennes, tmp_path / 'next', 'paris').images

@@ -11,10 +11,10 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.core.records.resolution import shown
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.engines import open_engine
-from glance_geo.db.engines.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import audit, rounds
+from glance_geo.replication.sync import anti_entropy, stability_rounds
 from tests.property.sync import Peer, pull
 from tests.support.redis_states import running
 
@@ -321,11 +321,11 @@ def test_p4_a_record_that_the_index_hides_is_passed_on_and_kept(store, path):
     other = RecordStore(MemoryEngine(), 'rennes')
     assert KEY not in {record.key for record in store.list('image')}
     for _ in range(2):
-        audit.audit(other, Peer(store))
-        audit.audit(store, Peer(other))
+        anti_entropy.audit(other, Peer(store))
+        anti_entropy.audit(store, Peer(other))
         assert shown(store.get('image', HURT))['name'] == f'name of {HURT}'
     assert store.check_index().hidden == [KEY]
-    audit.audit(other, Peer(store))
+    anti_entropy.audit(other, Peer(store))
     assert shown(other.get('image', HURT))['name'] == f'name of {HURT}'
     assert other.digests() == store.digests()
     check_lists(store, hidden=False)
@@ -560,7 +560,7 @@ def test_p4_damaged_counters_give_no_number_out_twice(redis, what):
     url = f'{redis.url}?prefix={prefix}'
     store = fill(open_engine(url))
     other = RecordStore(MemoryEngine(), 'rennes')
-    rounds.exchange(other, Peer(store))
+    stability_rounds.exchange(other, Peer(store))
     pull(other, store)
     COUNTERS[what](redis.client(), f'{{{prefix}}}:n')
     store.engine.close()
@@ -571,7 +571,7 @@ def test_p4_damaged_counters_give_no_number_out_twice(redis, what):
     pull(again, other)
     again.update('image', 'j3', lambda present: {'name': 'new'})
     pull(other, again)
-    audit.audit(other, Peer(again))
+    anti_entropy.audit(other, Peer(again))
     assert (
         {record.id for record in other.list('image')}
         == {*IDS, 'j1', 'j2', 'j3'}

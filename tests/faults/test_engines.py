@@ -73,7 +73,7 @@ def test_a_slow_redis_is_waited_for(server, data_api):
 
 
 def test_p7_tls_with_certificates_of_both_sides(tmp_path):
-    from glance_geo.replication.keys import identity
+    from glance_geo.replication.pki import identity
 
     identity.create_authority(tmp_path / 'ca')
     for name in ('server', 'client'):

@@ -7,13 +7,13 @@ import itertools
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.db.engines.memory import MemoryEngine
-from glance_geo.db.engines.sqlite import engine
-from glance_geo.db.records import bounds
+from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.sqlite import backend
+from glance_geo.db.records import limits
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.disk import room
+from glance_geo.disk import free_space
 from glance_geo.operations import record_files
-from glance_geo.replication.holding import follower
+from glance_geo.replication.replicas import watcher
 from glance_geo.replication.sync import bootstrap
 from tests.support import agents, disks
 from tests.support.agents import Site, wait
@@ -31,7 +31,7 @@ disk = disks.disk
 def test_p3_on_a_full_disk_metadata_can_still_be_deleted(disk):
     folder = disk('metadata', 64)
     store = RecordStore(
-        engine.open_engine(f'sqlite:///{folder}/m.db'), 'paris'
+        backend.open_engine(f'sqlite:///{folder}/m.db'), 'paris'
     )
     other = RecordStore(MemoryEngine(), 'rennes')
 
@@ -47,7 +47,7 @@ def test_p3_on_a_full_disk_metadata_can_still_be_deleted(disk):
         )
 
     image(store, 'first')
-    fill(folder, bounds.RESERVE + MB)
+    fill(folder, limits.RESERVE + MB)
     with pytest.raises(errors.EngineUnavailable, match='for deletions'):
         for number in itertools.count():
             image(store, f'i{number}', 'y' * 5000)
@@ -78,7 +78,7 @@ def test_p3_on_a_full_disk_metadata_can_still_be_deleted(disk):
         },
     )
     assert store.absorb(gone)
-    assert room.free(folder) > 0
+    assert free_space.free(folder) > 0
     store.engine.close()
 
 
@@ -113,17 +113,17 @@ def test_a_file_that_is_asked_for_leaves_the_site_its_room(disk, rng):
 def test_p1_a_site_begins_anew_only_if_what_it_gets_has_room(disk, rng):
     folder = disk('site', 70)
     store = RecordStore(
-        engine.open_engine(f'sqlite:///{folder}/m.db'), 'rennes'
+        backend.open_engine(f'sqlite:///{folder}/m.db'), 'rennes'
     )
     store.create('image', 'mine', lambda present: {'name': 'x'})
     begun, peer = [], Marked(large(rng, 400))
 
     def check(count, size):
-        bounds.check_room_for(store.engine, count, size)
+        limits.check_room_for(store.engine, count, size)
 
     with pytest.raises(errors.DiskFull, match='--export'):
         bootstrap.run(store, peer, begun.append, folder=str(folder))
-    assert room.free(folder) > 50 * MB, 'nothing is left of it'
+    assert free_space.free(folder) > 50 * MB, 'nothing is left of it'
     fill(folder, 30 * MB)
     with pytest.raises(errors.DiskFull, match='Nothing was changed'):
         bootstrap.run(store, peer, begun.append, check_room=check)
@@ -137,7 +137,7 @@ def test_p1_a_site_begins_anew_only_if_what_it_gets_has_room(disk, rng):
 def test_p8_a_full_disk_without_a_limit_is_made_room_on(
     disk, tmp_path, authority, rng, monkeypatch
 ):
-    monkeypatch.setattr(follower, '_DUE_SECONDS', 0.1)
+    monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
     chunks = disk('rennes/chunks', 160)
     made = [Site(name, tmp_path, authority) for name in ('paris', 'rennes')]
     for site in made:
@@ -162,7 +162,7 @@ def test_p8_a_full_disk_without_a_limit_is_made_room_on(
             )
         )
         assert rennes.store.holder([OTHER], kept)
-        assert room.free(chunks) > 40 * MB
+        assert free_space.free(chunks) > 40 * MB
         create(rennes, SMALL[:-1] + '6', rng.randbytes(10 * MB))
     finally:
         for site in made:

@@ -6,12 +6,12 @@ import itertools
 
 import pytest
 
-from glance_geo.core import copies, errors
-from glance_geo.core.images.bits import holding_id
-from glance_geo.core.records import gathering, holding_pages, vectors
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.core import errors, replicas
+from glance_geo.core.images.image_info import holding_id
+from glance_geo.core.records import replica_index, report_compaction, vectors
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.holding.gatherer import Gatherer
+from glance_geo.replication.replicas.report_compaction import Gatherer
 from tests.support.tiers import variants
 
 pytestmark = pytest.mark.system
@@ -74,7 +74,7 @@ class Node:
         """Return the images that it holds, by what it told."""
         found = set()
         for image in IMAGES:
-            single, page = copies.by_owner(self.log, image, NODE)
+            single, page = replicas.by_owner(self.log, image, NODE)
             if single or (single is None and page and page.find_any(image)):
                 found.add(image)
         return found
@@ -90,7 +90,7 @@ _SOME, _ALL = [(8, 3), (1, 59)], [(8, 1), (1, 7)]
 def test_p9_a_disk_that_is_full_at_any_write_loses_no_holding(
     monkeypatch, restarts, split, step
 ):
-    monkeypatch.setattr(gathering, 'SPLIT', split)
+    monkeypatch.setattr(report_compaction, 'SPLIT', split)
     for room in itertools.count(0, step):
         node = Node()
         for image in IMAGES[:6]:
@@ -115,7 +115,7 @@ def test_p9_a_disk_that_is_full_at_any_write_loses_no_holding(
         singles = [
             record
             for record in node.log.list('holding')
-            if not holding_pages.is_page(record.id)
+            if not replica_index.is_page(record.id)
         ]
         assert not singles, room
         if not full:

@@ -13,9 +13,9 @@ import time
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.engine import Term
+from glance_geo.core.interfaces.backend import Term
+from glance_geo.db.backends.sqlite import pending_writes, puts
 from glance_geo.db.engines import open_engine
-from glance_geo.db.engines.sqlite import puts, wanted
 from glance_geo.disk import sqlite
 from tests.support.servers import until
 
@@ -124,7 +124,7 @@ def test_each_hears_what_came_of_its_own(engine):
 
 
 def test_a_put_that_is_too_large_to_show_waits_for_its_own_turn(engine):
-    large = b'x' * (wanted.SLOT_BYTES + 1)
+    large = b'x' * (pending_writes.SLOT_BYTES + 1)
     found = together(
         engine,
         [lambda n=n: put(engine, f'image/{n}', large) for n in range(3)],
@@ -133,7 +133,7 @@ def test_a_put_that_is_too_large_to_show_waits_for_its_own_turn(engine):
 
 
 def test_more_may_wait_than_there_are_slots(engine):
-    count = wanted.SLOTS + 10
+    count = pending_writes.SLOTS + 10
     found = together(
         engine, [lambda n=n: put(engine, f'image/{n}') for n in range(count)]
     )
@@ -227,7 +227,7 @@ def test_who_was_stopped_in_its_turn_makes_nothing_again(
         waiting.close()
         impatient.delete('image/waiting')
         with contextlib.ExitStack() as others:  # in all slots
-            for number in range(wanted.SLOTS):
+            for number in range(pending_writes.SLOTS):
                 others.enter_context(shown(engine, f'image/other{number}'))
             put(impatient, 'image/2')
         return real(connection)
@@ -261,7 +261,7 @@ def test_a_writer_hears_its_own_outcome_though_the_slots_were_removed(
         os.unlink(url.removeprefix('sqlite:///') + '-queue')
         put(impatient, 'image/2')
         with contextlib.ExitStack() as others:
-            for number in range(wanted.SLOTS):
+            for number in range(pending_writes.SLOTS):
                 others.enter_context(shown(engine, f'image/other{number}'))
             put(impatient, 'image/3')
 
@@ -278,7 +278,7 @@ def test_slots_are_free_again_after_a_burst_and_a_full_disk(
         engine,
         [
             lambda n=n: put(engine, f'image/{n}')
-            for n in range(wanted.SLOTS + 1)
+            for n in range(pending_writes.SLOTS + 1)
         ],
     )
 
@@ -287,7 +287,7 @@ def test_slots_are_free_again_after_a_burst_and_a_full_disk(
 
     with monkeypatch.context() as patched:
         patched.setattr(os, 'pwrite', full)
-        for _ in range(wanted.SLOTS):
+        for _ in range(pending_writes.SLOTS):
             with shown(engine, 'image/full'):
                 pass
     another = open_engine(url)
@@ -295,7 +295,7 @@ def test_slots_are_free_again_after_a_burst_and_a_full_disk(
         assert all(
             [
                 waiting.enter_context(shown(another, 'image/x'))
-                for _ in range(wanted.SLOTS)
+                for _ in range(pending_writes.SLOTS)
             ]
         )
     another.close()

@@ -15,14 +15,14 @@ from geolab import uploads
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import shown
 from glance_geo.db import api
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.engines import open_engine
-from glance_geo.db.engines.memory import MemoryEngine
 from glance_geo.db.records import fence
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import rounds, tombstones
+from glance_geo.replication.sync import stability_rounds, tombstone_gc
+from glance_geo.replication.sync.peer_maintenance import Upkeep
 from glance_geo.replication.sync.peer_sync import PeerSync
 from glance_geo.replication.sync.pull import pull
-from glance_geo.replication.sync.upkeep import Upkeep
 from tests.support import engines
 from tests.support.callers import ADMIN
 from tests.support.convergence import Wire
@@ -314,7 +314,9 @@ def gossip(made):
     for one in made:
         for other in made:
             if one != other:
-                rounds.exchange(made[one], Wire(made[one], made[other]))
+                stability_rounds.exchange(
+                    made[one], Wire(made[one], made[other])
+                )
 
 
 def roll_back(store, kept):
@@ -395,7 +397,9 @@ def test_p4_a_peer_that_only_asks_is_evidence_enough():
     gossip(made)
     roll_back(made['paris'], kept)
     first = made['paris'].incarnation
-    rounds.exchange(made['rennes'], Wire(made['rennes'], made['paris']))
+    stability_rounds.exchange(
+        made['rennes'], Wire(made['rennes'], made['paris'])
+    )
     assert made['paris'].behind and made['paris'].incarnation != first
     with pytest.raises(errors.SiteBehind):
         write(made['paris'])
@@ -408,7 +412,7 @@ def test_p4_a_peer_that_only_asks_is_evidence_enough():
 def forget(made):
     gossip(made)
     for store in made.values():
-        tombstones.collect(store, list(made), 0, tombstones.Tombstones())
+        tombstone_gc.collect(store, list(made), 0, tombstone_gc.Tombstones())
 
 
 def peer_sync(made, at, to):
@@ -515,13 +519,19 @@ def test_p4_tombstones_wait_again_for_a_site_that_went_back():
     gossip(made)
     roll_back(made['nantes'], kept)
     # Nantes hears of it from one peer; the third learns it at second hand.
-    rounds.exchange(made['nantes'], Wire(made['nantes'], made['rennes']))
-    rounds.exchange(made['nantes'], Wire(made['nantes'], made['rennes']))
-    rounds.exchange(made['paris'], Wire(made['paris'], made['rennes']))
-    found = tombstones.Tombstones()
-    tombstones.collect(made['paris'], SITES, 0, found)
+    stability_rounds.exchange(
+        made['nantes'], Wire(made['nantes'], made['rennes'])
+    )
+    stability_rounds.exchange(
+        made['nantes'], Wire(made['nantes'], made['rennes'])
+    )
+    stability_rounds.exchange(
+        made['paris'], Wire(made['paris'], made['rennes'])
+    )
+    found = tombstone_gc.Tombstones()
+    tombstone_gc.collect(made['paris'], SITES, 0, found)
     assert found.blocked_by == {'nantes': 1}
     meet(made)
     gossip(made)
-    tombstones.collect(made['paris'], SITES, 0, found)
+    tombstone_gc.collect(made['paris'], SITES, 0, found)
     assert (found.waiting, found.collected) == (0, 1)

@@ -12,10 +12,10 @@ import pytest
 import webob.exc
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.engine import Range, Term
+from glance_geo.core.interfaces.backend import Range, Term
 from glance_geo.db import api
 from glance_geo.db.engines import open_engine
-from glance_geo.db.records import following
+from glance_geo.db.records import change_feed
 from glance_geo.db.records.record_store import RecordStore
 from tests.riak import RiakCluster
 from tests.support.callers import ADMIN
@@ -133,7 +133,7 @@ def test_p4_followers_hear_of_what_comes_late(riak, monkeypatch):
 def test_p4_lists_have_what_was_written_in_a_cut_before_it_is_handed_off(
     riak, monkeypatch
 ):
-    monkeypatch.setattr(following, 'SPREAD_SECONDS', 0)
+    monkeypatch.setattr(change_feed, 'SPREAD_SECONDS', 0)
     store = RecordStore(engine(riak, 0), 'paris')
     riak.ring.apart = {3}
     follower = RecordStore(engine(riak, 1), 'paris')

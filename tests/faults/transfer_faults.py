@@ -18,10 +18,9 @@ from geolab import uploads
 from glance_geo.core import errors
 from glance_geo.core.images.chunker import MAXIMUM
 from glance_geo.core.images.manifest import name_of
-from glance_geo.core.transfer import parts
-from glance_geo.replication.api import documents
-from glance_geo.replication.peers import wire
-from glance_geo.store.chunks.folder import RESERVE
+from glance_geo.core.transfer import bitmaps
+from glance_geo.replication.rpc import framing, messages
+from glance_geo.store.chunks.directory import RESERVE
 from tests.faults.real_sites import UPLOAD_RESERVE, delete
 from tests.faults.transfer_sites import HELPER, ORIGIN, READERS
 from tests.support.disks import MB, fill
@@ -51,7 +50,7 @@ class _Rogue:
         self._server._calls.update(
             {
                 path: functools.partial(self._answer, self._honest[path])
-                for path in wire.OF_BITS
+                for path in framing.OF_BITS
             }
         )
         return self
@@ -66,7 +65,7 @@ class _Rogue:
         self.asked += 1
         places = document.get('places') or {}
         count = (
-            parts.count(places)
+            bitmaps.count(places)
             or len(document.get('names', ()))
             or document['most'] + 2
         )
@@ -74,11 +73,11 @@ class _Rogue:
         says = {
             'seen': 1 << 40,
             'given': [
-                (f'{HELPER}/{HELPER}', part, parts.ALL) for part in places
+                (f'{HELPER}/{HELPER}', part, bitmaps.ALL) for part in places
             ],
         }
-        return documents.streamed(
-            self._frames(self, count), wire.pack(says) if places else b''
+        return messages.streamed(
+            self._frames(self, count), framing.pack(says) if places else b''
         )
 
 
@@ -148,7 +147,7 @@ def floods(stage):
 
 def inflates(stage):
     """Each chunk is some bytes on the link, and gigabytes here."""
-    most = wire.BLOB_MAXIMUM
+    most = framing.BLOB_MAXIMUM
 
     def frames(rogue, count):
         yield from itertools.repeat(bytes(most), count)

@@ -11,7 +11,7 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.transfer.budget import BURST_SECONDS
+from glance_geo.core.transfer.token_bucket import BURST_SECONDS
 from glance_geo.store.chunks import check
 from glance_geo.store.download import ImageReader, NoSource
 from tests.faults.real_sites import delete

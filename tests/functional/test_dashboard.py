@@ -15,7 +15,7 @@ import httpx
 import pytest
 import yaml
 
-from glance_geo.replication.monitoring import families
+from glance_geo.replication.monitoring import metric_families
 from tests.support import browsers, labs, servers
 from tests.support.labs import wait
 
@@ -177,7 +177,7 @@ def test_every_query_of_the_dashboard_finds_something(query, cut):
 
 
 def test_every_metric_has_a_value(query, cut):
-    for family in families.ALL:
+    for family in metric_families.ALL:
         if not family.form.startswith(_NOT_HERE):
             wait(lambda its=family: query(its.full_name), 90, family.form)
 

@@ -329,7 +329,7 @@ def test_a_unix_socket_and_basic_authentication(tmp_path):
 def test_p7_tls_and_an_authority_of_ones_own(here, tmp_path):
     import ssl
 
-    from glance_geo.replication.keys import identity
+    from glance_geo.replication.pki import identity
 
     identity.create_authority(tmp_path / 'ca')
     identity.create_node(

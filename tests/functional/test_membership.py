@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from glance_geo.replication.keys import identity
+from glance_geo.replication.pki import identity
 from tests.support.labs import Client, Lab, command, wait
 from tests.support.traffic import Traffic
 

@@ -7,11 +7,11 @@ import json
 import pytest
 from glance.tests import functional
 
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.placement import defaults
-from glance_geo.core.placement.allowance import Allowances
+from glance_geo.core.placement.quota import Allowances
 from glance_geo.core.records.resolution import COMPUTED
-from glance_geo.db.calls.placing import Placing
+from glance_geo.db.calls.placement import Placing
 from tests.support.agents import wait
 from tests.support.glance_tests import OnGeo
 

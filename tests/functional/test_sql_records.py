@@ -7,7 +7,7 @@ import uuid
 import pytest
 
 from glance_geo.core.images import location
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.placement import policy
 from glance_geo.db.engines import open_engine
 from glance_geo.db.glance_sql.records import SQLRecords

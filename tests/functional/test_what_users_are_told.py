@@ -16,7 +16,7 @@ from unittest import mock
 import pytest
 from glance.tests import functional
 
-from glance_geo.core import errors, telling
+from glance_geo.core import errors, user_messages
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.plugins import geo_store
 from glance_geo.store.chunks.references import References
@@ -230,4 +230,4 @@ def test_p7_users_are_told_nothing_of_an_errors_own_text(
 
 def test_each_error_is_told_with_what_to_do():
     for error in (*poisoned(), errors.ProjectFull.to_all('too much')):
-        assert ADVICE.search(telling.told(error)), type(error)
+        assert ADVICE.search(user_messages.told(error)), type(error)

@@ -21,7 +21,7 @@ from glance.context import RequestContext
 from glance.tests.functional.db import base, base_metadef, test_sqlalchemy
 
 from glance_geo.db import api
-from glance_geo.db.moving import metadef_files
+from glance_geo.db.migration import metadef_files
 from tests.support import engines
 
 

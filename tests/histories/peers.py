@@ -11,11 +11,11 @@ import msgpack
 import webob
 
 from glance_geo.core import errors
-from glance_geo.replication.api.peers import PEER_ENVIRON
-from glance_geo.replication.keys import certificates
-from glance_geo.replication.peers import wire
-from glance_geo.replication.peers.client import PeerClient
-from glance_geo.replication.peers.told import Heard
+from glance_geo.replication.pki import certificates
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.peer_server import PEER_ENVIRON
+from glance_geo.replication.rpc.vector_cache import Heard
 
 Took = Callable[[str, bytes], None]
 
@@ -62,7 +62,7 @@ class Watched:
 
     def __init__(
         self,
-        reader: wire.FrameReader,
+        reader: framing.FrameReader,
         took: Callable[[bytes], None],
         torn: int | None,
     ):
@@ -128,7 +128,7 @@ class InProcessPeer(PeerClient):
         if not self._linked():
             raise errors.Unreachable(f'{self.site} is cut off')
         request = webob.Request.blank(
-            path, method='POST', body=wire.pack(document)
+            path, method='POST', body=framing.pack(document)
         )
         request.environ[PEER_ENVIRON] = self._shows(self._here)
         answer = Answer(

@@ -12,11 +12,11 @@ from glance_geo.core.records import (
     collisions,
     record,
     resolution,
-    rounds,
+    stability_rounds,
     vectors,
 )
-from glance_geo.core.records.rounds import Entry
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.core.records.stability_rounds import Entry
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records import sibling_writer
 from glance_geo.db.records.record_store import RecordStore
 from tests.histories import history, world
@@ -111,7 +111,7 @@ def keep_the_first_seen(monkeypatch):
 def forget_early(monkeypatch):
     """A tombstone goes before all sites have passed it."""
     monkeypatch.setattr(
-        rounds, 'passed', lambda done, going, mine, sites: dict(mine)
+        stability_rounds, 'passed', lambda done, going, mine, sites: dict(mine)
     )
 
 

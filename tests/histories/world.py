@@ -26,23 +26,22 @@ from oslo_utils import timeutils
 from glance_geo.core import errors
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.db.api import DataAPI
-from glance_geo.db.engines import memory
-from glance_geo.db.engines.sqlite.engine import open_engine
+from glance_geo.db.backends import memory
+from glance_geo.db.backends.sqlite.backend import open_engine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import review
-from glance_geo.replication.api.peers import PeerServer
-from glance_geo.replication.holding import own_stores
+from glance_geo.operations import quarantine
+from glance_geo.replication.cluster import membership, retirement
+from glance_geo.replication.cluster.admission import Admission
+from glance_geo.replication.replicas import site_local_stores
+from glance_geo.replication.rpc.peer_server import PeerServer
 from glance_geo.replication.sync import (
     bootstrap,
     home,
-    membership,
-    retirement,
-    rounds,
-    tidying,
-    tombstones,
+    record_compaction,
+    stability_rounds,
+    tombstone_gc,
 )
-from glance_geo.replication.sync.admission import Admission
-from glance_geo.replication.sync.own_digests import OwnDigests
+from glance_geo.replication.sync.digest_cache import OwnDigests
 from glance_geo.replication.sync.pull import pull
 from tests.histories import peers
 from tests.histories.model import Model
@@ -260,7 +259,7 @@ class World:
                 with contextlib.suppress(
                     errors.SiteRetired, errors.Unreachable
                 ):
-                    rounds.exchange(site.records, site.peer(other))
+                    stability_rounds.exchange(site.records, site.peer(other))
 
     def meet(self, rounds: int = 1) -> int:
         """Let all that can see each other exchange what they have; return
@@ -282,7 +281,7 @@ class World:
     def free(self, at: str) -> None:
         """Free what a site's own stores have of deleted images."""
         site = self.at(at)
-        own = own_stores.OwnStores(
+        own = site_local_stores.OwnStores(
             at, site.records, lambda url, store: None, _ANY_AGE_DAYS
         )
         # One that must sync in first frees it later.
@@ -296,11 +295,13 @@ class World:
         self.free(at)
         self.gossip(at)
         site = self.at(at)
-        found = tombstones.Tombstones()
-        tombstones.collect(site.records, site.members(), _ANY_AGE_DAYS, found)
+        found = tombstone_gc.Tombstones()
+        tombstone_gc.collect(
+            site.records, site.members(), _ANY_AGE_DAYS, found
+        )
         self.forgot = self.forgot or found.collected > 0
-        tidying.relieve(site.records, at, site.members())
-        tidying.fold(site.records, at, site.members())
+        record_compaction.relieve(site.records, at, site.members())
+        record_compaction.fold(site.records, at, site.members())
         return found.waiting
 
     def retire(self, by: str, site: str) -> None:
@@ -353,7 +354,7 @@ class World:
                     _encoded, bootstrap.unseen(site.records, seen)
                 )
             )
-            review.begin_anew(site.records)
+            quarantine.begin_anew(site.records)
             # All that the source had was sent before.
             self.model.restored(name, self.model.copy_of(source))
             self.began_anew = True

@@ -11,7 +11,7 @@ import threading
 import time
 import zlib
 
-from glance_geo.replication.peers import wire
+from glance_geo.replication.rpc import framing
 
 OK = b'HTTP/1.1 200 OK\r\n'
 CHUNKED = OK + b'transfer-encoding: chunked\r\n\r\n'
@@ -98,7 +98,7 @@ def gzip_bomb(connected):
 
 @functools.cache
 def _nothing():
-    return b''.join(wire.frames(itertools.repeat(b'', 1_000_000), b''))
+    return b''.join(framing.frames(itertools.repeat(b'', 1_000_000), b''))
 
 
 def empty_frames(connected):

@@ -5,8 +5,8 @@ import contextlib
 
 import pytest
 
-from glance_geo.replication.keys import identity
-from glance_geo.replication.peers.limits import Limits
+from glance_geo.replication.pki import identity
+from glance_geo.replication.rpc.limits import Limits
 from tests.hostile import members
 from tests.hostile.sites import Site
 

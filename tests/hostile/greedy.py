@@ -8,7 +8,7 @@ from glance.common import exception
 from webob import exc
 
 from glance_geo.core.records import codec, limits
-from glance_geo.db.records.bounds import Bounds
+from glance_geo.db.records.limits import Bounds
 from tests.histories.world import World, user
 
 GREEDY, MODEST = 'greedy', 'modest'

@@ -8,7 +8,7 @@ import webob
 
 from glance_geo.core.records import codec
 from glance_geo.db import api
-from glance_geo.replication.peers import wire
+from glance_geo.replication.rpc import framing
 from tests.hostile import mutations, ordinary, sites
 
 OWN = '0' * 8 + ordinary.IMAGE[8:]
@@ -27,7 +27,7 @@ def is_stream(body):
 
 def frames_in(body):
     """Return the frames of an answer, and its last one."""
-    reader = wire.FrameReader([body], wire.RECORD_MAXIMUM)
+    reader = framing.FrameReader([body], framing.RECORD_MAXIMUM)
     return list(reader), reader.last
 
 
@@ -140,7 +140,7 @@ def met(tmp_path, authority):
 
 def frames(found, last=b''):
     """Return an answer of frames, also of such as nobody could pack."""
-    return b''.join(wire.frames(found, last))
+    return b''.join(framing.frames(found, last))
 
 
 def answers(body):

@@ -6,10 +6,11 @@ import datetime
 import json
 from types import SimpleNamespace
 
-from glance_geo.cmd import staging as commands
-from glance_geo.operations import awaited
-from glance_geo.replication.holding.telling import Telling
-from glance_geo.replication.sync import retirement, tidying, tombstones
+from glance_geo.cmd import prefetch as commands
+from glance_geo.operations import prefetch_status
+from glance_geo.replication.cluster import retirement
+from glance_geo.replication.replicas.reporter import Telling
+from glance_geo.replication.sync import record_compaction, tombstone_gc
 from tests.support.callers import ADMIN, caller
 
 USER = caller('two')
@@ -211,11 +212,11 @@ def upkeep(agent):
     """Do what an agent does by itself with the records, and tell its state."""
     log = agent._log
     agent.storage.follower.once()
-    tombstones.collect(
+    tombstone_gc.collect(
         log, agent.syncs.members(), 0, agent.exchange.tombstones
     )
-    tidying.fold(log, agent.site, agent.syncs.members())
-    tidying.relieve(log, agent.site, agent.syncs.members())
+    record_compaction.fold(log, agent.site, agent.syncs.members())
+    record_compaction.relieve(log, agent.site, agent.syncs.members())
     retirement.only_copies(log, 'nantes')
     agent.storage.own_stores.tidy()
     agent.contacts.standing.announce()
@@ -223,6 +224,6 @@ def upkeep(agent):
     agent.contacts.admission.lets_in('nobody')
     agent.storage.stager.once()
     calls = SimpleNamespace(call=agent.local_server._answer)
-    found, _ = awaited.look(log, calls)
+    found, _ = prefetch_status.look(log, calls)
     as_json([commands._for_programs(each) for each in found])
     return as_json(agent.status())

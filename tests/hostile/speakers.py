@@ -6,7 +6,7 @@ import socket
 import ssl
 import threading
 
-from glance_geo.replication.peers import wire
+from glance_geo.replication.rpc import framing
 from tests.support.agents import IMAGE
 
 _SMALL_BUFFER = 4096
@@ -48,7 +48,7 @@ def idle(site, port):
 
 
 def request(path, document, length=None):
-    body = wire.pack(document)
+    body = framing.pack(document)
     return (
         f'POST {path} HTTP/1.1\r\nhost: x\r\ncontent-length: '
         f'{len(body) if length is None else length}\r\n\r\n'

@@ -19,16 +19,11 @@ from glance_geo.core.records.record import (
     write,
 )
 from glance_geo.core.records.resolution import shown
-from glance_geo.replication.api import door
-from glance_geo.replication.api.peers import BITS, BODY_MAXIMA
-from glance_geo.replication.peers import wire
-from glance_geo.replication.peers.limits import Limits
-from glance_geo.replication.sync import (
-    admission,
-    bootstrap,
-    membership,
-    retirement,
-)
+from glance_geo.replication.cluster import admission, membership, retirement
+from glance_geo.replication.rpc import connection_limiter, framing
+from glance_geo.replication.rpc.limits import Limits
+from glance_geo.replication.rpc.peer_server import BITS, BODY_MAXIMA
+from glance_geo.replication.sync import bootstrap
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import speakers
 from tests.support import meeting
@@ -56,9 +51,10 @@ def answers(at, key):
     peer = key.client(at.name, at.port)
     found = set()
     for path in BODY_MAXIMA:
-        for begins in ({}, {'bootstrap': True}, {'bootstrap': wire.FETCH}):
+        for begins in ({}, {'bootstrap': True}, {'bootstrap': framing.FETCH}):
             answer = peer._http.post(
-                path, content=wire.pack({**DOCUMENTS.get(path, {}), **begins})
+                path,
+                content=framing.pack({**DOCUMENTS.get(path, {}), **begins}),
             )
             if answer.status_code not in (403, 410):
                 found.add(path)
@@ -185,7 +181,12 @@ def test_p6_a_stolen_key_uses_up_nothing_that_its_site_may_have(
         connected.sendall(speakers.request('/v1/hint', {}))
         wait(lambda connected=connected: not speakers.still_there(connected))
     held = [opened(speakers.body(Thief, victim.port)) for _ in range(6)]
-    wait(lambda: door.OF_SITE in victim.refused(admission.REVOKED_KEYS))
+    wait(
+        lambda: (
+            connection_limiter.OF_SITE
+            in victim.refused(admission.REVOKED_KEYS)
+        )
+    )
     assert any(map(speakers.still_there, held))
     peer = nantes.client('paris', victim.port)
     peer.hint()

@@ -9,9 +9,9 @@ import tracemalloc
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.records.rounds import Round
-from glance_geo.replication.peers.client import PeerClient
-from glance_geo.replication.peers.patience import Pace
+from glance_geo.core.records.stability_rounds import Round
+from glance_geo.replication.rpc.deadlines import Pace
+from glance_geo.replication.rpc.peer_client import PeerClient
 from tests.hostile import answerers
 from tests.support.agents import IMAGE, wait
 

@@ -12,9 +12,9 @@ import zstandard
 from glance_geo.core import errors
 from glance_geo.operations import bundle_files
 from glance_geo.operations.bundle_files import ChunkFile
-from glance_geo.replication.keys import identity
-from glance_geo.replication.peers import wire
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.pki import identity
+from glance_geo.replication.rpc import framing
 from tests.hostile import members
 from tests.support import bundles
 from tests.support.agents import IMAGE, Site, data_of
@@ -94,9 +94,9 @@ def test_p7_a_manifest_without_end_is_refused(sites, tmp_path):
     for data in (
         bytes(20_000_000),
         b'\x91' * 1_000_000,
-        wire.pack([[[]] * 100_000]),
-        wire.pack([b'', b'', b'']),
-        wire.pack([1, 2, 3]),
+        framing.pack([[[]] * 100_000]),
+        framing.pack([b'', b'', b'']),
+        framing.pack([1, 2, 3]),
         b'',
     ):
         (tmp_path / 'bundle.geo').write_bytes(data)

@@ -6,7 +6,7 @@ import pytest
 import webob.exc
 
 from glance_geo.core.records import collisions, limits
-from glance_geo.replication.sync import tidying
+from glance_geo.replication.sync import record_compaction
 from tests.hostile import greedy
 from tests.hostile.greedy import (
     GREEDY,
@@ -176,7 +176,7 @@ def test_p4_a_removal_is_folded_only_once_what_met_it_is_here():
         for site in (rennes, nantes):
             said = site.records.meet(paris.records.meet(None, begin=True))
             paris.records.meet(said)
-        tidying.fold(paris.records, 'paris', SITES)
+        record_compaction.fold(paris.records, 'paris', SITES)
         world.cuts = set()
         settle(world)
         for site in world.sites.values():

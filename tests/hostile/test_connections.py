@@ -8,9 +8,9 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import shown
-from glance_geo.replication.api import connections, door
-from glance_geo.replication.peers.limits import Limits
-from glance_geo.replication.peers.patience import Pace
+from glance_geo.replication.rpc import connection, connection_limiter
+from glance_geo.replication.rpc.deadlines import Pace
+from glance_geo.replication.rpc.limits import Limits
 from tests.hostile import speakers
 from tests.support.agents import IMAGE, data_of, read, wait
 
@@ -127,14 +127,14 @@ def test_p6_others_go_on_beside(sites, opened, name, count, rng):
 @pytest.mark.parametrize(
     'name, drips, who, why',
     [
-        ('silent', False, '127.0.0.1', connections.HANDSHAKE),
-        ('half_handshake', False, '127.0.0.1', connections.HANDSHAKE),
-        ('half_handshake', True, '127.0.0.1', connections.HANDSHAKE),
+        ('silent', False, '127.0.0.1', connection.HANDSHAKE),
+        ('half_handshake', False, '127.0.0.1', connection.HANDSHAKE),
+        ('half_handshake', True, '127.0.0.1', connection.HANDSHAKE),
         ('plain', False, '127.0.0.1', 'TLS: HTTP_REQUEST'),
-        ('body', False, 'nantes', connections.SLOW_REQUEST),
-        ('body', True, 'nantes', connections.SLOW_REQUEST),
-        ('bits', False, 'nantes', connections.SLOW_READER),
-        ('bits', True, 'nantes', connections.SLOW_READER),
+        ('body', False, 'nantes', connection.SLOW_REQUEST),
+        ('body', True, 'nantes', connection.SLOW_REQUEST),
+        ('bits', False, 'nantes', connection.SLOW_READER),
+        ('bits', True, 'nantes', connection.SLOW_READER),
     ],
 )
 def test_who_holds_a_connection_up_is_cut_off(
@@ -167,7 +167,7 @@ def test_an_unfinished_header_is_cut_off_when_a_connection_is_not_kept(
     make, opened, name, monkeypatch
 ):
     monkeypatch.setattr(
-        'glance_geo.replication.api.listeners.IDLE_SECONDS', 0.1
+        'glance_geo.replication.rpc.listeners.IDLE_SECONDS', 0.1
     )
     victim, hostile = make('paris', SHORT), make('nantes')
     victim.serve(timeout=0.3)
@@ -242,7 +242,7 @@ def test_one_site_has_no_more_than_its_connections(make, opened):
         )
     )
     opened(speakers.body(hostile, victim.port))
-    wait(lambda: door.OF_SITE in victim.refused('nantes'))
+    wait(lambda: connection_limiter.OF_SITE in victim.refused('nantes'))
     assert all(map(speakers.still_there, first))
 
 
@@ -259,7 +259,7 @@ def test_one_site_has_no_more_than_its_exchanges(make, opened):
     attack = attack_of('bits', victim)
     for _ in range(4):
         opened(attack(hostile, victim.port))
-    wait(lambda: connections.EXCHANGES in victim.refused('nantes'))
+    wait(lambda: connection.EXCHANGES in victim.refused('nantes'))
     peer = hostile.agent.peers['paris']
     with pytest.raises(errors.Unreachable, match='503'):
         with peer.chunks(IMAGE, bytes(32), [bytes(32)]) as frames:

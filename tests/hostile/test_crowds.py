@@ -5,15 +5,17 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, parse_root
-from glance_geo.core.transfer import parts
-from glance_geo.replication.peers import places, wire
-from glance_geo.replication.transfer.tables import TableCache, Tables
+from glance_geo.core.transfer import bitmaps
+from glance_geo.replication.rpc import chunk_positions, framing
+from glance_geo.replication.transfer.manifest_index import TableCache, Tables
 
 GIVEN = ['paris/paris', 4096, 1]
 
 
 def told(*given):
-    return places.crowd(wire.pack({'given': list(given), 'seen': 1}))
+    return chunk_positions.crowd(
+        framing.pack({'given': list(given), 'seen': 1})
+    )
 
 
 def test_what_others_were_given_is_taken():
@@ -49,7 +51,7 @@ def test_p7_parts_that_a_manifest_can_not_have_are_known_by_its_root():
             return root
 
     tables = Tables(View, TableCache())
-    at = [parts.place(*its)[0] for its in ((0, 0), (1, 0), (2, 0), (2, 135))]
+    at = [bitmaps.place(*its)[0] for its in ((0, 0), (1, 0), (2, 0), (2, 135))]
     assert all(map(tables.may_have, at))
     beyond = [(0, 64), (1, 128), (2, 256), (3, 0), (1 << 30, 0)]
-    assert not any(tables.may_have(parts.place(*its)[0]) for its in beyond)
+    assert not any(tables.may_have(bitmaps.place(*its)[0]) for its in beyond)

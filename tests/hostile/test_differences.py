@@ -4,8 +4,8 @@
 import pytest
 
 from glance_geo.core.images import deltas
-from glance_geo.replication.peers import wire
-from glance_geo.replication.peers.differences import frame
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.delta_frames import frame
 from tests.support import agents
 from tests.support.agents import wait
 from tests.support.tiers import variants
@@ -26,7 +26,7 @@ FRAMES = {
 
 @pytest.mark.parametrize('what', variants(FRAMES, ['another chunk']))
 def test_p2_false_differences_are_refused(sites, monkeypatch, what):
-    monkeypatch.setattr(wire, 'DIFFERENCES_BELOW', float('inf'))
+    monkeypatch.setattr(framing, 'DIFFERENCES_BELOW', float('inf'))
     paris, rennes, nantes = sites
     update = Update(paris, rennes, nantes)
     assert update.read(nantes) == update.newer

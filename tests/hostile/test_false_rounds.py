@@ -4,7 +4,7 @@ the exchange goes on, and once it is honest again rounds end (P4)."""
 
 import pytest
 
-from glance_geo.replication.peers import wire
+from glance_geo.replication.rpc import framing
 from tests.hostile import ordinary
 from tests.hostile.members import exchange, is_well
 
@@ -70,8 +70,8 @@ def test_p4_lies_about_rounds_hold_nothing_up(met, lie):
     talk(met)
 
     def lies(body):
-        honest = wire.unpack(body)['round']
-        return wire.pack({'round': honest and lie(*honest)})
+        honest = framing.unpack(body)['round']
+        return framing.pack({'round': honest and lie(*honest)})
 
     nantes.lies['/v1/round'] = lies
     peer = nantes.agent.syncs['paris'].peer
@@ -81,7 +81,9 @@ def test_p4_lies_about_rounds_hold_nothing_up(met, lie):
         honest = peer.ask('/v1/round', {'base': None, 'round': None})
         peer._http.post(
             '/v1/round',
-            content=wire.pack({'base': None, 'round': lie(*honest['round'])}),
+            content=framing.pack(
+                {'base': None, 'round': lie(*honest['round'])}
+            ),
         )
     is_well(paris, rennes, 1)
     nantes.lies.clear()

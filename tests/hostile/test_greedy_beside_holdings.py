@@ -7,9 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from glance_geo.core.images.bits import holding_id
-from glance_geo.core.records import gathering, holding_pages
-from glance_geo.core.records.holding_pages import Whole
+from glance_geo.core.images.image_info import holding_id
+from glance_geo.core.records import replica_index, report_compaction
+from glance_geo.core.records.replica_index import Whole
 from tests.hostile import greedy, members
 from tests.support.agents import wait
 from tests.support.callers import caller
@@ -39,19 +39,19 @@ def pair(tmp_path, authority):
 def hold(site):
     """Let a site's node tell of thousands of images, most of them in pages."""
     node = f'{site.name}/{site.name}'
-    for digit in gathering.DIGITS:
-        told = [i for i in HELD if holding_pages.part_of(i).startswith(digit)]
-        value = gathering.value_of(
+    for digit in report_compaction.DIGITS:
+        told = [i for i in HELD if replica_index.part_of(i).startswith(digit)]
+        value = report_compaction.value_of(
             {
-                holding_pages.mark(image, 'ab' * 32): Whole(1, 1, None)
+                replica_index.mark(image, 'ab' * 32): Whole(1, 1, None)
                 for image in told[100:]
             },
             {site.records.incarnation: 1},
         )
         site.records.update(
             'holding',
-            holding_pages.page_id(node, digit),
-            lambda present, value=value: {holding_pages.FIELD: value},
+            replica_index.page_id(node, digit),
+            lambda present, value=value: {replica_index.FIELD: value},
         )
         for image in told[:20]:
             holding = {
@@ -119,6 +119,6 @@ def test_p6_who_writes_all_it_can_holds_up_nobody(pair):
     # What nodes hold was told meanwhile, and is not forgotten.
     for site, other in (pair, reversed(pair)):
         node = f'{other.name}/{other.name}'
-        key = holding_pages.page_id(node, 'f')
+        key = replica_index.page_id(node, 'f')
         wait(lambda s=site, k=key: s.records.get('holding', k))
         assert site.agent.syncs[other.name].reachable

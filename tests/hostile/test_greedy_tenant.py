@@ -9,14 +9,14 @@ import pytest
 import webob.exc
 
 from glance_geo.core.records import codec, limits, resolution
-from glance_geo.core.records.aside import TAKEN
+from glance_geo.core.records.quarantine import TAKEN
 from glance_geo.core.records.resolution import conflicts, shown
 from glance_geo.db import api
 from glance_geo.db.calls import rows
-from glance_geo.db.moving import reading
-from glance_geo.operations import review
-from glance_geo.replication.peers import wire
-from glance_geo.replication.sync import tidying
+from glance_geo.db.migration import read_only
+from glance_geo.operations import quarantine
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.sync import record_compaction
 from tests.histories.world import user
 from tests.hostile import greedy
 from tests.hostile.greedy import (
@@ -209,7 +209,9 @@ def test_at_every_bound_what_is_there_can_be_used_and_given_up():
 @pytest.fixture
 def scaled(monkeypatch):
     """Bounds of a sixteenth, so that the tests are quick."""
-    monkeypatch.setattr(wire, 'RECORD_MAXIMUM', wire.RECORD_MAXIMUM // 16)
+    monkeypatch.setattr(
+        framing, 'RECORD_MAXIMUM', framing.RECORD_MAXIMUM // 16
+    )
     monkeypatch.setattr(
         codec, 'MAX_RECORD_BYTES', codec.MAX_RECORD_BYTES // 16
     )
@@ -255,16 +257,16 @@ def test_p4_what_many_sites_wrote_at_once_is_made_smaller_and_kept(scaled):
         kept = list(world.sites['paris'].records.aside())
         assert [one.what for one in kept] == [TAKEN]
         assert 'made way' in kept[0].why
-        settled = review.record_of(kept[0])
+        settled = quarantine.record_of(kept[0])
         assert all(len(settled.fields[name]) == 5 for name in settled.fields)
         assert settled.fields
         assert not list(world.sites['lille'].records.aside())
 
 
 def test_what_made_way_does_not_fill_the_disk(monkeypatch):
-    from glance_geo.db.records import set_aside
+    from glance_geo.db.records import quarantine
 
-    monkeypatch.setattr(set_aside, '_TAKEN_MAXIMUM', 3)
+    monkeypatch.setattr(quarantine, '_TAKEN_MAXIMUM', 3)
     with greedy.running() as world:
         records = world.sites['paris'].records
         for n in range(10):
@@ -312,7 +314,7 @@ def test_p4_an_oversized_record_that_is_there_holds_up_nothing(
         vectors = [site.records.vector() for site in world.sites.values()]
         for record in world.sites['paris'].records.everything():
             # What nobody disputes stays, if it can be sent.
-            assert len(codec.encode(record)) <= wire.RECORD_MAXIMUM
+            assert len(codec.encode(record)) <= framing.RECORD_MAXIMUM
             for vector in vectors:  # nothing is sent again and again
                 assert all(
                     number <= vector.get(name, 0)
@@ -325,7 +327,7 @@ def test_p4_an_oversized_record_that_is_there_holds_up_nothing(
                 for one in site.records.aside()
                 if one.what == TAKEN
             ]
-            assert kept and all(review.record_of(one) for one in kept)
+            assert kept and all(quarantine.record_of(one) for one in kept)
 
 
 def test_p4_sites_that_all_have_what_they_cannot_send_come_to_an_end(
@@ -347,10 +349,10 @@ def test_p4_sites_that_all_have_what_they_cannot_send_come_to_an_end(
             for site in sites:
                 # What an agent meets as it looks after its records.
                 assert site.records.digests()
-                tidying.relieve(site.records, site.site, SITES, rng)
+                record_compaction.relieve(site.records, site.site, SITES, rng)
             held = [size(site, 'image', id) for site in sites]
             if (
-                max(held) <= wire.RECORD_MAXIMUM
+                max(held) <= framing.RECORD_MAXIMUM
                 and len({site.records.digests() for site in sites}) == 1
             ):
                 break
@@ -370,7 +372,7 @@ def test_p4_what_makes_a_deleted_image_smaller_is_no_change_it_met(scaled):
         )
         site.api.image_destroy(user(GREEDY), id)
         assert site.records.digests()
-        assert tidying.relieve(site.records, 'paris', SITES) == 1
+        assert record_compaction.relieve(site.records, 'paris', SITES) == 1
         left = site.records.get('image', id)
         assert len(codec.encode(left)) < PART
         assert resolution.overtaken(left) is None
@@ -388,7 +390,7 @@ def test_an_oversized_record_is_read_by_commands_too(tmp_path):
         },
     )
     made.close()
-    reader = reading.open_reader(f'sqlite:///{tmp_path}/a.db', 'local')
+    reader = read_only.open_reader(f'sqlite:///{tmp_path}/a.db', 'local')
     assert 'image/i' in {record.key for record in reader.everything()}
     assert not reader.unreadable
     reader.engine.close()

@@ -6,11 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.replication.keys import identity
-from glance_geo.replication.keys.credentials import Credentials
-from glance_geo.replication.keys.identity import NodeKeys
-from glance_geo.replication.peers.client import PeerClient
-from glance_geo.replication.sync import invitations
+from glance_geo.replication.cluster import invitations
+from glance_geo.replication.pki import identity
+from glance_geo.replication.pki.credentials import Credentials
+from glance_geo.replication.pki.identity import NodeKeys
+from glance_geo.replication.rpc.peer_client import PeerClient
 from tests.support.agents import IMAGE, wait
 
 

@@ -9,7 +9,7 @@ import httpx
 import pytest
 
 from glance_geo.core.records import validation
-from glance_geo.replication.peers import wire
+from glance_geo.replication.rpc import framing
 from tests.hostile.members import exchange, is_well
 from tests.support.hearsay import tells
 
@@ -30,13 +30,13 @@ def test_p7_a_million_entries_are_refused(met):
     peer = nantes.agent.syncs['paris'].peer
     # The agent does not read so much, so the sender may miss its answer.
     with contextlib.suppress(httpx.NetworkError):
-        body = wire.pack({'vector': many})
+        body = framing.pack({'vector': many})
         assert peer._http.post('/v1/records', content=body).status_code == 400
     for path, document in (
         ('/v1/records', {'vector': dict(list(many.items())[:100_000])}),
         ('/v1/hint', {'news': dict(list(many.items())[:1000])}),
     ):
-        answer = peer._http.post(path, content=wire.pack(document))
+        answer = peer._http.post(path, content=framing.pack(document))
         assert answer.status_code in (400, 413), path
     is_well(paris, rennes, 1)
     (refused,) = {

@@ -4,10 +4,10 @@ others tell is shown, and the node that reads them goes on (P4, P7, P9)."""
 
 import itertools
 
-from glance_geo.core.images.bits import holding_id, image_bits
-from glance_geo.core.records import gathering, holding_pages
-from glance_geo.core.records.holding_pages import Whole
-from glance_geo.replication.holding import places
+from glance_geo.core.images.image_info import holding_id, image_bits
+from glance_geo.core.records import replica_index, report_compaction
+from glance_geo.core.records.replica_index import Whole
+from glance_geo.replication.replicas import replica_status
 from tests.hostile import ordinary
 from tests.hostile.members import OWN, exchange, is_well
 from tests.support.hearsay import tells, written
@@ -17,20 +17,20 @@ IMAGES = [f'{number:08x}{OWN[8:]}' for number in range(2000)]
 
 def page(liar, part, told, taken, owner='nantes/nantes'):
     """A page of the liar's that any site takes."""
-    value = gathering.value_of(
+    value = report_compaction.value_of(
         {
-            holding_pages.mark(image, '7' * 64): Whole(1, 1 << 30, 'paris')
+            replica_index.mark(image, '7' * 64): Whole(1, 1 << 30, 'paris')
             for image in told
         },
         {liar.records.incarnation: 1 << 50},
         taken=taken,
     )
-    assert holding_pages.is_sound(value)
+    assert replica_index.is_sound(value)
     return written(
         liar,
         'holding',
-        holding_pages.page_id(owner, part),
-        {holding_pages.FIELD: value},
+        replica_index.page_id(owner, part),
+        {replica_index.FIELD: value},
     )
 
 
@@ -72,8 +72,10 @@ def test_p9_pages_that_overlap_are_read(met):
     paris.agent.storage.follower.once()
     assert paris.agent.storage.follower.once() == 0
     bits = image_bits(paris.records.get('image', OWN))
-    nodes = places.members(paris.records, {'paris', 'rennes', 'nantes'})
-    told = list(places.of_image(paris.records, bits, nodes, ()))
+    nodes = replica_status.members(
+        paris.records, {'paris', 'rennes', 'nantes'}
+    )
+    told = list(replica_status.of_image(paris.records, bits, nodes, ()))
     assert {each.site for each in told} <= {'paris', 'rennes', 'nantes'}
 
 

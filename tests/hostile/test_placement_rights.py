@@ -7,12 +7,12 @@ from glance.api import policy
 from glance.context import RequestContext
 from oslo_policy import policy as oslo_policy
 
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.placement import defaults
 from glance_geo.core.placement.policy import PROPERTIES, decide
 from glance_geo.core.placement.rules import rule_of
 from glance_geo.db import api, policies
-from glance_geo.db.calls.placing import Placing
+from glance_geo.db.calls.placement import Placing
 from tests.histories.world import ADMIN
 from tests.support.locations import announce
 

@@ -9,8 +9,8 @@ import threading
 import pytest
 
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.transfer.asked import Crowd, PlacedNames
 from glance_geo.core.transfer.provider import Standing
+from glance_geo.core.transfer.requests import Crowd, PlacedNames
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
 

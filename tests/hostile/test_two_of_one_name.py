@@ -9,10 +9,10 @@ import pytest
 from glance_geo.core import errors, health
 from glance_geo.core.records import codec
 from glance_geo.core.topology import Address
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication import nodes
-from glance_geo.replication.twins import Twins
+from glance_geo.replication.cluster import leader
+from glance_geo.replication.cluster.duplicate_identity import Twins
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, wait
 
@@ -22,7 +22,7 @@ authority = agents.authority  # a fixture
 @pytest.fixture
 def begin(tmp_path, authority, monkeypatch):
     """Return a function that makes a site that runs."""
-    monkeypatch.setattr(nodes, '_CHECK_SECONDS', 0.5)
+    monkeypatch.setattr(leader, '_CHECK_SECONDS', 0.5)
     made = []
 
     def make(name, folder, *peers, keeps=False):

@@ -3,12 +3,12 @@
 
 import pytest
 
-from glance_geo.core.images import bits
-from glance_geo.core.records import codec, gathering, holding_pages
+from glance_geo.core.images import image_info
+from glance_geo.core.records import codec, replica_index, report_compaction
 from glance_geo.core.records.record import REVOKED, Sibling, write
 from glance_geo.core.records.resolution import shown
 from glance_geo.db.records import restores
-from glance_geo.replication.peers import wire
+from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import attestations
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import members, ordinary
@@ -112,7 +112,7 @@ def signed_by(liar, forge):
     def lie(body):
         found, last = members.frames_in(body)
         shown = [
-            forge(*wire.unpack(frame[1:]))
+            forge(*framing.unpack(frame[1:]))
             if frame.startswith(attestations.MARK)
             else frame
             for frame in found
@@ -127,7 +127,7 @@ def own(liar, name, number):
     signed = liar.credentials.signer.sign(
         attestations._text(attestations.Latest(name, number))
     )
-    return attestations.MARK + wire.pack([name, number, *signed])
+    return attestations.MARK + framing.pack([name, number, *signed])
 
 
 @pytest.mark.parametrize(
@@ -141,7 +141,7 @@ def test_p7_nobody_signs_for_another_site(met, case):
         nantes,
         {
             'another number': lambda name, number, *signed: (
-                attestations.MARK + wire.pack([name, number + 9, *signed])
+                attestations.MARK + framing.pack([name, number + 9, *signed])
             ),
             'another site': lambda name, number, *signed: own(
                 nantes, name, number + 9
@@ -208,9 +208,9 @@ def test_p4_what_a_site_has_seen_it_says_itself(met):
     made = paris.records.get('image', id)
 
     def lie(body):
-        *head, entered, _, least, wrote, beyond = wire.unpack(body)['round']
+        *head, entered, _, least, wrote, beyond = framing.unpack(body)['round']
         everybody = sorted({*entered, 'rennes'})
-        return wire.pack(
+        return framing.pack(
             {'round': [*head, everybody, b'', least, wrote, beyond]}
         )
 
@@ -251,7 +251,7 @@ def test_p4_a_site_does_not_begin_anew_for_ever(met, monkeypatch):
     # Nor when it is asked so.
     own = paris.records.incarnation
     answer = nantes.agent.syncs['paris'].peer._http.post(
-        '/v1/records', content=wire.pack({'vector': more({})})
+        '/v1/records', content=framing.pack({'vector': more({})})
     )
     assert answer.status_code == 400 and paris.records.incarnation == own
     is_well(paris, rennes, 1)
@@ -286,8 +286,8 @@ def by_round(liar, victim, ahead):
     number = victim.records.vector()[own] + ahead
 
     def lie(body):
-        *head, wrote, beyond = wire.unpack(body)['round']
-        return wire.pack({'round': [*head, {**wrote, own: number}, beyond]})
+        *head, wrote, beyond = framing.unpack(body)['round']
+        return framing.pack({'round': [*head, {**wrote, own: number}, beyond]})
 
     liar.lies['/v1/round'] = lie
 
@@ -364,13 +364,13 @@ OF_OTHERS = {
     ),
     'what another site holds': (
         'holding',
-        bits.holding_id(OWN, 'rennes/rennes'),
+        image_info.holding_id(OWN, 'rennes/rennes'),
         {'holding': HELD},
     ),
     'many images that another site holds': (
         'holding',
-        holding_pages.page_id('rennes/rennes', ''),
-        {holding_pages.FIELD: gathering.value_of({}, {})},
+        replica_index.page_id('rennes/rennes', ''),
+        {replica_index.FIELD: report_compaction.value_of({}, {})},
     ),
     'whom another site lets in': (
         'site',
@@ -399,7 +399,10 @@ def test_p7_a_site_speaks_for_itself_alone(met, case):
 
 @pytest.mark.parametrize(
     'kind, id',
-    [('site', 'rennes'), ('holding', bits.holding_id(OWN, 'rennes/rennes'))],
+    [
+        ('site', 'rennes'),
+        ('holding', image_info.holding_id(OWN, 'rennes/rennes')),
+    ],
 )
 def test_p7_nobody_makes_a_site_unreadable(met, kind, id):
     """By a state that only a later release could read."""

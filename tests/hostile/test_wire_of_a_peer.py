@@ -15,15 +15,15 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images import progress
-from glance_geo.core.images.bits import image_bits
-from glance_geo.core.placement.chosen import Chosen
+from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.placement.replica_set import Chosen
 from glance_geo.core.records import codec
 from glance_geo.core.records.resolution import shown
 from glance_geo.operations import images
-from glance_geo.replication.api.peers import BODY_MAXIMA
-from glance_geo.replication.holding.promises import Copy, Promises
-from glance_geo.replication.peers import wire
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.replicas.leases import Copy, Promises
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.peer_server import BODY_MAXIMA
 from tests.hostile import members, mutations, ordinary
 from tests.hostile.members import OWN, exchange, is_well
 from tests.support.agents import IMAGE, data_of, read
@@ -163,7 +163,7 @@ def test_p7_no_answer_of_a_member_does_harm(met, share, rng):
     for number, (path, _, make) in enumerate(sample(rng, cases, share * 2)):
         body = make()
         nantes.lies = {
-            '/v1/ranges': lambda honest: wire.pack({'ranges': None}),
+            '/v1/ranges': lambda honest: framing.pack({'ranges': None}),
             path: lambda honest, body=body: body,
         }
         ask()

@@ -8,8 +8,8 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records import codec
-from glance_geo.replication.peers import wire
-from glance_geo.replication.sync import audit, intake
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.sync import anti_entropy, ingest
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import members, mutations, ordinary
 from tests.hostile.members import exchange, is_well
@@ -24,7 +24,9 @@ def goes_on(nantes, *sent):
     numbers = itertools.count(1)
     nantes.lies['/v1/records'] = lambda body: members.frames(
         sent,
-        wire.pack([{'nantes.x': 1 << 39}, {'nantes.x': next(numbers)}, None]),
+        framing.pack(
+            [{'nantes.x': 1 << 39}, {'nantes.x': next(numbers)}, None]
+        ),
     )
 
 
@@ -40,17 +42,17 @@ def test_p7_pages_end(met, count):
 
 def test_p7_an_audit_ends(met, monkeypatch):
     """Of digests that never agree, over records that never come."""
-    monkeypatch.setattr(audit, '_IN_VAIN_MAXIMUM', 20)
+    monkeypatch.setattr(anti_entropy, '_IN_VAIN_MAXIMUM', 20)
     paris, rennes, nantes = met
     number = 0
 
     def lie(body):
         nonlocal number
-        document = wire.unpack(body)
+        document = framing.unpack(body)
         if 'indexes' in document:
-            return wire.pack({**document, 'indexes': ['kind/zone']})
+            return framing.pack({**document, 'indexes': ['kind/zone']})
         number += 'digest' in document  # what it names next, it goes on from
-        return wire.pack(
+        return framing.pack(
             {
                 'digest': bytes(16),
                 'count': 7,
@@ -61,7 +63,7 @@ def test_p7_an_audit_ends(met, monkeypatch):
 
     nantes.lies['/v1/digest'] = lie
     with pytest.raises(errors.PeerMisbehaved, match='without end'):
-        audit.audit(paris.records, paris.agent.syncs['nantes'].peer)
+        anti_entropy.audit(paris.records, paris.agent.syncs['nantes'].peer)
     is_well(paris, rennes, 1)
 
 
@@ -69,7 +71,7 @@ def test_p7_what_must_wait_does_not_fill_the_memory(met, monkeypatch):
     """Records that would show that this site is an older copy wait until
     that is known."""
     paris, rennes, nantes = met
-    monkeypatch.setattr(intake, '_WAITING_BYTES', 1 << 20)
+    monkeypatch.setattr(ingest, '_WAITING_BYTES', 1 << 20)
     own = paris.records.incarnation
     stream = members.frames(
         [
@@ -82,7 +84,7 @@ def test_p7_what_must_wait_does_not_fill_the_memory(met, monkeypatch):
             )
             for number in range(1, 300)
         ],
-        wire.pack(nantes.records.vector()),
+        framing.pack(nantes.records.vector()),
     )
     assert len(stream) < 1 << 18
     nantes.lies['/v1/records'] = lambda body: stream

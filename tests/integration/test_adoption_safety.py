@@ -12,14 +12,14 @@ from geolab.uploads import KEY
 from glance.db.sqlalchemy import models
 
 from glance_geo.core import errors
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.placement import defaults
 from glance_geo.db import api
-from glance_geo.db.calls.placing import ANYWHERE, ImagePlacement, Placing
-from glance_geo.db.moving.opening import open_source
-from glance_geo.operations.adoption.copying import Copier, migrate
-from glance_geo.operations.adoption.deleting import Deleter
-from glance_geo.operations.adoption.verified import GeoStore
+from glance_geo.db.calls.placement import ANYWHERE, ImagePlacement, Placing
+from glance_geo.db.migration.sources import open_source
+from glance_geo.operations.adoption.cleanup import Deleter
+from glance_geo.operations.adoption.copier import Copier, migrate
+from glance_geo.operations.adoption.verification import GeoStore
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader, NoSource
 from tests.support import moving

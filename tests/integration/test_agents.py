@@ -10,11 +10,11 @@ import httpx
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.engine import Entry
+from glance_geo.core.interfaces.backend import Entry
 from glance_geo.core.records.resolution import shown
-from glance_geo.replication.keys import identity
-from glance_geo.replication.peers import wire
-from glance_geo.replication.peers.client import PeerClient
+from glance_geo.replication.pki import identity
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.store.chunks.view import ChunkView
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, read, wait, whole
@@ -191,15 +191,15 @@ def test_p7_a_site_that_is_another_than_configured_is_refused(sites):
 @pytest.mark.parametrize(
     'path, body',
     [
-        ('/v1/chunks', wire.pack({})),
+        ('/v1/chunks', framing.pack({})),
         ('/v1/chunks', b'\xc1'),
         (
             '/v1/chunks',
-            wire.pack({'image': 'x' * 99, 'manifest': b'', 'names': []}),
+            framing.pack({'image': 'x' * 99, 'manifest': b'', 'names': []}),
         ),
         (
             '/v1/chunks',
-            wire.pack(
+            framing.pack(
                 {
                     'image': '../../etc',
                     'manifest': bytes(32),
@@ -207,10 +207,10 @@ def test_p7_a_site_that_is_another_than_configured_is_refused(sites):
                 }
             ),
         ),
-        ('/v1/records', wire.pack({'vector': [1]})),
+        ('/v1/records', framing.pack({'vector': [1]})),
         ('/v1/nothing', b'\x80'),
-        ('/v1/hint', wire.pack([1, 2])),
-        ('/v1/hint', bytes(wire.REQUEST_MAXIMUM + 1)),
+        ('/v1/hint', framing.pack([1, 2])),
+        ('/v1/hint', bytes(framing.REQUEST_MAXIMUM + 1)),
     ],
 )
 def test_p7_malformed_requests_are_refused(sites, path, body):

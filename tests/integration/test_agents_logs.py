@@ -9,11 +9,11 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.transfer.purpose import Purpose
-from glance_geo.replication.api.listeners import serve_local
-from glance_geo.replication.peers.limits import Limits
-from glance_geo.replication.peers.local import LocalAgent
-from glance_geo.replication.transfer.movements import Movements
+from glance_geo.core.transfer.priority import Purpose
+from glance_geo.replication.rpc.limits import Limits
+from glance_geo.replication.rpc.listeners import serve_local
+from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.transfer.stats import Movements
 from glance_geo.store.download import ImageReader
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, wait, whole

@@ -3,7 +3,7 @@
 
 import pytest
 
-from glance_geo.replication.sync.upkeep import Upkeep
+from glance_geo.replication.sync.peer_maintenance import Upkeep
 from tests.support import agents
 from tests.support.agents import Site
 

@@ -19,7 +19,7 @@ from glance_geo.conf import options, registration
 from glance_geo.core import errors
 from glance_geo.operations import backups
 from glance_geo.operations import metadata as record_moving
-from glance_geo.store.chunks import saved
+from glance_geo.store.chunks import pack_backup
 from tests.support.backups import Paris
 from tests.support.chunks import IMAGE, OTHER, data_of
 from tests.support.moving import command, killed
@@ -120,7 +120,7 @@ def test_p1_packs_are_compacted_while_they_are_copied(paris, monkeypatch):
             f'{IMAGE[:-1]}{number}', data_of(1_200_000, number, holes=False)
         )
     paris.create(OTHER, data_of(1_200_000, 7, holes=False))
-    copy = saved._copy
+    copy = pack_backup._copy
     begun = []
 
     def compact_then(*arguments):
@@ -134,7 +134,7 @@ def test_p1_packs_are_compacted_while_they_are_copied(paris, monkeypatch):
             assert not set(path) & set(paris.store.pack_files())
         return copy(*arguments)
 
-    monkeypatch.setattr(saved, '_copy', compact_then)
+    monkeypatch.setattr(pack_backup, '_copy', compact_then)
     assert not paris.save().lost_packs
     monkeypatch.undo()
     paris.lose()
@@ -224,7 +224,7 @@ def test_backups_that_find_no_room_do_not_take_more_each_time(
 ):
     paris.create(IMAGE, data_of(200_000))
     paris.save()
-    monkeypatch.setattr(saved, 'save', full)
+    monkeypatch.setattr(pack_backup, 'save', full)
     for _ in range(3):
         with pytest.raises(errors.StoreFull):
             paris.save()
@@ -550,14 +550,14 @@ def test_p1_a_pack_with_a_bad_sector_is_copied_again(paris, monkeypatch):
     paris.create(IMAGE, data_of(200_000))
     paris.save()
     (bad,) = backups.packs_folder(paris.backup).iterdir()
-    inode, digest = bad.stat().st_ino, saved.digest
+    inode, digest = bad.stat().st_ino, pack_backup.digest
 
     def read(path):
         if path.stat().st_ino == inode:
             raise OSError(errno.EIO, 'Input/output error')
         return digest(path)
 
-    monkeypatch.setattr(saved, 'digest', read)
+    monkeypatch.setattr(pack_backup, 'digest', read)
     done = paris.save()
     assert (done.repaired_packs, done.not_covered) == ([bad.name], [])
     assert bad.stat().st_ino != inode

@@ -5,10 +5,10 @@ on."""
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.db.engines.memory import MemoryEngine
-from glance_geo.db.moving.reading import EngineReader
+from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.migration.read_only import EngineReader
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import backups, restoring
+from glance_geo.operations import backups, restore
 from tests.support.callers import ADMIN
 from tests.support.deletions import DELETED, Sites
 from tests.support.markers import ID
@@ -31,10 +31,10 @@ def lose_and_restore(sites, name, folder):
         sites.stores[name] = RecordStore(MemoryEngine(), name)
         return sites[name]
 
-    return restoring.restore(
+    return restore.restore(
         folder,
-        restoring.chosen(folder, True, False),
-        restoring.Node(f'{name}/{name}', '', '', records, None),
+        restore.chosen(folder, True, False),
+        restore.Node(f'{name}/{name}', '', '', records, None),
     )
 
 
@@ -78,10 +78,10 @@ def test_p4_what_no_other_site_had_comes_back_to_all(sites, tmp_path):
 
 def test_a_site_is_restored_as_itself_alone(sites, tmp_path):
     save(sites, 'paris', tmp_path)
-    (why,) = restoring.obstacles(
+    (why,) = restore.obstacles(
         tmp_path,
-        restoring.chosen(tmp_path, True, True),
-        restoring.Node('rennes/rennes', '', '', None, None),
+        restore.chosen(tmp_path, True, True),
+        restore.Node('rennes/rennes', '', '', None, None),
         None,
     )
     assert 'a backup of node paris/paris, and this is rennes/rennes' in why

@@ -13,11 +13,12 @@ import webob
 
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import record_files, review
-from glance_geo.replication.peers import wire
-from glance_geo.replication.sync import bootstrap, membership, retirement
+from glance_geo.operations import quarantine, record_files
+from glance_geo.replication.cluster import membership, retirement
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.sync import bootstrap
 from tests.support import meeting
 from tests.support.anew import Nantes
 from tests.support.damage import damage
@@ -63,7 +64,7 @@ def is_cut(paris):
 def sends_what_nobody_reads(paris):
     def spoil(answer):
         answer.app_iter = [
-            b''.join(wire.frames([b'\1broken', b'\1too'], wire.pack({})))
+            b''.join(framing.frames([b'\1broken', b'\1too'], framing.pack({})))
         ]
 
     return answers(paris, spoil)
@@ -71,7 +72,7 @@ def sends_what_nobody_reads(paris):
 
 def ends_with_no_vector(paris):
     def spoil(answer):
-        answer.app_iter = [b''.join(wire.frames([], b'\1'))]
+        answer.app_iter = [b''.join(framing.frames([], b'\1'))]
 
     return answers(paris, spoil)
 
@@ -101,7 +102,7 @@ def test_p1_nothing_goes_before_what_takes_its_place_is_here(
 
     def begin(seen):
         begun.append([one.id for one in bootstrap.unseen(nantes, seen)])
-        review.begin_anew(nantes)
+        quarantine.begin_anew(nantes)
 
     mend = fault(paris)
     with pytest.raises(errors.GeoError):
@@ -136,7 +137,7 @@ def test_p1_a_link_that_is_cut_after_that_leaves_all_of_it(sites):
     run = (
         nantes,
         client(sites, 'nantes', 'paris'),
-        lambda seen: review.begin_anew(nantes),
+        lambda seen: quarantine.begin_anew(nantes),
     )
     with pytest.raises(errors.Unreachable, match='Repeat'):
         bootstrap.run(*run)
@@ -205,7 +206,7 @@ def test_p1_the_command_keeps_what_it_can_not_put_aside(sites, tmp_path):
     made = nantes.open()
     assert shown(made.get('image', 'i'))['name'] == 'x'
     assert made.get('image', 'alone') is None
-    assert [one.key for one in review.found(made)] == ['image/z']
+    assert [one.key for one in quarantine.found(made)] == ['image/z']
     (kept,) = record_files.read(str(there))[1]
     assert kept.id == 'alone'
     made.engine.close()

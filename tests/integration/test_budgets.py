@@ -9,14 +9,14 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.transfer.budget import BURST_SECONDS
+from glance_geo.core.transfer.priority import Purpose
 from glance_geo.core.transfer.provider import Standing
-from glance_geo.core.transfer.purpose import Purpose
 from glance_geo.core.transfer.rates import Rates
+from glance_geo.core.transfer.token_bucket import BURST_SECONDS
 from glance_geo.operations import transfers
-from glance_geo.replication.api.listeners import serve_local
-from glance_geo.replication.holding import pulling
-from glance_geo.replication.peers.local import LocalAgent
+from glance_geo.replication.replicas import puller
+from glance_geo.replication.rpc.listeners import serve_local
+from glance_geo.replication.rpc.local import LocalAgent
 from glance_geo.replication.transfer.pauses import ALL, Pauses
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
@@ -224,7 +224,7 @@ def test_p6_a_tiny_limit_holds_up_no_copy_that_comes_by_another_link(
     sites, monkeypatch
 ):
     """Each large image waits for the one before, and a few come at a time."""
-    monkeypatch.setattr(pulling, '_LARGE_BYTES', 1000)
+    monkeypatch.setattr(puller, '_LARGE_BYTES', 1000)
     paris, rennes, nantes = sites
     rennes.agent.transfers.traffic.limit(Rates(), {'paris': Rates(1000)})
 

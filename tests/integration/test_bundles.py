@@ -4,10 +4,10 @@
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.images.bits import image_bits
-from glance_geo.operations import bundle_files, site_chunks, unbundling
+from glance_geo.core.images.image_info import image_bits
+from glance_geo.operations import bundle_files, bundle_import, site_inventory
 from glance_geo.operations.bundles import Maker
-from glance_geo.replication.holding import places
+from glance_geo.replication.replicas import replica_status
 from tests.support import bundles, deletions
 from tests.support.agents import IMAGE, Site, data_of, wait, whole
 from tests.support.bundles import (
@@ -28,7 +28,7 @@ authority, sites = bundles.authority, bundles.sites  # fixtures
 
 def site_holds(site, holder, image):
     """Say whether a site knows that another one holds an image."""
-    return holder in places.complete_at(site.records).get(image, ())
+    return holder in replica_status.complete_at(site.records).get(image, ())
 
 
 # -- carried -----------------------------------------------------------------
@@ -72,7 +72,7 @@ def test_p5_the_next_bundle_has_only_what_is_new(sites, tmp_path):
     create(paris, OTHER, changed, geo_policy='everywhere')
     # Nobody has told paris what rennes has by now.
     listed = tmp_path / 'has.geo'
-    images, chunks = site_chunks.write(
+    images, chunks = site_inventory.write(
         listed, 'rennes', rennes.records, rennes.store
     )
     assert images == 1 and chunks > 50
@@ -216,7 +216,7 @@ def test_p5_p7_a_bundle_has_exactly_what_its_site_lacks(sites, tmp_path, rng):
             project, names = parts_of(paris, image)
             lacking |= names - has.get(project, set()) - has.get('', set())
         listed = tmp_path / f'has-{trip}.geo'
-        site_chunks.write(listed, 'rennes', rennes.records, rennes.store)
+        site_inventory.write(listed, 'rennes', rennes.records, rennes.store)
         folder = tmp_path / f'usb-{trip}'
         make(paris, rennes, folder, holdings=listed)
         assert sorted(names_in(folder)) == sorted(lacking)
@@ -250,9 +250,9 @@ def test_p4_a_bundle_says_nothing_of_what_it_presumes(sites, tmp_path):
     paris, rennes = sites
     create(paris, IMAGE, b'first')
     listed = tmp_path / 'has.geo'
-    site_chunks.write(listed, 'paris', paris.records, paris.store)
+    site_inventory.write(listed, 'paris', paris.records, paris.store)
     create(paris, OTHER, b'second')
-    found = site_chunks.read(listed, 'paris')
+    found = site_inventory.read(listed, 'paris')
     making = maker(paris, 'rennes')
     making.make(
         tmp_path / 'usb',
@@ -288,9 +288,9 @@ def test_p4_an_old_bundle_revives_nothing_that_all_forgot(
     met.meet()
     met.forget()
     assert not met.live(kind)
-    node = unbundling.Node('rennes', met['rennes'], paris.store)
-    unbundling.take(
-        unbundling.opened(
+    node = bundle_import.Node('rennes', met['rennes'], paris.store)
+    bundle_import.take(
+        bundle_import.opened(
             tmp_path / 'usb', node, paris.credentials.signer, print
         ),
         node,

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.records.resolution import conflicts, overtaken, shown
 from glance_geo.db import api
 from glance_geo.db.calls import rows

@@ -5,10 +5,10 @@ everybody can see why (P9)."""
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.records.resolution import shown
-from glance_geo.replication.holding import places
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.replicas import replica_status
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
 from tests.support.placing import chosen, holders, starting
@@ -45,10 +45,10 @@ def test_p9_as_many_sites_hold_it_as_were_asked_for(start):
     other = next(site for site in sites if site.name not in found.sites)
     told = {
         place.site: (place.placement, place.why)
-        for place in places.of_image(
+        for place in replica_status.of_image(
             other.records,
             image_bits(other.records.get('image', IMAGE)),
-            places.members(other.records, ()),
+            replica_status.members(other.records, ()),
         )
     }
     assert told[other.name] == (

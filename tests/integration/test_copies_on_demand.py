@@ -10,8 +10,8 @@ import pytest
 
 from glance_geo.cmd.images import ImageList
 from glance_geo.cmd.links import LinkList
+from glance_geo.cmd.prefetch import ImagePull, StageCancel
 from glance_geo.cmd.pulls import ImageEvict, PullList, PullRetry
-from glance_geo.cmd.staging import ImagePull, StageCancel
 from glance_geo.core import errors
 from glance_geo.operations import pulls, transfers
 from tests.support import agents, commands

@@ -14,19 +14,22 @@ from geolab import uploads
 
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.records.resolution import shown
-from glance_geo.core.transfer import pace
+from glance_geo.core.transfer import concurrency
 from glance_geo.core.transfer.provider import Standing
-from glance_geo.db.engines.sqlite import engine
+from glance_geo.db.backends.sqlite import backend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
-from glance_geo.replication.holding import releasing, telling
-from glance_geo.replication.holding.chunks import ChunkHolder, HoldingRules
-from glance_geo.replication.holding.follower import ImageFollower
-from glance_geo.replication.sync import audit, tombstones
-from glance_geo.replication.sync.peers import Intervals
-from glance_geo.replication.transfer import arrivals
-from glance_geo.replication.transfer.members import ManifestMembers
-from glance_geo.store.chunks import chunkstore, compact, folder, packs
+from glance_geo.replication.replicas import release, reporter
+from glance_geo.replication.replicas.chunk_backend import (
+    ChunkHolder,
+    HoldingRules,
+)
+from glance_geo.replication.replicas.watcher import ImageFollower
+from glance_geo.replication.sync import anti_entropy, tombstone_gc
+from glance_geo.replication.sync.gossip import Intervals
+from glance_geo.replication.transfer import writer
+from glance_geo.replication.transfer.manifest_members import ManifestMembers
+from glance_geo.store.chunks import chunkstore, compact, directory, packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.database import Database
 from glance_geo.store.chunks.view import ChunkView
@@ -55,7 +58,7 @@ class Node:
 
     def __init__(self, folder, name='paris', limit=0, trash_days=0):
         self.records = RecordStore(
-            engine.open_engine(f'sqlite:///{folder}/{name}.db'), name
+            backend.open_engine(f'sqlite:///{folder}/{name}.db'), name
         )
         self.store = ChunkStore(folder / f'{name}-chunks', limit=limit)
         self.agent = Agent(
@@ -106,7 +109,7 @@ class Node:
 def statements(monkeypatch):
     """Every statement that SQLite runs, by the file of its database."""
     seen = {}
-    for kind, path in ((Database, 'path'), (engine.SQLiteEngine, '_path')):
+    for kind, path in ((Database, 'path'), (backend.SQLiteEngine, '_path')):
 
         def connect(self, made=kind._connect, path=path):
             connection = made(self)
@@ -183,7 +186,7 @@ def everything_often(node, manifest):
     yield 'tidy', agent.storage.own_stores.tidy
     yield (
         'tombstones',
-        lambda: tombstones.collect(
+        lambda: tombstone_gc.collect(
             node.records, agent.syncs.members(), 0, agent.exchange.tombstones
         ),
     )
@@ -194,7 +197,7 @@ def everything_often(node, manifest):
     for asked in ({}, {'each': True}, {'counts': True}):
         yield (
             f'stretch {asked}',
-            lambda asked=asked: audit.answer(
+            lambda asked=asked: anti_entropy.answer(
                 records,
                 {'index': 'kind/image', 'after': b'1', 'until': b'9', **asked},
             ),
@@ -253,7 +256,7 @@ class Steps:
 
     def __init__(self, monkeypatch):
         self.count = 0
-        for kind in (Database, engine.SQLiteEngine):
+        for kind in (Database, backend.SQLiteEngine):
 
             def connect(this, made=kind._connect):
                 connection = made(this)
@@ -282,7 +285,7 @@ def periods(node):
         kept.held.report_touched(),
         kept.upkeep.make_room_soon(),
     )
-    yield lambda: tombstones.collect(
+    yield lambda: tombstone_gc.collect(
         node.records, ['paris'], 7, node.agent.exchange.tombstones
     )
 
@@ -291,7 +294,7 @@ def periods(node):
 def test_with_nothing_to_do_more_images_cost_no_more(
     tmp_path, monkeypatch, home
 ):
-    monkeypatch.setattr(releasing, '_PATROL_IMAGES', 3)
+    monkeypatch.setattr(release, '_PATROL_IMAGES', 3)
     steps, cost = Steps(monkeypatch), {}
     for count in (10, 100):
         node = Node(
@@ -361,7 +364,7 @@ def test_p8_what_was_heard_of_late_is_settled_all_the_same(
 ):
     """A reference that is entered, and a deletion that is asked for, after
     the record was followed; and what nothing was heard of."""
-    monkeypatch.setattr(releasing, '_PATROL_IMAGES', 1)
+    monkeypatch.setattr(release, '_PATROL_IMAGES', 1)
     node = Node(tmp_path)
     kept, store = node.agent.chunks, node.store
     manifests = [
@@ -498,11 +501,11 @@ def test_what_packs_take_is_known_without_a_look_at_them(
     monkeypatch.setattr(packs, 'PACK_MAXIMUM', 60_000)
     monkeypatch.setattr(compact, '_SMALL_PACKS', 2)
     busy = Busy(tmp_path / 'chunks', rng)
-    store, sizes = busy.store, folder.StoreFolder.pack_sizes
+    store, sizes = busy.store, directory.StoreFolder.pack_sizes
     for _ in range(80):
         busy.act()
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(folder.StoreFolder, 'pack_sizes', None)
+            patch.setattr(directory.StoreFolder, 'pack_sizes', None)
             known = store.used_bytes()
             store.check_room()
             assert not store.is_tight()
@@ -578,10 +581,10 @@ class Pulled:
 def test_p9_a_pull_is_told_of_without_counting_all_of_it(
     tmp_path, monkeypatch, rng
 ):
-    monkeypatch.setattr(arrivals, 'BATCH', 4)
-    monkeypatch.setattr(telling, '_STEP_SECONDS', 0.0)
-    monkeypatch.setattr(pace, '_CONNECTIONS', 1)
-    monkeypatch.setattr(pace, '_CONNECTIONS_MOST', 1)
+    monkeypatch.setattr(writer, 'BATCH', 4)
+    monkeypatch.setattr(reporter, '_STEP_SECONDS', 0.0)
+    monkeypatch.setattr(concurrency, '_CONNECTIONS', 1)
+    monkeypatch.setattr(concurrency, '_CONNECTIONS_MOST', 1)
     (tmp_path / 'a').mkdir()
     origin, node = Node(tmp_path / 'a'), Node(tmp_path, 'rennes')
     manifest = origin.create(1, rng.randbytes(8_000_000))

@@ -8,9 +8,8 @@ import time
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.replication.keys import certificates, identity, issued
-from glance_geo.replication.keys.credentials import Credentials
-from glance_geo.replication.peers import expiry
+from glance_geo.replication.pki import certificates, expiry, identity, issued
+from glance_geo.replication.pki.credentials import Credentials
 from tests.support.agents import IMAGE, Site, wait
 
 FILES = ('ca.crt', 'site.crt', 'site.key')

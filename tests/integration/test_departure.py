@@ -12,10 +12,10 @@ from geolab import uploads
 from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import silent
 from glance_geo.core.records.resolution import shown
-from glance_geo.operations import departure
-from glance_geo.replication.holding import departure as handing_on
-from glance_geo.replication.holding import eviction, promises
-from glance_geo.replication.sync import membership
+from glance_geo.operations import drain
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.placement import drain as handing_on
+from glance_geo.replication.replicas import eviction, leases
 from tests.support import agents
 from tests.support.agents import IMAGE, Commands, data_of, read, wait, whole
 from tests.support.holdings import holdings_at
@@ -63,21 +63,21 @@ def test_p8_what_a_site_alone_has_goes_to_another_before_it_leaves(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(DATA)
     agent = Commands(paris)
-    done = departure.drain(agent, silent, True)
+    done = drain.drain(agent, silent, True)
     assert (done.images, done.handed_on, done.safe) == (1, 1, True)
     (heir,) = [site for site in (rennes, nantes) if whole(site, manifest)]
     assert keeps(heir, manifest)
     assert shown(heir.records.get('image', IMAGE))['home'] == heir.name
     # It is said again at once, and still true.
-    assert departure.drain(agent, silent, True) == done
+    assert drain.drain(agent, silent, True) == done
 
-    drained, by = departure.leave(agent, silent)
+    drained, by = drain.leave(agent, silent)
     assert drained.safe and by in ('rennes', 'nantes')
     for site in sites:
         wait(lambda s=site: membership.retired(s.records.get('site', 'paris')))
     wait(lambda: 'paris' not in heir.agent.syncs.members())
     with pytest.raises(errors.SiteRetired, match='was retired at site'):
-        departure.leave(agent, silent)
+        drain.leave(agent, silent)
     paris.stop()
     for site in (rennes, nantes):
         assert read(site, manifest) == DATA
@@ -106,7 +106,7 @@ def test_p8_a_site_leaves_all_parts_of_a_spread_image_to_others(
     monkeypatch.setattr(handing_on, '_IDLE_SECONDS', 0.5)
     paris, rennes, nantes = sites
     manifest = paris.create(DATA, geo_policy='spread')
-    done, by = departure.leave(Commands(paris), silent)
+    done, by = drain.leave(Commands(paris), silent)
     assert done.safe and by in ('rennes', 'nantes')
     paris.stop()
     assert not whole(rennes, manifest) or not whole(nantes, manifest)
@@ -143,7 +143,7 @@ def test_a_part_is_nothing_to_hand_on_where_another_site_has_all(sites):
 def test_what_placement_keeps_here_is_an_operators_to_decide(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(DATA, geo_policy='local')
-    done, by = departure.leave(Commands(paris), silent)
+    done, by = drain.leave(Commands(paris), silent)
     assert not done.safe and by is None
     why = (
         'geo_policy=local: the bits stay at paris: give it another '
@@ -181,7 +181,7 @@ def test_a_site_that_is_cut_off_waits_and_goes_on(sites):
         lambda: not any(sync.reachable for sync in paris.agent.syncs.values())
     )
     manifest = paris.create(DATA)
-    done = departure.drain(Commands(paris), silent, False)
+    done = drain.drain(Commands(paris), silent, False)
     assert not done.safe
     wait(lambda: progress(paris).looked)
     assert progress(paris).waits[IMAGE] == 'no other site can be reached'
@@ -200,7 +200,7 @@ def test_a_site_that_is_full_takes_nothing(sites):
     manifest = paris.create(DATA)
     paris.agent.storage.departure.begin()
     wait(lambda: progress(paris) is not None and progress(paris).stuck)
-    done = departure.drain(Commands(paris), silent, True)
+    done = drain.drain(Commands(paris), silent, True)
     assert done.stuck == {IMAGE: 'it does not fit at site nantes, rennes'}
     for site in (rennes, nantes):
         site.store.limit = 0
@@ -212,9 +212,9 @@ def test_a_site_may_stay_after_all(sites):
     paris, rennes, _ = sites
     manifest = paris.create(DATA)
     agent = Commands(paris)
-    departure.drain(agent, silent, True)
+    drain.drain(agent, silent, True)
     wait(lambda: membership.leaving(rennes.records.get('site', 'paris')))
-    departure.stay(agent)
+    drain.stay(agent)
     assert paris.agent.storage.departure.status() is None
     wait(lambda: not membership.leaving(rennes.records.get('site', 'paris')))
     assert whole(paris, manifest)
@@ -223,7 +223,7 @@ def test_a_site_may_stay_after_all(sites):
 
 def test_p8_many_images_are_promised_together(sites, monkeypatch):
     paris, rennes, nantes = sites
-    monkeypatch.setattr(promises, 'MOST', 7)
+    monkeypatch.setattr(leases, 'MOST', 7)
     images = {
         str(uuid.UUID(int=number, version=4)): uploads.create(
             paris.records,
@@ -296,7 +296,7 @@ def test_an_image_without_data_can_be_uploaded_elsewhere(sites):
         reasons.append(reason)
         paris.records.update('image', IMAGE, lambda present: {'updated_at': 1})
 
-    done = departure.drain(Commands(paris), silent, True, abandon_the_upload)
+    done = drain.drain(Commands(paris), silent, True, abandon_the_upload)
     assert 'its upload here is not over' in reasons[0]
     assert 'saving for over an hour' in done.stuck[IMAGE]
 
@@ -308,6 +308,4 @@ def test_a_drain_ends_when_another_command_cancels_it(sites):
     paris.create(DATA)
     commands = Commands(paris)
     with pytest.raises(errors.GeoError, match='the drain was cancelled'):
-        departure.drain(
-            commands, silent, True, lambda _: departure.stay(commands)
-        )
+        drain.drain(commands, silent, True, lambda _: drain.stay(commands))

@@ -9,11 +9,11 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.topology import Address
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import admission, discovery, retirement
+from glance_geo.replication.cluster import admission, discovery, retirement
+from glance_geo.replication.sync.gossip import Intervals, PeerSyncs
 from glance_geo.replication.sync.peer_sync import PeerSync
-from glance_geo.replication.sync.peers import Intervals, PeerSyncs
 from tests.support import agents, forgery
 from tests.support.agents import IMAGE, Site, data_of, read, wait
 

@@ -22,21 +22,16 @@ from glance.db.sqlalchemy import models, models_metadef
 
 from glance_geo.core import errors
 from glance_geo.core.records import codec, image_fields
-from glance_geo.core.records.aside import DROPPED
+from glance_geo.core.records.quarantine import DROPPED
 from glance_geo.core.records.resolution import shown
 from glance_geo.db import api
-from glance_geo.db.moving.copying import RecordSource
-from glance_geo.db.moving.opening import open_source
-from glance_geo.db.records import set_aside
-from glance_geo.operations import (
-    backups,
-    conflicts,
-    metadata,
-    restoring,
-    review,
-)
-from glance_geo.operations.adoption import copying
-from glance_geo.replication.sync.intake import Intake
+from glance_geo.db.migration.copy import RecordSource
+from glance_geo.db.migration.sources import open_source
+from glance_geo.db.records import quarantine
+from glance_geo.operations import backups, conflicts, metadata, restore
+from glance_geo.operations import quarantine as operations_quarantine
+from glance_geo.operations.adoption import copier
+from glance_geo.replication.sync.ingest import Intake
 from tests.support import agents, bundles, forgery
 from tests.support.callers import ADMIN
 
@@ -126,7 +121,7 @@ def review_restore(world, offer):
     record, records = world.forge(offer), world.site.records
     records.set_aside(DROPPED, record.key, 'a test', codec.encode(record))
     (entry,) = (each for each in records.aside() if each.key == record.key)
-    review.restore(records, entry.id)
+    operations_quarantine.restore(records, entry.id)
 
 
 def sql_database(folder, offer, **more):
@@ -150,7 +145,7 @@ def sql_database(folder, offer, **more):
 def adoption(world, offer, **more):
     url = sql_database(world.folder, offer, **more)
     with contextlib.closing(open_source(url, world.site.name)) as source:
-        copying.migrate(source, world.site.records)
+        copier.migrate(source, world.site.records)
 
 
 def migration(world, offer):
@@ -169,8 +164,8 @@ def backup_restore(world, offer):
     world.forge(offer)
     folder = world.folder / 'backup'
     backups.create(folder, 'other', 'node', world.other.records, None)
-    node = restoring.Node('node', '', '', lambda: world.site.records, None)
-    restoring.restore(folder, restoring.chosen(folder, True, False), node)
+    node = restore.Node('node', '', '', lambda: world.site.records, None)
+    restore.restore(folder, restore.chosen(folder, True, False), node)
 
 
 def bundle_import(world, offer):
@@ -359,8 +354,8 @@ def test_p4_a_quarantined_record_holds_the_vector_for_a_limited_time(
         return intake.seen(theirs, world.site.name)
 
     assert counted_as_seen() != theirs
-    later = set_aside.wall_ms() + set_aside.HOLD_MS
-    monkeypatch.setattr(set_aside, 'wall_ms', lambda: later)
+    later = quarantine.wall_ms() + quarantine.HOLD_MS
+    monkeypatch.setattr(quarantine, 'wall_ms', lambda: later)
     assert counted_as_seen() == theirs
     assert len(list(world.site.records.aside())) == 1
 
@@ -379,9 +374,9 @@ def test_an_image_whose_id_another_region_deleted_is_reported(world):
     offer = Offer('image', {})
     deleted = sql_database(world.folder, offer, deleted=True, deleted_at=_AT)
     with contextlib.closing(open_source(deleted, 'other')) as source:
-        copying.migrate(source, world.other.records)
+        copier.migrate(source, world.other.records)
     world.site.records.absorb(world.other.records.get('image', offer.id))
     live = sql_database(world.folder, offer)
     with contextlib.closing(open_source(live, world.site.name)) as source:
-        (problem,) = copying.migrate(source, world.site.records).problems
+        (problem,) = copier.migrate(source, world.site.records).problems
     assert problem.image == offer.id and 'has deleted' in problem.detail

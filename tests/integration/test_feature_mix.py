@@ -15,20 +15,20 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.interfaces.progress import silent
 from glance_geo.db.api import DataAPI, NoAgent
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.operations import (
     backups,
-    departure,
-    listed_bits,
-    restoring,
+    drain,
+    referenced_data,
+    restore,
     trash,
 )
-from glance_geo.operations.adoption.copying import Copier
-from glance_geo.operations.adoption.deleting import Deleter
-from glance_geo.operations.adoption.verified import GeoStore
+from glance_geo.operations.adoption.cleanup import Deleter
+from glance_geo.operations.adoption.copier import Copier
+from glance_geo.operations.adoption.verification import GeoStore
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader, NoSource
 from tests.support import agents
@@ -216,7 +216,7 @@ class Cloud:
         leaving = [each for each in self.nodes if each.name == node.name]
         staying = [each for each in self.nodes if each.name != node.name]
         commands = Commands(node)
-        departure.drain(commands, silent, False)
+        drain.drain(commands, silent, False)
 
         def is_over():
             state = commands.call('/drained', {})['drain']
@@ -230,7 +230,7 @@ class Cloud:
             )
 
         wait(is_over, 120)
-        done = departure.drain(commands, silent, True)
+        done = drain.drain(commands, silent, True)
         self.evict(staying)
         handed_on = {
             image: data
@@ -242,7 +242,7 @@ class Cloud:
         with self.unreachable(leaving):
             self.check(staying)
         self.images = everything
-        departure.stay(Commands(self.rng.choice(leaving)))
+        drain.stay(Commands(self.rng.choice(leaving)))
 
     def trash_and_restore(self):
         image = self.rng.choice(sorted(self.images))
@@ -314,14 +314,14 @@ class Cloud:
     def _restored(self, folder, node):
         """Yield a new chunk store that is restored from a backup."""
         path, name = self.folder / self._new_id(), node.agent.node
-        known = listed_bits.Known(
-            listed_bits.listed(node.records, node.name, name, False),
-            lambda image: listed_bits.knows(node.records, image),
+        known = referenced_data.Known(
+            referenced_data.listed(node.records, node.name, name, False),
+            lambda image: referenced_data.knows(node.records, image),
         )
-        chosen = restoring.chosen(folder, False, True)
+        chosen = restore.chosen(folder, False, True)
         backups.verify(folder, chosen)
-        target = restoring.Node(name, str(path), '', None, lambda: known)
-        restoring.restore(folder, chosen, target)
+        target = restore.Node(name, str(path), '', None, lambda: known)
+        restore.restore(folder, chosen, target)
         with contextlib.closing(ChunkStore(path)) as store:
             yield store
 

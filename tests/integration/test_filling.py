@@ -4,11 +4,11 @@ says so, and nobody pays for it who reads or keeps something (P5, P6, P8)."""
 
 import pytest
 
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.images.progress import State
 from glance_geo.core.transfer import schedule
 from glance_geo.core.transfer.rates import Rates
-from glance_geo.replication.holding import filling, follower, places
+from glance_geo.replication.replicas import fill, replica_status, watcher
 from glance_geo.store.download import ImageReader
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
@@ -23,9 +23,9 @@ SIZE = 6_000_000
 
 @pytest.fixture(autouse=True)
 def _impatient(monkeypatch):
-    monkeypatch.setattr(follower, '_DUE_SECONDS', 0.1)
-    monkeypatch.setattr(filling, '_QUIET_SECONDS', 0.3)
-    monkeypatch.setattr(filling, '_LOOK_SECONDS', 0.05)
+    monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
+    monkeypatch.setattr(fill, '_QUIET_SECONDS', 0.3)
+    monkeypatch.setattr(fill, '_LOOK_SECONDS', 0.05)
     # Or a reader that goes would leave nothing.
     monkeypatch.setattr(schedule, '_AHEAD', 8)
 
@@ -76,7 +76,7 @@ def moved(site):
 def place(site):
     """Return how the image is at a site, as its own records have it."""
     bits = image_bits(site.records.get('image', IMAGE))
-    (found,) = places.of_image(
+    (found,) = replica_status.of_image(
         site.records,
         bits,
         {site.name: [site.agent.node]},

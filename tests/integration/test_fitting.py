@@ -11,8 +11,8 @@ from glance_geo.cmd import store as commands
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of
 from glance_geo.core.images.progress import State
-from glance_geo.replication.holding import fitting, follower, upkeep
-from glance_geo.replication.transfer import arrivals
+from glance_geo.replication.replicas import capacity, maintenance, watcher
+from glance_geo.replication.transfer import writer
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import agents
 from tests.support.agents import wait
@@ -28,9 +28,9 @@ sites = agents.sites
 
 @pytest.fixture(autouse=True)
 def _impatient(monkeypatch):
-    monkeypatch.setattr(upkeep, '_TIGHT_SECONDS', 0.1)
-    monkeypatch.setattr(follower, '_DUE_SECONDS', 0.1)
-    monkeypatch.setattr(fitting, '_LOOK_SECONDS', 0.1)
+    monkeypatch.setattr(maintenance, '_TIGHT_SECONDS', 0.1)
+    monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
+    monkeypatch.setattr(capacity, '_LOOK_SECONDS', 0.1)
 
 
 def is_whole(site, image, manifest):
@@ -82,8 +82,8 @@ def test_p8_a_replica_that_was_just_read_makes_room_for_an_upload(
     sites, rng, monkeypatch
 ):
     """The write session of the transfer is still open."""
-    monkeypatch.setattr(arrivals, '_IDLE_SECONDS', math.inf)
-    monkeypatch.setattr(arrivals, '_SESSION_SECONDS', math.inf)
+    monkeypatch.setattr(writer, '_IDLE_SECONDS', math.inf)
+    monkeypatch.setattr(writer, '_SESSION_SECONDS', math.inf)
     paris, rennes, _ = sites
     manifest = create(paris, SMALL, rng.randbytes(3 * MB))
     wait(lambda: rennes.records.get('image', SMALL))

@@ -11,8 +11,8 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.topology import node_name
-from glance_geo.operations import listed_bits
-from glance_geo.replication.holding import eviction
+from glance_geo.operations import referenced_data
+from glance_geo.replication.replicas import eviction
 from glance_geo.store.chunks import check
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import agents
@@ -197,9 +197,9 @@ def test_p8_what_a_transfer_finds_here_is_kept_from_a_collection(
     manifest = copied(sites)
     other = IMAGE[:-1] + '6'
     rennes.store.keep_copy(other, manifest, '')
-    from glance_geo.store.chunks import collect
+    from glance_geo.store.chunks import gc
 
-    start = collect._begin
+    start = gc._begin
     view = rennes.store.view([IMAGE], manifest)
     names = [name for names, _ in view.walk() for name in names]
     for image in (IMAGE, other):
@@ -212,7 +212,7 @@ def test_p8_what_a_transfer_finds_here_is_kept_from_a_collection(
         rennes.agent.transfers.fetcher.ensure(IMAGE, manifest, names)
         return found
 
-    monkeypatch.setattr(collect, '_begin', begun)
+    monkeypatch.setattr(gc, '_begin', begun)
     rennes.store.collect()
     monkeypatch.undo()
     assert whole(rennes, manifest)
@@ -225,7 +225,7 @@ def test_p9_store_check_asks_metadata_what_is_here(sites):
     for site in (paris, rennes):
 
         def expected(site=site):
-            return listed_bits.expected(
+            return referenced_data.expected(
                 site.records, site.name, node_name(site.name)
             )
 

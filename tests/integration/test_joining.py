@@ -12,14 +12,14 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import silent
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import departure, joining, sites
-from glance_geo.replication.api.listeners import serve_peers
-from glance_geo.replication.keys import identity, tokens
-from glance_geo.replication.keys.credentials import Credentials
-from glance_geo.replication.keys.identity import NodeKeys
-from glance_geo.replication.sync import invitations, membership, retirement
+from glance_geo.operations import drain, join, sites
+from glance_geo.replication.cluster import invitations, membership, retirement
+from glance_geo.replication.pki import identity, tokens
+from glance_geo.replication.pki.credentials import Credentials
+from glance_geo.replication.pki.identity import NodeKeys
+from glance_geo.replication.rpc.listeners import serve_peers
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, read, wait
 
@@ -54,7 +54,7 @@ class Member(Site):
         return self.agent.exchange.invitations.offer(document)
 
     def invite(self, name, hours=1, authority=None):
-        return joining.invite(
+        return join.invite(
             self,
             self.records,
             self.name,
@@ -76,7 +76,7 @@ class New(Member):
         self.records = RecordStore(MemoryEngine(), name)
 
     def accept(self, token):
-        return joining.accept(token, self.name, self.paths)
+        return join.accept(token, self.name, self.paths)
 
     def join(self, token):
         by = self.accept(token)
@@ -155,7 +155,7 @@ def test_who_invited_all_others_may_leave(tmp_path, paris):
                     *(each.name for each in made if each is not site),
                 )
             )
-        _, retired_by = departure.leave(agents.Commands(paris), silent)
+        _, retired_by = drain.leave(agents.Commands(paris), silent)
         assert retired_by in ('lyon', 'nice', 'metz')
         for site in made:
             wait(
@@ -263,7 +263,7 @@ def test_p7_a_token_ends(tmp_path, paris, monkeypatch):
     token = paris.invite('lyon', hours=1 / 3600)
     ends = tokens.decode(token).certificate.ends
     wait(lambda: time.time_ns() // 1000 > ends)
-    monkeypatch.setattr(joining.time, 'time_ns', lambda: 0)
+    monkeypatch.setattr(join.time, 'time_ns', lambda: 0)
     with pytest.raises(errors.GeoError, match='ended'):
         lyon.accept(token)
 
@@ -286,7 +286,7 @@ def test_p3_a_clock_that_is_a_year_off_is_named(tmp_path, paris, monkeypatch):
     token = paris.invite('lyon')
     with monkeypatch.context() as at_lyon:
         at_lyon.setattr(
-            joining.time, 'time_ns', lambda: int(Later.now().timestamp() * 1e9)
+            join.time, 'time_ns', lambda: int(Later.now().timestamp() * 1e9)
         )
         with pytest.raises(errors.ConfigurationInvalid, match='the clock'):
             lyon.accept(token)

@@ -10,9 +10,9 @@ from geolab import uploads
 from glance_geo.cmd import images
 from glance_geo.core import health
 from glance_geo.operations import images as operations
-from glance_geo.replication.holding import keeping
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.monitoring.metrics import StatusCollector
-from glance_geo.replication.sync import membership
+from glance_geo.replication.placement import health as placement_health
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, wait, whole
 from tests.support.packs import flip_data
@@ -33,7 +33,7 @@ def start(tmp_path, authority, monkeypatch):
     :param zones: those that some of them say they are in, and they have room
         without end
     """
-    monkeypatch.setattr(keeping, '_LOOK_SECONDS', 0.2)
+    monkeypatch.setattr(placement_health, '_LOOK_SECONDS', 0.2)
 
     def prepare(site, zones):
         standing = site.agent.contacts.standing
@@ -152,7 +152,7 @@ def test_p9_what_lacks_copies_is_told_everywhere(start, monkeypatch):
     # One site alone reports it, and not what is on its way.
     assert [missing(site)['images'] for site in sites] == [1, 0, 0, 0]
     assert not missing(paris)['overdue']
-    monkeypatch.setattr(keeping, '_LONG_SECONDS', 0)
+    monkeypatch.setattr(placement_health, '_LONG_SECONDS', 0)
     status = paris.agent.status()
     (found,) = (each for each in health.findings(status) if IMAGE in each.text)
     assert found.level is health.Level.WARNING

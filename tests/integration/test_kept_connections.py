@@ -14,11 +14,11 @@ import pytest
 from cheroot import wsgi
 
 from glance_geo.core import errors
-from glance_geo.replication.api.listeners import serve_local, serve_peers
-from glance_geo.replication.keys import identity
-from glance_geo.replication.peers import wire
-from glance_geo.replication.peers.client import PeerClient
-from glance_geo.replication.peers.local import LocalAgent
+from glance_geo.replication.pki import identity
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.listeners import serve_local, serve_peers
+from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.store.ipfs.rpc import NodeRPC
 from tests.support.stale_proxy import StaleProxy
 
@@ -43,7 +43,7 @@ class Application:
         self.together.wait(20)
         self.asked += 1
         start_response('200 OK', [])
-        return [wire.pack({'asked': self.asked})]
+        return [framing.pack({'asked': self.asked})]
 
 
 @pytest.fixture

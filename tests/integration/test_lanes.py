@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from glance_geo.replication.api.lanes import Lane
-from glance_geo.replication.peers.patience import Pace, Patience
+from glance_geo.replication.rpc.deadlines import Pace, Patience
+from glance_geo.replication.rpc.fair_pool import Lane
 
 
 @pytest.fixture

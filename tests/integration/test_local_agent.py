@@ -9,8 +9,8 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import Reading
-from glance_geo.replication.api.listeners import serve_local
-from glance_geo.replication.peers.local import LocalAgent, LocalServer
+from glance_geo.replication.rpc.listeners import serve_local
+from glance_geo.replication.rpc.local import LocalAgent, LocalServer
 
 
 def kinds(kind=errors.GeoError):
@@ -111,7 +111,7 @@ def test_p2_only_a_read_that_has_begun_waits_for_an_agent_to_start(
 def test_p2_patience_begins_when_the_agent_ends(tmp_path, monkeypatch):
     """It may have been fetching for minutes by then, over a slow link."""
     clock = SimpleNamespace(now=0, monotonic=lambda: clock.now, sleep=float)
-    monkeypatch.setattr('glance_geo.replication.peers.local.time', clock)
+    monkeypatch.setattr('glance_geo.replication.rpc.local.time', clock)
 
     def call(path, document):
         if not clock.now:

@@ -13,17 +13,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core import errors
-from glance_geo.core.records import codec, collisions, markers
+from glance_geo.core.records import codec, collisions, deletion_markers
 from glance_geo.core.records.record import GONE, Creation, Record, write
 from glance_geo.core.records.resolution import shown
 from glance_geo.db import api
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.engines import open_engine
-from glance_geo.db.engines.memory import MemoryEngine
-from glance_geo.db.moving import copying
+from glance_geo.db.migration import copy
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import record_files
-from glance_geo.replication.sync import audit, bootstrap, tombstones
+from glance_geo.replication.sync import anti_entropy, bootstrap, tombstone_gc
 from tests.support import engines, meeting
 from tests.support.agents import Site
 from tests.support.callers import ADMIN
@@ -243,7 +243,7 @@ def test_exports_and_migrations_carry_markers(tmp_path):
     for record in found:
         imported.absorb(record)
     migrated = RecordStore(open_engine(f'sqlite:///{tmp_path}/m.db'), 'paris')
-    source = copying.RecordSource(origin)
+    source = copy.RecordSource(origin)
     assert source.count() == 2
     source.copy_to(migrated, lambda: None)
     assert not list(source.differing(migrated, lambda: None))
@@ -329,8 +329,8 @@ def test_a_marker_tells_no_owner():
         {'owner': 'project', 'name': 'x'},
         1,
     )
-    left = markers.marker(record)
-    assert left.extra == {GONE: markers.owner_hash('project')}
+    left = deletion_markers.marker(record)
+    assert left.extra == {GONE: deletion_markers.owner_hash('project')}
     assert b'project' not in codec.encode(left)
     assert codec.decode(codec.encode(left)) == left
     assert not codec.not_understood(left)
@@ -347,7 +347,7 @@ def state(kind, hlc, site, dead, counter, replaces=()):
     record = write(
         record, f'{site}.1', hlc, {'name': f'{site}{counter}'}, counter
     )
-    return markers.marker(record) if dead else record
+    return deletion_markers.marker(record) if dead else record
 
 
 def absorbed(found):
@@ -419,11 +419,11 @@ def test_tombstones_of_images_become_markers_by_themselves():
         },
     )
     store.meet(None, begin=True)
-    found = tombstones.Tombstones()
+    found = tombstone_gc.Tombstones()
     store.meet(None, begin=True)
-    tombstones.collect(store, ['paris'], 0, found)
+    tombstone_gc.collect(store, ['paris'], 0, found)
     assert found.collected == 1
-    tombstones.collect(store, ['paris'], 0, found)
+    tombstone_gc.collect(store, ['paris'], 0, found)
     assert found.collected == 1  # a marker is no tombstone
     assert [m.id for m in store.markers()] == [ID]
-    assert audit.digests.of(store.everything()) == store.digests()
+    assert anti_entropy.digests.of(store.everything()) == store.digests()

@@ -8,16 +8,12 @@ from glance_geo.core import errors
 from glance_geo.core.records import codec, digests
 from glance_geo.core.records.record import REMOVED, includes
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import review
+from glance_geo.operations import quarantine
+from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.monitoring.metrics import StatusCollector
-from glance_geo.replication.sync import (
-    audit,
-    bootstrap,
-    membership,
-    retirement,
-)
+from glance_geo.replication.sync import anti_entropy, bootstrap
 from tests.support import audits, meeting
 from tests.support.agents import Site, wait
 from tests.support.damage import damage
@@ -40,7 +36,7 @@ sites = meeting.sites  # a fixture
 def test_p4_an_audit_of_equal_sites_finds_nothing(sites):
     create(sites['paris'], 'i', name='x')
     meet(sites)
-    found = audit.audit(
+    found = anti_entropy.audit(
         sites['rennes'].records, client(sites, 'rennes', 'paris')
     )
     assert found.compared == 4  # three sites and an image
@@ -182,7 +178,7 @@ def test_p4_a_retired_site_blocks_nothing_and_is_not_heard(sites):
     def begin(seen):
         aside = bootstrap.unseen(nantes, seen)
         assert [record.id for record in aside] == ['alone']
-        review.begin_anew(nantes)
+        quarantine.begin_anew(nantes)
 
     bootstrap.run(
         nantes,

@@ -13,9 +13,10 @@ from glance.db.sqlalchemy import models, models_metadef
 from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.db import api
+from glance_geo.db.backends.riak.backend import RiakEngine
 from glance_geo.db.engines import open_engine
-from glance_geo.db.engines.riak.engine import RiakEngine
-from glance_geo.db.moving import copying, opening
+from glance_geo.db.migration import copy as migration_copy
+from glance_geo.db.migration import sources
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import record_files
 from tests.riak import RiakCluster
@@ -42,7 +43,7 @@ def glance(sql):
 
 def copy(url, folder):
     """Copy a source into a new store; return both and how many it took."""
-    source = opening.open_source(url, SITE)
+    source = sources.open_source(url, SITE)
     target = RecordStore(open_engine(engines.url('sqlite', folder)), SITE)
     copied = source.copy_to(target, lambda: None)
     return source, target, copied
@@ -53,8 +54,10 @@ def copy(url, folder):
 )
 def test_a_glances_database_is_known_by_its_tables(glance, prefix, tmp_path):
     before = state(glance.parent)
-    source = opening.open_source(f'{prefix}{glance}', SITE)
-    assert isinstance(source, copying.GlanceSource) and source.count() == 5
+    source = sources.open_source(f'{prefix}{glance}', SITE)
+    assert (
+        isinstance(source, migration_copy.GlanceSource) and source.count() == 5
+    )
     target = RecordStore(open_engine('memory://'), SITE)
     assert source.copy_to(target, lambda: None) == 5
     assert not list(source.differing(target, lambda: None))
@@ -65,8 +68,11 @@ def test_a_glances_database_is_known_by_its_tables(glance, prefix, tmp_path):
 def test_one_of_ours_is_known_by_its_tables(tmp_path):
     fill(f'sqlite:///{tmp_path}/ours.db')
     before = state(tmp_path)
-    source = opening.open_source(f'sql+sqlite:///{tmp_path}/ours.db', SITE)
-    assert isinstance(source, copying.RecordSource) and source.count() == 30
+    source = sources.open_source(f'sql+sqlite:///{tmp_path}/ours.db', SITE)
+    assert (
+        isinstance(source, migration_copy.RecordSource)
+        and source.count() == 30
+    )
     target = RecordStore(open_engine('memory://'), SITE)
     assert source.copy_to(target, lambda: None) == 30
     assert not list(source.differing(target, lambda: None))
@@ -84,7 +90,7 @@ def test_what_is_in_riaks_default_type_can_still_be_copied(monkeypatch):
             fill(old)
         with pytest.raises(errors.ConfigurationInvalid, match='version'):
             open_engine(old)
-        source = opening.open_source(old, SITE)
+        source = sources.open_source(old, SITE)
         assert source.count() == 30
         target = RecordStore(open_engine(riak.url()), SITE)
         assert source.copy_to(target, lambda: None) == 30
@@ -95,13 +101,13 @@ def test_what_is_in_riaks_default_type_can_still_be_copied(monkeypatch):
 def test_an_engine_is_only_read(name, tmp_path):
     url = engines.url(name, tmp_path)
     with pytest.raises(errors.ConfigurationInvalid, match='no metadata'):
-        opening.open_source(url, SITE)
+        sources.open_source(url, SITE)
     engine = open_engine(url, read_only=True)
     assert engine.get(f'local/{SITE}/identity') is None
     if name == 'redis':
         assert engine.last_number() == 0
     fill(url)
-    source = opening.open_source(url, 'another-site')
+    source = sources.open_source(url, 'another-site')
     assert source.count() == 30
     assert engine.get('local/another-site/identity') is None
     with pytest.raises(AttributeError):
@@ -118,8 +124,8 @@ def test_a_file_with_both_schemas_is_ambiguous(glance, tmp_path):
         ):
             to.execute(statement)
     with pytest.raises(errors.ConfigurationInvalid, match='sql\\+sqlite'):
-        opening.open_source(f'sqlite:///{glance}', SITE)
-    assert opening.open_source(f'sql+sqlite:///{glance}', SITE).count() == 5
+        sources.open_source(f'sqlite:///{glance}', SITE)
+    assert sources.open_source(f'sql+sqlite:///{glance}', SITE).count() == 5
 
 
 @pytest.mark.parametrize(
@@ -164,7 +170,7 @@ def test_what_is_no_source_is_one_error_and_stays_as_it_is(
         made.close()
     before = None if what in ('nothing', 'folder') else state(path.parent)
     with pytest.raises(errors.ConfigurationInvalid, match=says):
-        opening.open_source(f'sqlite:///{path}', SITE)
+        sources.open_source(f'sqlite:///{path}', SITE)
     assert path.exists() == (what != 'nothing')
     if before is not None:
         assert state(path.parent) == before
@@ -271,10 +277,10 @@ def test_definitions_that_are_there_already_are_no_difference(
     metadata.db_load_metadefs(engine, str(folder))
     engine.dispose()
     data_api = api.load('memory://', site=SITE)
-    from glance_geo.db.moving import metadef_files
+    from glance_geo.db.migration import metadef_files
 
     metadef_files.load(data_api, documents)
-    source = opening.open_source(url, SITE)
+    source = sources.open_source(url, SITE)
     assert source.count() > len(documents)
     assert source.copy_to(data_api.records, lambda: None) == 0
     assert not list(source.differing(data_api.records, lambda: None))

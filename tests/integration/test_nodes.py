@@ -10,8 +10,8 @@ from glance.db.sqlalchemy import models
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import shown
 from glance_geo.operations import nodes
-from glance_geo.replication.holding import places
-from glance_geo.replication.sync.membership import nodes_of
+from glance_geo.replication.cluster.membership import nodes_of
+from glance_geo.replication.replicas import replica_status
 from tests.support import agents, cockroach, engines
 from tests.support.agents import IMAGE
 from tests.support.moving import command
@@ -189,7 +189,10 @@ def test_p8_no_node_of_a_drained_site_grants_a_lease(make, redis):
     assert rennes.read(manifest) == b'data'
     # Without this report, the drain would make rennes the image's home.
     until(
-        lambda: 'rennes' in places.complete_at(first.records).get(IMAGE, ()),
+        lambda: (
+            'rennes'
+            in replica_status.complete_at(first.records).get(IMAGE, ())
+        ),
         60,
     )
     command(first.configure(), 'site', 'drain')

@@ -8,18 +8,18 @@ from types import SimpleNamespace
 import pytest
 from glance_store import exceptions
 
-from glance_geo.core import copies, errors
+from glance_geo.core import errors, replicas
 from glance_geo.core.images import location as geo_location
-from glance_geo.core.images.bits import image_bits
-from glance_geo.core.images.holdings import is_whole
-from glance_geo.core.images.own_stores import owing
+from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.replica_reports import is_whole
+from glance_geo.core.images.site_local_stores import owing
 from glance_geo.core.records import families
 from glance_geo.core.records.resolution import shown
 from glance_geo.db import api
 from glance_geo.plugins.signed_store import SignedLocation
-from glance_geo.replication.holding import own_stores
-from glance_geo.replication.holding.follower import ImageFollower
-from glance_geo.replication.sync import tombstones
+from glance_geo.replication.replicas import site_local_stores
+from glance_geo.replication.replicas.watcher import ImageFollower
+from glance_geo.replication.sync import tombstone_gc
 from tests.support import agents
 from tests.support.agents import wait
 from tests.support.callers import ADMIN, caller
@@ -51,7 +51,7 @@ def delete(data_api):
 def freed_by(data_api, free=None, trash_days=0.0):
     """Run what frees a site's own stores once; return what it freed."""
     freed = []
-    own = own_stores.OwnStores(
+    own = site_local_stores.OwnStores(
         data_api.records.site,
         data_api.records,
         free or (lambda url, store: freed.append((url, store))),
@@ -162,7 +162,7 @@ def test_what_can_not_be_freed_now_is_freed_later(sites):
         tried.set()
         raise errors.StoreUnusable('mount is away')
 
-    own = own_stores.OwnStores('paris', paris.records, busy, 0.0)
+    own = site_local_stores.OwnStores('paris', paris.records, busy, 0.0)
     follower = ImageFollower(paris.records, [own])
     follower.start()
     assert tried.wait(20)
@@ -172,15 +172,15 @@ def test_what_can_not_be_freed_now_is_freed_later(sites):
     for one, other in (sites, sites[::-1]):
         one.records.advance(other.records.vector())
     for data_api in sites:
-        found = tombstones.Tombstones()
-        tombstones.collect(data_api.records, ['paris'], 0, found)
+        found = tombstone_gc.Tombstones()
+        tombstone_gc.collect(data_api.records, ['paris'], 0, found)
         assert found.blocked_by == {'paris': 1}
         # Not for the sake of a site that does not take part any more.
         assert not owing(data_api.records.get('image', ID), ['rennes'])
     assert freed_by(paris) == [(FILE, 'file')]
     paris.records.meet(None, begin=True)
-    found = tombstones.Tombstones()
-    tombstones.collect(paris.records, ['paris'], 0, found)
+    found = tombstone_gc.Tombstones()
+    tombstone_gc.collect(paris.records, ['paris'], 0, found)
     assert found.collected == 1
 
 
@@ -222,7 +222,7 @@ def test_what_freeing_takes_for_freed(monkeypatch):
     import glance_store
     from oslo_config import cfg
 
-    from glance_geo.assembly.own_stores import freeing
+    from glance_geo.assembly.site_local_stores import freeing
 
     conf = cfg.ConfigOpts()
     conf.register_opts(
@@ -255,7 +255,7 @@ def test_what_freeing_takes_for_freed(monkeypatch):
 def test_how_glance_is_asked_to_copy_an_image(monkeypatch):
     from oslo_config import cfg
 
-    from glance_geo.assembly import own_stores as edge
+    from glance_geo.assembly import site_local_stores as edge
 
     conf = cfg.ConfigOpts()
     conf.register_opts(
@@ -326,7 +326,7 @@ def test_what_placement_wants_here_is_copied_once_it_is_whole(sites_of_agents):
     wait(lambda: asked)
     (there,) = [
         told
-        for told in copies.of_image(
+        for told in replicas.of_image(
             rennes.records,
             image_bits(rennes.records.get('image', agents.IMAGE)),
             ['rennes/rennes'],

@@ -73,7 +73,7 @@ def test_files_are_made_in_one_place():
     allowed = (
         'conf/location_keys.py',  # has the owner of what it replaces
         'disk/sqlite.py',  # its file is made before
-        'operations/joining.py',  # a folder that goes with the call
+        'operations/join.py',  # a folder that goes with the call
         'store/chunks/inventory.py',  # a temporary database without a name
     )
     assert [line for line in elsewhere if not line.startswith(allowed)] == []

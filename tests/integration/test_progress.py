@@ -13,21 +13,26 @@ from hypothesis import strategies as st
 
 from glance_geo.cmd import images
 from glance_geo.core import errors, units
-from glance_geo.core.images import holdings, progress
-from glance_geo.core.images.bits import image_bits
-from glance_geo.core.images.holdings import Worth
+from glance_geo.core.images import progress, replica_reports
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.images.manifest import Coverage
 from glance_geo.core.images.progress import State
+from glance_geo.core.images.replica_reports import Worth
 from glance_geo.core.placement.policy import Decision
-from glance_geo.core.records import codec, fields, holding_pages, validation
+from glance_geo.core.records import codec, fields, replica_index, validation
 from glance_geo.core.records.record import Record, Sibling
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.holding import follower, places, pulling, telling
-from glance_geo.replication.holding.counts import Budget, HeldCounts
+from glance_geo.replication.cluster import retirement
 from glance_geo.replication.monitoring.metrics import StatusCollector
-from glance_geo.replication.sync import retirement
+from glance_geo.replication.replicas import (
+    puller,
+    replica_status,
+    reporter,
+    watcher,
+)
+from glance_geo.replication.replicas.chunk_counts import Budget, HeldCounts
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait
 from tests.support.commands import answer
@@ -117,11 +122,13 @@ def test_p9_a_pull_is_told_in_few_writes_and_its_end_at_once():
         }
         if here == 20_000:
             now = {**MINIMAL, 'here': here, 'total': here}
-            assert holdings.worth(told, now) is Worth.AT_ONCE
-        elif holdings.worth(told, now) is not Worth.NOTHING:
+            assert replica_reports.worth(told, now) is Worth.AT_ONCE
+        elif replica_reports.worth(told, now) is not Worth.NOTHING:
             told, writes = now, writes + 1
     assert 90 < writes < 110
-    assert holdings.worth(now, holdings.ended(now)) is Worth.AT_ONCE
+    assert (
+        replica_reports.worth(now, replica_reports.ended(now)) is Worth.AT_ONCE
+    )
 
 
 def test_p9_a_failure_is_told_once_and_not_at_each_try():
@@ -134,12 +141,12 @@ def test_p9_a_failure_is_told_once_and_not_at_each_try():
             'next': tries * 900,
             'pause': min(900, 5 * 2**tries),
         }
-        now = {**holdings.ended(MINIMAL), 'data': 0, 'pull': pull}
-        if holdings.worth(told, now) is not Worth.NOTHING:
+        now = {**replica_reports.ended(MINIMAL), 'data': 0, 'pull': pull}
+        if replica_reports.worth(told, now) is not Worth.NOTHING:
             told, writes = now, writes + 1
     assert writes <= 10
     assert (
-        holdings.worth(
+        replica_reports.worth(
             told, {**now, 'pull': {**pull, 'error': 'site b is away'}}
         )
         is Worth.NEWS
@@ -149,9 +156,9 @@ def test_p9_a_failure_is_told_once_and_not_at_each_try():
 def test_p9_many_failures_are_few_writes_and_all_are_told_in_the_end(
     monkeypatch,
 ):
-    monkeypatch.setattr(telling, '_SECONDS', 3600)
+    monkeypatch.setattr(reporter, '_SECONDS', 3600)
     log = RecordStore(MemoryEngine(), 'paris')
-    tells = telling.Telling(log, 'paris/paris')
+    tells = reporter.Telling(log, 'paris/paris')
 
     def written():
         found = [shown(record)['holding'] for record in log.list('holding')]
@@ -160,13 +167,13 @@ def test_p9_many_failures_are_few_writes_and_all_are_told_in_the_end(
     for number in range(200):
         tells.tell(
             {
-                **holdings.ended(MINIMAL),
+                **replica_reports.ended(MINIMAL),
                 'image': f'i{number}',
                 'data': 0,
                 'pull': {'state': 'failed', 'since': 1},
             }
         )
-    assert len(written()) == telling._BURST
+    assert len(written()) == reporter._BURST
     # That one is whole is told at once, and not what was to be told before.
     tells.tell({**MINIMAL, 'image': 'i199', 'here': 40})
     assert written()['i199']['here'] == 40
@@ -180,10 +187,10 @@ def test_p9_a_transfer_is_few_writes_and_its_last_step_is_told(monkeypatch):
     """Each write is an exchange at every site."""
     now = [0.0]
     monkeypatch.setattr(
-        telling, 'time', SimpleNamespace(monotonic=lambda: now[0])
+        reporter, 'time', SimpleNamespace(monotonic=lambda: now[0])
     )
     log = RecordStore(MemoryEngine(), 'paris')
-    tells = telling.Telling(log, 'paris/paris')
+    tells = reporter.Telling(log, 'paris/paris')
 
     def told():
         found = [shown(record)['holding'] for record in log.list('holding')]
@@ -195,7 +202,7 @@ def test_p9_a_transfer_is_few_writes_and_its_last_step_is_told(monkeypatch):
         now[0] += 1
         tells.tell_on()
         assert {*told().values()} == {1 if here < 30 else 30}
-    now[0] += telling._REST_SECONDS
+    now[0] += reporter._REST_SECONDS
     tells.tell_on()
     assert told() == {'a': 35, 'b': 35}
 
@@ -322,8 +329,8 @@ def test_p7_what_peers_tell_of_a_pull_can_be_shown(changes, is_fine):
 
 @given(st.text())
 def test_p7_what_we_tell_passes_there(text):
-    told = holdings.few_words(text or 'x')
-    assert len(told) <= holdings.ERROR_MAXIMUM
+    told = replica_reports.few_words(text or 'x')
+    assert len(told) <= replica_reports.ERROR_MAXIMUM
     assert not told or fields.is_name(told)
 
 
@@ -343,8 +350,8 @@ def test_sizes_and_spans_are_short():
 # -- over real agents -----------------------------------------------------
 @pytest.fixture(autouse=True)
 def _impatient(monkeypatch):
-    monkeypatch.setattr(follower, '_DUE_SECONDS', 0.1)
-    monkeypatch.setattr(pulling, '_RETRY_SECONDS', 0.2)
+    monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
+    monkeypatch.setattr(puller, '_RETRY_SECONDS', 0.2)
 
 
 @pytest.fixture
@@ -384,10 +391,12 @@ def at(site, of):
         return None
     return next(
         each
-        for each in places.of_image(
+        for each in replica_status.of_image(
             site.records,
             image_bits(record),
-            places.members(site.records, ['paris', 'rennes', 'nantes']),
+            replica_status.members(
+                site.records, ['paris', 'rennes', 'nantes']
+            ),
         )
         if each.site == of
     )
@@ -424,7 +433,7 @@ def test_p9_what_is_told_in_a_page_is_shown_like_the_rest(sites, monkeypatch):
             site.agent.storage.follower._gatherer._look = 0
             site.agent.storage.follower._gatherer._round = 0
         return all(
-            holding_pages.is_page(each.id)
+            replica_index.is_page(each.id)
             for each in nantes.records.list('holding')
         )
 

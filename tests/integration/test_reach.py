@@ -11,10 +11,10 @@ from types import SimpleNamespace
 import pytest
 
 from glance_geo.core import errors, health
-from glance_geo.replication.peers import clocks
-from glance_geo.replication.sync import reach
+from glance_geo.replication.cluster import liveness
+from glance_geo.replication.cluster.liveness import State
+from glance_geo.replication.rpc import clock_skew
 from glance_geo.replication.sync.peer_sync import PeerSync
-from glance_geo.replication.sync.reach import State
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, wait
 
@@ -61,7 +61,7 @@ def test_p3_a_site_that_others_reach_is_suspected_and_not_down(
         'paris': (State.ALIVE, None),
         'nantes': (State.ALIVE, None),
     }
-    monkeypatch.setattr(reach, '_WAIT_SECONDS', 1.0)
+    monkeypatch.setattr(liveness, '_WAIT_SECONDS', 1.0)
     # It takes connections, and never answers: nothing else waits for it.
     wait(
         lambda: (
@@ -132,7 +132,7 @@ def test_p9_who_calls_here_is_not_down_whoever_can_not_call_it(make):
 
 
 def test_p9_all_that_tell_of_a_site_tell_the_same(make, monkeypatch):
-    monkeypatch.setattr(reach, '_WATCH_SECONDS', 0.1)
+    monkeypatch.setattr(liveness, '_WATCH_SECONDS', 0.1)
     paris, rennes, _ = make(
         paris=['rennes', away('nantes'), away('lyon')],
         rennes=['paris', 'nantes', away('lyon')],
@@ -189,7 +189,7 @@ def test_p3_five_hundred_peers_that_hang_take_few_threads(make, monkeypatch):
             )
             wanted = {'sites': [f's{number}' for number in range(64)]}
             for _ in range(10):
-                rennes.agent.peers['paris'].ask(reach.CALL, wanted)
+                rennes.agent.peers['paris'].ask(liveness.CALL, wanted)
             assert len(tried) <= 2, 'a member keeps all threads busy'
         paris.agent.syncs.pull_soon()
         most = 0
@@ -206,18 +206,18 @@ def test_p3_five_hundred_peers_that_hang_take_few_threads(make, monkeypatch):
 
 def test_p9_a_clock_that_is_a_year_off_is_told(cut, monkeypatch):
     paris, rennes, _ = cut
-    honest = clocks.text
+    honest = clock_skew.text
     monkeypatch.setattr(
-        clocks, 'text', lambda now: honest(now - 365 * 24 * 3600)
+        clock_skew, 'text', lambda now: honest(now - 365 * 24 * 3600)
     )
 
     def told():
         return rennes.agent.syncs['paris'].status()['clock_ahead_seconds']
 
     wait(lambda: (told() or 0) < -31_000_000)
-    monkeypatch.setattr(clocks, 'text', lambda now: 'no time at all')
+    monkeypatch.setattr(clock_skew, 'text', lambda now: 'no time at all')
     wait(lambda: told() is None)
-    monkeypatch.setattr(clocks, 'text', honest)
+    monkeypatch.setattr(clock_skew, 'text', honest)
     wait(lambda: told() is not None and abs(told()) < 30)
 
 
@@ -246,7 +246,7 @@ def test_p7_questions_that_make_no_sense_are_refused(cut):
     paris, rennes, _ = cut
     for sites in (None, 7, [7], ['x'] * 65, ['\n']):
         with pytest.raises(errors.PeerRefused, match='malformed'):
-            paris.agent.peers['rennes'].ask(reach.CALL, {'sites': sites})
+            paris.agent.peers['rennes'].ask(liveness.CALL, {'sites': sites})
     assert paris.agent.peers['rennes'].ask(
-        reach.CALL, {'sites': ['nobody', 'rennes', 'nantes']}
+        liveness.CALL, {'sites': ['nobody', 'rennes', 'nantes']}
     ) == {'reached': {'nantes': True}}

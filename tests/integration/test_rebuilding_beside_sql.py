@@ -4,10 +4,10 @@ database."""
 
 import types
 
-from glance_geo.assembly import bits
+from glance_geo.assembly import image_data
 from glance_geo.conf import options
 from glance_geo.core import errors
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.glance_sql.records import SQLRecords
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import stores
@@ -32,7 +32,7 @@ def rebuild(store):
     """Make the index anew; return what is kept, after a collection."""
     store.close()
     store.folder.index.unlink()
-    stores.rebuild_index(str(store.path), '', bits.known(CONF, 'geo'))
+    stores.rebuild_index(str(store.path), '', image_data.known(CONF, 'geo'))
     again = ChunkStore(store.path)
     again.collect()
     return again
@@ -52,7 +52,7 @@ def test_p8_what_a_site_has_of_its_images_stays(store, tmp_path, monkeypatch):
     glance = RecordStore(MemoryEngine(), 'paris')
     log = SQLRecords(MemoryEngine(), 'paris', None)
     monkeypatch.setattr(log, '_images', lambda where: glance.list('image'))
-    monkeypatch.setattr(bits, 'records', lambda conf: log)
+    monkeypatch.setattr(image_data, 'records', lambda conf: log)
     mine = damaged_upload(store)
     other = ChunkStore(tmp_path / 'other')
     copy = put(other, data_of(250_000, 4, False), image=OTHER).manifest
@@ -74,7 +74,7 @@ def test_p8_where_no_agent_reads_the_database_uploads_stay(store, monkeypatch):
     def refuse(conf):
         raise errors.ConfigurationInvalid('no agent follows it')
 
-    monkeypatch.setattr(bits, 'records', refuse)
+    monkeypatch.setattr(image_data, 'records', refuse)
     mine = damaged_upload(store)
     again = rebuild(store)
     here, total, _ = again.view([IMAGE], mine).held()

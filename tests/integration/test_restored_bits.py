@@ -8,9 +8,10 @@ import types
 import pytest
 from geolab import uploads
 
-from glance_geo.operations import backups, restoring
-from glance_geo.replication.holding.releasing import Releaser
-from glance_geo.store.chunks import saved
+from glance_geo.operations import backups
+from glance_geo.operations import restore as operations_restore
+from glance_geo.replication.replicas.release import Releaser
+from glance_geo.store.chunks import pack_backup
 from glance_geo.store.upload import upload
 from tests.support.backups import Paris
 from tests.support.chunks import IMAGE, OTHER, data_of
@@ -35,8 +36,8 @@ def collect(paris):
 def restore(paris, with_metadata, with_packs):
     """Put a part of the backup back."""
     paris.close()
-    backup = restoring.chosen(paris.backup, with_metadata, with_packs)
-    restoring.restore(paris.backup, backup, paris.node())
+    backup = operations_restore.chosen(paris.backup, with_metadata, with_packs)
+    operations_restore.restore(paris.backup, backup, paris.node())
     paris.open()
 
 
@@ -49,8 +50,10 @@ def test_p8_metadata_may_come_after_the_packs(paris):
     node = paris.node()
     node.records()
     paris.store.close()
-    restoring.restore(
-        paris.backup, restoring.chosen(paris.backup, False, True), node
+    operations_restore.restore(
+        paris.backup,
+        operations_restore.chosen(paris.backup, False, True),
+        node,
     )
     paris.open()
     collect(paris)
@@ -74,7 +77,7 @@ def test_p8_an_upload_while_the_backup_was_made_stays(paris, monkeypatch):
         paris.records.update('image', IMAGE, lambda present: fields)
         return real(store, *arguments)
 
-    real = saved.save
+    real = pack_backup.save
     monkeypatch.setattr(backups.saved, 'save', save)
     paris.save()
     told, known = paris.read(), paris.records.get('image', IMAGE)

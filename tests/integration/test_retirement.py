@@ -6,12 +6,13 @@ import pytest
 import webob.exc
 
 from glance_geo.core import errors
-from glance_geo.core.images.bits import holding_id, holdings
+from glance_geo.core.images.image_info import holding_id, holdings
 from glance_geo.core.records import codec
 from glance_geo.core.records.resolution import shown
 from glance_geo.db import api
-from glance_geo.replication.peers.local import LocalAgent, retired_path
-from glance_geo.replication.sync import bootstrap, membership, retirement
+from glance_geo.replication.cluster import membership, retirement
+from glance_geo.replication.rpc.local import LocalAgent, retired_path
+from glance_geo.replication.sync import bootstrap
 from tests.support import meeting
 from tests.support.agents import wait
 from tests.support.callers import ADMIN

@@ -10,11 +10,11 @@ from glance_geo.core.records import codec
 from glance_geo.core.records.record import Creation, Record, Sibling
 from glance_geo.core.records.resolution import shown
 from glance_geo.db import api
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.engines import open_engine
-from glance_geo.db.engines.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import review
-from glance_geo.replication.sync import audit
+from glance_geo.operations import quarantine
+from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync.pull import pull
 from tests.property.sync import Peer
 from tests.support import engines
@@ -38,27 +38,29 @@ def dropped(store, kind='image'):
     store.create(kind, 'i', lambda present: {'name': 'x'})
     store.is_marked = lambda key, creation: key == f'{kind}/i'
     assert (
-        audit.audit(store, Peer(RecordStore(MemoryEngine(), 'rennes'))).dropped
+        anti_entropy.audit(
+            store, Peer(RecordStore(MemoryEngine(), 'rennes'))
+        ).dropped
         == 1
     )
-    (one,) = review.found(store)
+    (one,) = quarantine.found(store)
     return one
 
 
 def test_p4_what_was_dropped_is_restored_as_a_new_write(store):
     one = dropped(store, 'namespace')
     assert (one.what, one.key) == ('dropped', 'namespace/i')
-    assert review.values_of(one) == {'name': 'x'}
+    assert quarantine.values_of(one) == {'name': 'x'}
     store.is_marked = lambda key, creation: False
     seen = store.vector()
-    made = review.restore(store, one.id)
+    made = quarantine.restore(store, one.id)
     assert shown(store.get('namespace', 'i')) == {'name': 'x'}
     assert list(store.newer(seen)) == [made]  # so that it spreads
     there = RecordStore(MemoryEngine(), 'rennes')
     there.advance(seen)
     pull(there, Peer(store))
     assert there.get('namespace', 'i') == made
-    assert not list(review.found(store))
+    assert not list(quarantine.found(store))
 
 
 @pytest.mark.parametrize('how', ('marked', 'tombstone'))
@@ -68,7 +70,7 @@ def test_p4_a_deleted_image_is_restored_under_another_id(store, how):
     if how == 'tombstone':
         store.is_marked = lambda key, creation: False
         store.create('image', 'i', lambda present: {'deletion': DELETED})
-    made = review.restore(store, one.id)
+    made = quarantine.restore(store, one.id)
     assert made.id != 'i' and shown(made)['name'] == 'x'
     assert made.id in [record.id for record in store.images_of('i')]
 
@@ -77,12 +79,12 @@ def test_nothing_is_restored_over_what_is_there(store):
     one = dropped(store, 'namespace')
     store.create('namespace', 'i', lambda present: {'name': 'new'})
     with pytest.raises(errors.RecordInvalid, match='not deleted'):
-        review.restore(store, one.id)
+        quarantine.restore(store, one.id)
     assert shown(store.get('namespace', 'i'))['name'] == 'new'
-    assert review.find(store, one.id) == one
-    assert review.discard(store, one.id) == one
+    assert quarantine.find(store, one.id) == one
+    assert quarantine.discard(store, one.id) == one
     with pytest.raises(errors.ReviewMissing, match='quarantine list'):
-        review.discard(store, one.id)
+        quarantine.discard(store, one.id)
 
 
 def test_what_a_peer_sent_is_restored_only_if_it_can_be_meant(store):
@@ -95,16 +97,16 @@ def test_what_a_peer_sent_is_restored_only_if_it_can_be_meant(store):
     )
     origin = RecordStore(MemoryEngine(), 'rennes')
     pull(store, Peer(origin, lambda found: [codec.encode(bad), b'\1x']))
-    listed = sorted(review.found(store), key=lambda one: one.key)
+    listed = sorted(quarantine.found(store), key=lambda one: one.key)
     assert [(one.what, one.peer, one.key) for one in listed] == [
         ('refused', 'rennes', 'image/bad'),
         ('refused', 'rennes', 'not known'),
     ]
     for one in listed:
         with pytest.raises(errors.RecordInvalid):
-            review.restore(store, one.id)
-        review.discard(store, one.id)
-    assert not list(review.found(store))
+            quarantine.restore(store, one.id)
+        quarantine.discard(store, one.id)
+    assert not list(quarantine.found(store))
 
 
 def configured(tmp_path):
@@ -162,9 +164,10 @@ def test_what_is_kept_for_review_outlives_a_bootstrap(store):
     store.create('namespace', 'n', lambda present: {'name': 'n'})
     dropped(store)
     store.set_aside('damaged', 'namespace/n', 'a test', b'\1x')
-    kept = list(review.found(store))
-    review.begin_anew(store)
+    kept = list(quarantine.found(store))
+    quarantine.begin_anew(store)
     assert store.get('namespace', 'n') is None
     assert {
-        (one.id, one.what, one.key, one.value) for one in review.found(store)
+        (one.id, one.what, one.key, one.value)
+        for one in quarantine.found(store)
     } == {(one.id, one.what, one.key, one.value) for one in kept}

@@ -10,14 +10,14 @@ import httpx
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.replication.api import door
-from glance_geo.replication.api.listeners import serve_local, serve_metrics
-from glance_geo.replication.api.refusals import Refusals
-from glance_geo.replication.keys import identity
 from glance_geo.replication.monitoring import metrics
-from glance_geo.replication.peers import addresses, links, wire
-from glance_geo.replication.peers.limits import Limits
-from glance_geo.replication.peers.local import LocalAgent
+from glance_geo.replication.pki import identity
+from glance_geo.replication.rpc import addresses, connection_limiter, framing
+from glance_geo.replication.rpc import transport as rpc_transport
+from glance_geo.replication.rpc.limits import Limits
+from glance_geo.replication.rpc.listeners import serve_local, serve_metrics
+from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.rpc.rejection_counters import Refusals
 from tests.support.agents import Site, wait
 
 
@@ -33,13 +33,13 @@ class Guest:
 
 
 def test_the_oldest_silent_one_of_an_address_makes_room():
-    rules = door.Door(Limits(handshakes_per_address=2))
+    rules = connection_limiter.Door(Limits(handshakes_per_address=2))
     guests = [Guest(rules, address) for address in 'aabaa']
     for guest in guests:
         rules.enter(guest)
     assert [guest.why for guest in guests] == [
-        door.SILENT,
-        door.SILENT,
+        connection_limiter.SILENT,
+        connection_limiter.SILENT,
         None,
         None,
         None,
@@ -48,42 +48,50 @@ def test_the_oldest_silent_one_of_an_address_makes_room():
 
 
 def test_the_oldest_silent_one_of_all_makes_room():
-    rules = door.Door(Limits(handshakes_per_address=2, connections=16))
+    rules = connection_limiter.Door(
+        Limits(handshakes_per_address=2, connections=16)
+    )
     guests = [Guest(rules, str(number)) for number in range(6)]
     for guest in guests:
         rules.enter(guest)
-    assert [guest.why for guest in guests] == [door.SILENT] * 2 + [None] * 4
+    assert [guest.why for guest in guests] == [
+        connection_limiter.SILENT
+    ] * 2 + [None] * 4
 
 
 def test_who_is_idle_makes_room_for_its_site_and_nobody_who_is_busy_does():
-    rules = door.Door(Limits(connections_per_site=3))
+    rules = connection_limiter.Door(Limits(connections_per_site=3))
     guests = [Guest(rules, 'a', 'nantes') for _ in range(3)]
     for guest in guests:
         assert rules.recognise(guest)
     guests[0].busy = True
     assert rules.recognise(Guest(rules, 'a', 'nantes'))
-    assert [guest.why for guest in guests] == [None, door.OF_SITE, None]
+    assert [guest.why for guest in guests] == [
+        None,
+        connection_limiter.OF_SITE,
+        None,
+    ]
     assert rules.recognise(Guest(rules, 'a', 'rennes'))
 
 
 def test_where_all_of_a_site_are_busy_the_new_one_is_refused():
-    rules = door.Door(Limits(connections_per_site=3))
+    rules = connection_limiter.Door(Limits(connections_per_site=3))
     guests = [Guest(rules, 'a', 'nantes') for _ in range(3)]
     for guest in guests:
         assert rules.recognise(guest)
         guest.busy = True
     last = Guest(rules, 'a', 'nantes')
-    assert not rules.recognise(last) and last.why == door.OF_SITE
+    assert not rules.recognise(last) and last.why == connection_limiter.OF_SITE
     assert not any(guest.why for guest in guests)
 
 
 def test_all_sites_together_have_a_bound():
-    rules = door.Door(Limits(connections=2))
+    rules = connection_limiter.Door(Limits(connections=2))
     busy, idle, more, refused = (Guest(rules, 'a', who) for who in 'wxyz')
     busy.busy = more.busy = True
     assert rules.recognise(busy) and rules.recognise(idle)
     assert rules.recognise(more)
-    assert idle.why == door.ALL
+    assert idle.why == connection_limiter.ALL
     assert not rules.recognise(refused)
     assert rules.state()['connections'] == 2
 
@@ -111,7 +119,7 @@ def test_p5_a_short_request_is_sent_at_once():
             came.append(asking.recv(4096))
             asking.sendall(b'HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n')
 
-    transport = links.Transport(None, links.Turn(), 1, 0.0)
+    transport = rpc_transport.Transport(None, rpc_transport.Turn(), 1, 0.0)
     with socket.create_server(('127.0.0.1', 0)) as listener:
         threading.Thread(target=answer, daemon=True).start()
         url = f'http://127.0.0.1:{listener.getsockname()[1]}/'
@@ -174,7 +182,7 @@ def local(tmp_path):
             begun.release()
             gate.wait(60)
         start_response('200 OK', [('content-type', 'x/y')])
-        return [wire.pack({'is': environ['PATH_INFO']})]
+        return [framing.pack({'is': environ['PATH_INFO']})]
 
     path = str(tmp_path / 'agent.sock')
     serving = serve_local(application, path, Limits(local_fetches=3))

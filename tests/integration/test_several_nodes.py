@@ -9,16 +9,16 @@ import pytest
 
 from glance_geo.cmd import images
 from glance_geo.core import errors
-from glance_geo.core.images.bits import holding_id, image_bits
-from glance_geo.core.images.holdings import is_whole
+from glance_geo.core.images.image_info import holding_id, image_bits
+from glance_geo.core.images.replica_reports import is_whole
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.topology import Address
 from glance_geo.core.transfer.rates import Rates
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.operations import nodes
-from glance_geo.replication.holding import filling, follower, watching
-from glance_geo.replication.peers import exchanges
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.replicas import fill, remote_progress, watcher
+from glance_geo.replication.rpc import http_client
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, read, wait, whole
 from tests.support.commands import answer
@@ -120,7 +120,7 @@ def test_p5_what_a_node_beside_has_is_asked_of_no_other_site(
 
 def test_p9_each_node_of_a_site_is_shown(make, monkeypatch):
     """Also by what its agent says now, elsewhere and at another node."""
-    monkeypatch.setattr(watching, '_RESTING_SECONDS', 0.1)
+    monkeypatch.setattr(remote_progress, '_RESTING_SECONDS', 0.1)
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
     beside(a), beside(b), knows_nodes(rennes, 'paris', 2)
     rennes.create(DATA, geo_policy='everywhere')
@@ -228,7 +228,7 @@ def test_p3_a_node_that_did_not_answer_once_is_asked_again(make, monkeypatch):
         peer.last_error, peer._failed = 'timed out', time.monotonic()
     with pytest.raises(errors.BitsUnavailable, match='paris'):
         rennes.agent.transfers.check_holders(bits, manifest)
-    monkeypatch.setattr(exchanges, '_SILENT_SECONDS', 0.0)
+    monkeypatch.setattr(http_client, '_SILENT_SECONDS', 0.0)
     rennes.agent.transfers.check_holders(bits, manifest)
 
 
@@ -312,9 +312,9 @@ def test_what_one_node_pauses_is_paused_at_all_of_its_site(make):
 def test_p5_the_rest_of_what_two_nodes_read_in_part_comes_to_one(
     make, monkeypatch
 ):
-    monkeypatch.setattr(follower, '_DUE_SECONDS', 0.1)
-    monkeypatch.setattr(filling, '_QUIET_SECONDS', 0.3)
-    monkeypatch.setattr(filling, '_LOOK_SECONDS', 0.1)
+    monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
+    monkeypatch.setattr(fill, '_QUIET_SECONDS', 0.3)
+    monkeypatch.setattr(fill, '_LOOK_SECONDS', 0.1)
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
     beside(a), beside(b), knows_nodes(rennes, 'paris', 2)
     manifest = rennes.create(DATA, geo_fill='always')

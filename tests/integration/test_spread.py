@@ -6,10 +6,10 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.bits import image_bits
-from glance_geo.core.images.holdings import is_good
-from glance_geo.core.placement.staged import Request
-from glance_geo.operations import staging
+from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.replica_reports import is_good
+from glance_geo.core.placement.prefetch import Request
+from glance_geo.operations import prefetch
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
 from tests.support.placing import chosen
@@ -85,10 +85,10 @@ def test_all_of_it_comes_where_it_is_staged_and_goes_after(spread):
     sites, manifest = spread
     paris, _, nantes = sites
     images = [paris.records.get('image', IMAGE)]
-    staging.stage(paris.records, images, ['nantes'], Request(1 << 52))
+    prefetch.stage(paris.records, images, ['nantes'], Request(1 << 52))
     paris.agent.exchange.written()
     wait(lambda: whole(nantes, manifest), 60)
-    staging.cancel(paris.records, [IMAGE])
+    prefetch.cancel(paris.records, [IMAGE])
     paris.agent.exchange.written()
     wait(lambda: IMAGE in nantes.agent.storage.evictor.spread, 60)
     assert give_up(nantes) > 1_000_000

@@ -10,12 +10,12 @@ from types import SimpleNamespace
 import pytest
 from geolab import uploads
 
-from glance_geo.cmd import staging as commands
+from glance_geo.cmd import prefetch as commands
 from glance_geo.core import errors
-from glance_geo.core.placement.staged import Request
+from glance_geo.core.placement.prefetch import Request
 from glance_geo.core.transfer.rates import Rates
-from glance_geo.operations import awaited, staging
-from glance_geo.replication.holding import pulling
+from glance_geo.operations import prefetch, prefetch_status
+from glance_geo.replication.replicas import puller as replicas_puller
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, wait, whole
 from tests.support.commands import answer, at_site
@@ -34,13 +34,13 @@ def request(hours=24, by=None):
 
 def stage(site, *names, **when):
     image = site.records.get('image', IMAGE)
-    staging.stage(site.records, [image], names, request(**when))
+    prefetch.stage(site.records, [image], names, request(**when))
     site.agent.exchange.written()
 
 
 def look(site, **which):
     agent = SimpleNamespace(call=site.agent.local_server._answer)
-    found, silent = awaited.look(site.records, agent, **which)
+    found, silent = prefetch_status.look(site.records, agent, **which)
     assert silent is None
     return {each.site: each for each in found}
 
@@ -62,7 +62,7 @@ def test_a_staged_image_comes_and_stays_until_its_time_is_over(sites):
     assert not nantes.store.copies()
     evictor = rennes.agent.storage.evictor
     assert not evictor.evictable()
-    staging.cancel(paris.records)
+    prefetch.cancel(paris.records)
     paris.agent.exchange.written()
     wait(lambda: len(evictor.evictable()) == 1)
     assert whole(rennes, manifest)
@@ -94,7 +94,7 @@ def test_what_is_taken_back_ends_at_once_and_what_is_late_is_said(sites):
     known(sites)
     rennes.agent.transfers.traffic.fetched.limit({'paris': Rates(500_000)})
     now = time.time_ns() // 1000
-    staging.stage(
+    prefetch.stage(
         paris.records,
         [paris.records.get('image', IMAGE)],
         ['rennes'],
@@ -106,7 +106,7 @@ def test_what_is_taken_back_ends_at_once_and_what_is_late_is_said(sites):
     wait(lambda: seen.append(look(paris)['rennes']) or seen[-1].expected)
     assert seen[-1].is_late and seen[-1].expected > seen[-1].request.by
     wait(lambda: rennes.agent.status()['prefetches_late'] == 1)
-    staging.cancel(paris.records, [IMAGE], ['rennes'])
+    prefetch.cancel(paris.records, [IMAGE], ['rennes'])
     paris.agent.exchange.written()
     queue = rennes.agent.chunks.puller.queue
     wait(lambda: not queue._working and not queue._waiting, 8)
@@ -204,8 +204,8 @@ def test_what_is_due_first_comes_first_by_a_slow_link(
     sites, monkeypatch, caplog, stalls
 ):
     """Also if the first image ends while the thread of another one stalls."""
-    monkeypatch.setattr(pulling, '_LARGE_BYTES', 1000)
-    caplog.set_level('INFO', pulling.LOG.name)
+    monkeypatch.setattr(replicas_puller, '_LARGE_BYTES', 1000)
+    caplog.set_level('INFO', replicas_puller.LOG.name)
     paris, rennes, _ = sites
     images = {by: f'11111111-2222-3333-4444-{by:012}' for by in (9, 5, 1, 7)}
     for by, image in images.items():
@@ -219,7 +219,7 @@ def test_what_is_due_first_comes_first_by_a_slow_link(
     traffic.pause({'kind': 'site', 'name': '', 'names': []})
     for by, image in images.items():
         found = [paris.records.get('image', image)]
-        staging.stage(paris.records, found, ['rennes'], request(by=by))
+        prefetch.stage(paris.records, found, ['rennes'], request(by=by))
     paris.agent.exchange.written()
     wait(lambda: all(map(puller.attempts.has_failed, images.values())))
     wait(lambda: list(puller.queue.first()) == sorted(images.values()))
@@ -253,7 +253,7 @@ def test_many_images_at_once(sites):
         uploads.create(paris.records, paris.store, 'paris', image, data)
     paris.agent.exchange.written()
     wait(lambda: len(list(paris.records.list('site'))) == len(sites))
-    found = staging.find_images(paris.records, 'paris', images)
-    assert not staging.stage(paris.records, found, ['rennes'], request(by=1))
+    found = prefetch.find_images(paris.records, 'paris', images)
+    assert not prefetch.stage(paris.records, found, ['rennes'], request(by=1))
     paris.agent.exchange.written()
     wait(lambda: len(rennes.store.copies()) == 5)

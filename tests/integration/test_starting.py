@@ -19,8 +19,8 @@ from glance.context import get_admin_context
 
 from glance_geo.core import errors, health
 from glance_geo.db import api
-from glance_geo.replication.keys import identity
-from glance_geo.replication.peers.local import LocalAgent
+from glance_geo.replication.pki import identity
+from glance_geo.replication.rpc.local import LocalAgent
 from tests.support import servers
 from tests.support.agents import wait
 

@@ -12,10 +12,10 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of
 from glance_geo.store.chunks import (
-    agreement,
     check,
-    collect,
     compression,
+    consistency,
+    gc,
     packs,
     rebuild,
     sweep,
@@ -86,7 +86,7 @@ def test_p8_an_equal_image_is_deleted_while_a_collection_marks(
 def test_p8_a_copy_beside_begins_while_a_collection_sweeps(store, monkeypatch):
     data = data_of(300_000, holes=False)
     stored = upload_as(store, data, IMAGE, 'red')
-    begin = collect._begin
+    begin = gc._begin
 
     def beside(store):
         found = begin(store)
@@ -94,7 +94,7 @@ def test_p8_a_copy_beside_begins_while_a_collection_sweeps(store, monkeypatch):
         store.refs.drop(IMAGE, stored.manifest, '0' * 16)
         return found
 
-    monkeypatch.setattr(collect, '_begin', beside)
+    monkeypatch.setattr(gc, '_begin', beside)
     store.collect()
     monkeypatch.undo()
     store.collect()
@@ -328,7 +328,7 @@ def test_p1_a_torn_pack_of_a_killed_writer_is_reclaimed(store):
     writer.append(name_of(b'x'), packs.DATA, compression.RAW, b'x', 1)
     writer.close()
     (store.folder.packs / f'{"0" * 32}.pack').write_bytes(packs.MAGIC[:5])
-    assert not agreement.unknown_packs(store)
+    assert not consistency.unknown_packs(store)
     store.collect()
     assert not store.pack_files()
 
@@ -386,10 +386,10 @@ def small_disk(tmp_path):
 def test_p3_what_is_here_is_read_with_nothing_writable(
     small_disk, monkeypatch, disk, log
 ):
-    from glance_geo.store.chunks import folder, references
+    from glance_geo.store.chunks import directory, references
 
     monkeypatch.setattr(references, '_USED_GRAIN', -10)
-    monkeypatch.setattr(folder, 'RESERVE', 0)
+    monkeypatch.setattr(directory, 'RESERVE', 0)
     path = small_disk / 'c'
     killed(
         path,

@@ -4,9 +4,9 @@
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.replication.api.listeners import HintListener
 from glance_geo.replication.monitoring.metrics import StatusCollector
-from glance_geo.replication.peers.local import LocalAgent, hint_path
+from glance_geo.replication.rpc.listeners import HintListener
+from glance_geo.replication.rpc.local import LocalAgent, hint_path
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait
 

@@ -10,8 +10,8 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import Reading
 from glance_geo.core.transfer import schedule
-from glance_geo.replication.peers import wire
-from glance_geo.replication.transfer import arrivals
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.transfer import writer
 from glance_geo.replication.transfer.transfer import Transfer
 from glance_geo.store.chunks.view import ChunkView
 from glance_geo.store.download import ImageReader
@@ -39,13 +39,13 @@ def hold_up_all_but_the_first(site, monkeypatch):
     """Have a site answer what a read begins with, and the rest only once the
     event is set that this returns."""
     go_on, calls = threading.Event(), site.agent.peer_server._calls
-    answer = calls[wire.PARTS]
+    answer = calls[framing.PARTS]
 
     def slow(caller, document):
         assert 'start' in document or go_on.wait(30)
         return answer(caller, document)
 
-    monkeypatch.setitem(calls, wire.PARTS, slow)
+    monkeypatch.setitem(calls, framing.PARTS, slow)
     return go_on
 
 
@@ -175,7 +175,7 @@ def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
     manifest = paris.create(data)
     known(manifest, rennes)
     segment_wanted = threading.Event()
-    want, write = Transfer.want, arrivals.Arrivals._keep
+    want, write = Transfer.want, writer.Arrivals._keep
 
     def want_and_signal(transfer, waiter, places):
         want(transfer, waiter, places)
@@ -186,9 +186,9 @@ def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
         write(writer, project, batch)
 
     monkeypatch.setattr(Transfer, 'want', want_and_signal)
-    monkeypatch.setattr(arrivals, 'BATCH', 1)
+    monkeypatch.setattr(writer, 'BATCH', 1)
     monkeypatch.setattr(
-        arrivals.Arrivals, '_keep', write_only_the_manifest_early
+        writer.Arrivals, '_keep', write_only_the_manifest_early
     )
     assert read(rennes, manifest) == data
     total = paris.store.view([IMAGE], manifest).held()[1]
@@ -281,14 +281,14 @@ def test_p6_a_read_does_not_wait_for_a_planned_copy_to_begin(
     known(manifest, rennes)
     go_on, asked = threading.Event(), threading.Event()
     calls = paris.agent.peer_server._calls
-    answer = calls[wire.BITS]
+    answer = calls[framing.BITS]
 
     def slow(caller, document):
         asked.set()
         assert go_on.wait(30)
         return answer(caller, document)
 
-    monkeypatch.setitem(calls, wire.BITS, slow)
+    monkeypatch.setitem(calls, framing.BITS, slow)
     pull = threading.Thread(
         target=rennes.agent.transfers.fetcher.pull, args=(IMAGE, manifest)
     )

@@ -17,13 +17,16 @@ from glance_geo.core.records.record import (
     includes,
 )
 from glance_geo.core.records.resolution import shown
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.engines import open_engine
-from glance_geo.db.engines.memory import MemoryEngine
-from glance_geo.db.moving import copying
+from glance_geo.db.migration import copy
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.api import peers
-from glance_geo.replication.peers import wire
-from glance_geo.replication.sync import audit, bootstrap, rounds
+from glance_geo.replication.rpc import framing, peer_server
+from glance_geo.replication.sync import (
+    anti_entropy,
+    bootstrap,
+    stability_rounds,
+)
 from glance_geo.replication.sync.pull import pull
 from tests.property.sync import Peer
 from tests.support import audits, engines
@@ -63,14 +66,14 @@ def test_p4_a_damaged_row_is_removed_nowhere_and_comes_back(
     for _ in range(2):
         for to in made[1:]:
             pull(to, Peer(made[0]))
-            audit.audit(to, Peer(made[0]))
+            anti_entropy.audit(to, Peer(made[0]))
             assert to.get('image', 'i') == good
     made[0].digests()
     assert list(made[0].unreadable) == ['image/i']
     pairs = list(itertools.permutations(made, 2))
     rng.shuffle(pairs)
     for to, source in pairs:
-        audit.audit(to, Peer(source))
+        anti_entropy.audit(to, Peer(source))
     assert all(store.get('image', 'i') == good for store in made)
     assert not made[0].unreadable
     assert len({store.digests() for store in made}) == 1
@@ -114,7 +117,7 @@ def test_p4_a_bootstrap_from_a_damaged_site_names_what_it_lacks(how):
     assert found.lacking == ['image/i']
     assert nantes.get('image', 'k')
     # The bootstrapped site can't bring others to remove theirs.
-    audit.audit(rennes, Peer(nantes))
+    anti_entropy.audit(rennes, Peer(nantes))
     assert rennes.get('image', 'i')
     pull(nantes, Peer(rennes))
     assert nantes.get('image', 'i') == rennes.get('image', 'i')
@@ -131,7 +134,7 @@ def test_p4_a_forgotten_row_is_asked_back_and_never_removed_elsewhere():
         good = made[1].get('image', 'i')
         made[0].engine.delete('image/i')
         for to, source in itertools.permutations(made, 2):
-            audit.audit(to, Peer(source))
+            anti_entropy.audit(to, Peer(source))
         assert [store.get('image', 'i') for store in made] == [good] * count
 
 
@@ -144,7 +147,7 @@ def test_p4_two_against_two_is_settled_by_what_there_is():
     for store in made[2:]:
         store.engine.delete('image/i')
     for to, source in itertools.permutations(made, 2):
-        audit.audit(to, Peer(source))
+        anti_entropy.audit(to, Peer(source))
     assert all(store.get('image', 'i') for store in made)
 
 
@@ -169,7 +172,7 @@ def test_p4_tombstones_wait_for_a_site_that_the_index_lost():
             'site', store.site, lambda present: {'site': {'name': 'x'}}
         )
     pull(paris, Peer(rennes))
-    rounds.exchange(paris, Peer(rennes))
+    stability_rounds.exchange(paris, Peer(rennes))
     paris.update('image', 'i', lambda present: {'name': 'x'})
     image = paris.get('image', 'i')
     assert not paris.is_passed(image)
@@ -177,7 +180,7 @@ def test_p4_tombstones_wait_for_a_site_that_the_index_lost():
         positions[:] = [each for each in positions if each[1] != 'site/rennes']
     assert not paris.is_passed(image)
     pull(rennes, Peer(paris))
-    rounds.exchange(paris, Peer(rennes))
+    stability_rounds.exchange(paris, Peer(rennes))
     assert paris.is_passed(image)
 
 
@@ -213,7 +216,7 @@ def test_whatever_bytes_are_no_record_say_so(data):
 
 def test_records_without_a_checksum_are_read():
     record = Record('image', 'i', Creation(1, 'paris', 'n'), {'paris.1': 4})
-    early = b'\1' + wire.pack(
+    early = b'\1' + framing.pack(
         {
             'k': 'image',
             'i': 'i',
@@ -229,13 +232,13 @@ def test_records_without_a_checksum_are_read():
 @pytest.mark.parametrize('value', (b'', b'\x81', b'\x93\1\2\3', b'\xc1'))
 def test_p4_a_damaged_vector_claims_nothing(name, value):
     paris, rennes = sites(2)
-    rounds.exchange(rennes, Peer(paris))
+    stability_rounds.exchange(rennes, Peer(paris))
     at = f'local/rennes/{name}'
     rennes.engine.put(at, value, rennes.engine.get(at).token, ())
     before = rennes.vector()
     assert includes(rennes.vector(), {rennes.incarnation: 0})
     pull(rennes, Peer(paris))
-    rounds.exchange(rennes, Peer(paris))
+    stability_rounds.exchange(rennes, Peer(paris))
     assert includes(rennes.vector(), before)
     assert (
         rennes.vector()[paris.incarnation] == paris.vector()[paris.incarnation]
@@ -249,7 +252,7 @@ def test_what_is_unreadable_at_both_sites_is_named_and_not_asked_for():
         damage(store, 'image/i', 'zeros')
     (found, _), _ = rennes.digested('kind/image', b'', None, 10)
     assert (found.key, found.digest) == ('image/i', digests.UNREADABLE)
-    found = audit.audit(rennes, Peer(paris))
+    found = anti_entropy.audit(rennes, Peer(paris))
     assert (found.merged, found.dropped, found.unreadable) == (0, 0, 1)
 
 
@@ -259,10 +262,10 @@ def test_a_record_too_long_to_be_sent_holds_up_no_other(monkeypatch):
         'image', 'long', lambda present: {'tag:' + 'x' * 5000: [0, 0]}
     )
     paris.create('image', 'last', lambda present: {'name': 'x'})
-    monkeypatch.setattr(wire, 'RECORD_MAXIMUM', 2000)
+    monkeypatch.setattr(framing, 'RECORD_MAXIMUM', 2000)
     sent = [
         codec.received(frame)
-        for frame in peers.sendable(
+        for frame in peer_server.sendable(
             paris.newer(rennes.vector()), rennes.vector()
         )
     ]
@@ -277,7 +280,7 @@ def test_p4_a_copy_of_a_damaged_engine_claims_no_more_than_it_has():
     paris, rennes = sites(2)
     damage(paris, 'image/i', 'cut short')
     target = RecordStore(MemoryEngine(), 'paris')
-    source = copying.RecordSource(paris)
+    source = copy.RecordSource(paris)
     assert source.count() == 2
     source.copy_to(target, lambda: None)
     assert not list(source.differing(target, lambda: None))

@@ -9,15 +9,16 @@ import re
 
 import pytest
 
-from glance_geo.cmd import images, main, watching
+from glance_geo.cmd import images, main
+from glance_geo.cmd import screen as cmd_screen
 from glance_geo.core.images.progress import Progress, State
 from glance_geo.core.transfer import rates
-from glance_geo.core.transfer.movement import Meter, Movement
+from glance_geo.core.transfer.stats import Meter, Movement
 from glance_geo.operations import images as operations
 from glance_geo.operations.images import Whereabouts
-from glance_geo.replication.holding import follower
-from glance_geo.replication.holding import watching as asking
-from glance_geo.replication.holding.places import Place
+from glance_geo.replication.replicas import remote_progress as asking
+from glance_geo.replication.replicas import watcher
+from glance_geo.replication.replicas.replica_status import Place
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, wait
 from tests.support.commands import answer, at_site
@@ -130,9 +131,9 @@ def test_a_picture_takes_the_place_of_the_one_before(monkeypatch):
     monkeypatch.setenv('LINES', '6')
     monkeypatch.setenv('COLUMNS', '80')
     stream = Terminal()
-    assert watching.Screen.fits(stream)
-    assert not watching.Screen.fits(io.StringIO())
-    screen = watching.Screen(stream)
+    assert cmd_screen.Screen.fits(stream)
+    assert not cmd_screen.Screen.fits(io.StringIO())
+    screen = cmd_screen.Screen(stream)
     screen.show('a\nb\n')
     screen.show('\n'.join('cdefghijk'))
     screen.clear()
@@ -146,7 +147,7 @@ def test_a_picture_takes_the_place_of_the_one_before(monkeypatch):
 @pytest.fixture
 def slow(sites, monkeypatch):
     """Rennes pulls an image from paris by a slow link."""
-    monkeypatch.setattr(follower, '_DUE_SECONDS', 0.1)
+    monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
     paris, rennes, _ = sites
     rennes.agent.transfers.traffic.limit(rates.parse(['2M']), {})
     paris.create(data_of(12_000_000), geo_policy='sites', geo_sites='rennes')

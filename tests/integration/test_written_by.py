@@ -8,14 +8,14 @@ import pytest
 
 from glance_geo.assembly import metadata
 from glance_geo.core import errors
-from glance_geo.core.records.disowning import ALL
 from glance_geo.core.records.record import write
 from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.revert import ALL
 from glance_geo.db import api
 from glance_geo.db.records import index_terms
-from glance_geo.operations import written
-from glance_geo.replication.holding import places
-from glance_geo.replication.sync import admission, retirement
+from glance_geo.operations import site_writes
+from glance_geo.replication.cluster import admission, retirement
+from glance_geo.replication.replicas import replica_status
 from tests.property.sync import pull
 from tests.support import commands, engines
 from tests.support.callers import ADMIN
@@ -90,7 +90,9 @@ def drop_all(data_api, since_ms=0):
     return {
         (row.key, row.field): row
         for key in keys(data_api)
-        for row in written.drop_from(data_api.records, key, 'nantes', since_ms)
+        for row in site_writes.drop_from(
+            data_api.records, key, 'nantes', since_ms
+        )
     }
 
 
@@ -141,7 +143,7 @@ def test_p7_what_a_removed_site_wrote_is_dropped_and_nothing_else(sites):
     told = {
         (row.key, row.field): row
         for record in list(paris.records.everything())
-        for row in written.in_record(record, 'nantes')
+        for row in site_writes.in_record(record, 'nantes')
     }
     done = drop_all(paris)
     assert {place: row.becomes for place, row in done.items()} == {
@@ -254,12 +256,12 @@ def test_p7_what_it_said_in_the_name_of_others_ends(sites):
             set(
                 admission.let_in('lyon', ['paris'], paris.records.list('site'))
             ),
-            places.complete_at(paris.records),
+            replica_status.complete_at(paris.records),
         )
 
     assert believed() == ({'lyon', 'paris', 'mallory'}, {HONEST: {'lyon'}})
     for record in list(paris.records.everything()):
-        written.drop_from(paris.records, record.key, 'nantes')
+        site_writes.drop_from(paris.records, record.key, 'nantes')
     assert believed() == ({'lyon', 'paris'}, {})
 
 
@@ -394,7 +396,7 @@ def test_p3_what_can_not_be_meant_goes_too(kind, beside):
                 write(good, 'lille.1', 1 << 49, {field: junk}, 7)
             )
             for site in ('nantes', 'lille'):
-                assert written.drop_from(paris.records, key, site)
+                assert site_writes.drop_from(paris.records, key, site)
             reads(paris)
 
 
@@ -472,7 +474,7 @@ def test_a_site_is_known_by_what_it_wrote(sites):
     paris, _ = sites
     with pytest.raises(errors.ConfigurationInvalid, match='nantes, paris'):
         meet(*sites)
-        written.check_site(paris.records, 'lyon', False)
-    written.check_site(paris.records, 'nantes', False)
+        site_writes.check_site(paris.records, 'lyon', False)
+    site_writes.check_site(paris.records, 'nantes', False)
     with pytest.raises(errors.ConfigurationInvalid, match='retire'):
-        written.check_site(paris.records, 'nantes', True)
+        site_writes.check_site(paris.records, 'nantes', True)

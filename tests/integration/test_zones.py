@@ -5,7 +5,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.decisions import zone_of
-from glance_geo.replication.api import bits
+from glance_geo.replication.rpc import chunk_handlers
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
 
@@ -79,14 +79,14 @@ def test_p7_nothing_is_sent_once_zones_are_narrower(zoned):
 def test_p7_an_answer_that_is_under_way_ends_when_zones_are_narrower(
     zoned, monkeypatch
 ):
-    monkeypatch.setattr(bits, '_CHECK_SECONDS', 0.0)
+    monkeypatch.setattr(chunk_handlers, '_CHECK_SECONDS', 0.0)
     paris = zoned[0]
     manifest = paris.create(data_of(300_000))
     giving = paris.agent.peer_server._bits
     asked = giving._asked('nantes', {'image': IMAGE, 'manifest': manifest})
-    chunks = giving._load(asked, [manifest] * 3 * bits._LOADED)
+    chunks = giving._load(asked, [manifest] * 3 * chunk_handlers._LOADED)
     assert next(chunks)
     paris.place(geo_zones='eu-*')
     rest = list(chunks)
-    assert len(rest) == 3 * bits._LOADED - 1
-    assert not any(rest[bits._LOADED - 1 :])
+    assert len(rest) == 3 * chunk_handlers._LOADED - 1
+    assert not any(rest[chunk_handlers._LOADED - 1 :])

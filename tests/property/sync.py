@@ -4,8 +4,8 @@
 import contextlib
 
 from glance_geo.core.records import codec
-from glance_geo.replication.peers import wire
-from glance_geo.replication.sync import audit
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync.pull import pull as pull_records
 from tests.support import audits
 
@@ -25,11 +25,11 @@ class Peer:
 
     @contextlib.contextmanager
     def records(self, vector, bootstrap=False, marked=None):
-        page = self.origin.newer_page(vector, wire.PAGE, marked)
+        page = self.origin.newer_page(vector, framing.PAGE, marked)
         answer = _Frames(
             self.change([codec.encode(record) for record in page.found])
         )
-        answer.last = wire.pack(page.end())
+        answer.last = framing.pack(page.end())
         yield answer
 
     @contextlib.contextmanager
@@ -41,7 +41,7 @@ class Peer:
         )
 
     def digest(self, document):
-        return audit.answer(self.origin, document)
+        return anti_entropy.answer(self.origin, document)
 
     def ranges(self, sums):
         return audits.told(audits.digests_of(self.origin), sums)

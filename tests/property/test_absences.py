@@ -10,7 +10,7 @@ from hypothesis.stateful import (
     rule,
 )
 
-from glance_geo.core.silence import Absences
+from glance_geo.core.failure_detector import Absences
 
 SITES = ('rennes', 'nantes', 'lyon', 'brest')
 LONGEST = 900

@@ -7,14 +7,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from glance_geo.core.transfer.budget import (
+from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.transfer.token_bucket import (
     ATOM,
     BURST_SECONDS,
     SHARE,
     Budget,
     Claim,
 )
-from glance_geo.core.transfer.purpose import Purpose
 
 NODE, PARIS, RENNES = 'node', 'paris', 'rennes'
 LINKS = (PARIS, RENNES)

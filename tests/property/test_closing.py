@@ -3,7 +3,7 @@
 
 import pytest
 
-from glance_geo.replication.sync import retirement
+from glance_geo.replication.cluster import retirement
 from tests.support.closing import (
     SITES,
     bring,

@@ -30,13 +30,12 @@ from glance_geo.core.records.record import NO_SITE, REMOVED
 from glance_geo.db.engines import open_engine
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
+from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.sync import (
-    audit,
+    anti_entropy,
     bootstrap,
-    membership,
-    retirement,
-    rounds,
-    tombstones,
+    stability_rounds,
+    tombstone_gc,
 )
 from glance_geo.replication.sync.pull import pull
 from tests.support import audits, engines, tiers
@@ -255,14 +254,16 @@ class Convergence(RuleBasedStateMachine):
                 and not self.retired(site, other)
                 and not self.retired(other, site)
             ):
-                rounds.exchange(store, Wire(store, self.sites[other]))
+                stability_rounds.exchange(
+                    store, Wire(store, self.sites[other])
+                )
         gone = membership.retired_sites(store.list('site'))
         before = set(facts(store))
-        tombstones.collect(
+        tombstone_gc.collect(
             store,
             [s for s in self.names if s not in gone],
             0,
-            tombstones.Tombstones(),
+            tombstone_gc.Tombstones(),
         )
         # A deletion that everybody has passed is a write that saw it.
         self.told -= before - set(facts(store))
@@ -306,7 +307,7 @@ class Convergence(RuleBasedStateMachine):
         here = self.sites[to]
         wire = Wire(here, self.sites[source])
         if 'paris' in (to, source):
-            audit.audit(here, wire)
+            anti_entropy.audit(here, wire)
         else:
             audits.by_ranges(here, wire, audits.kept(here))
 

@@ -13,7 +13,7 @@ from glance_geo.core.records import codec, collisions
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.core.records.record import Creation, Record, Sibling
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from tests.property import sync
 

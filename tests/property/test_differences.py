@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from glance_geo.core import errors
 from glance_geo.core.images import deltas
 from glance_geo.core.images.chunker import MAXIMUM
-from glance_geo.replication.peers import differences
+from glance_geo.replication.rpc import delta_frames
 
 
 class Base:
@@ -32,7 +32,7 @@ BASES = [Base([b'one', b'two' * 100]), Base([b'three' * 50, None])]
 
 
 def joined(*frames):
-    return list(differences.Joined(frames, BASES))
+    return list(delta_frames.Joined(frames, BASES))
 
 
 @given(st.lists(st.tuples(chunks, st.integers(0, deltas.BASES))))
@@ -44,7 +44,7 @@ def test_p2_chunks_come_back_from_their_frames(wanted):
         if told:
             bases = [BASES[which].read(*at) for which, *at in told]
             data = deltas.difference(data, bases)
-        frames.append(differences.frame(data, told))
+        frames.append(delta_frames.frame(data, told))
     assert joined(*frames) == [b'', *(data for data, _ in wanted)]
 
 
@@ -61,15 +61,15 @@ def test_p7_whatever_a_frame_has_it_is_a_chunk_or_refused(frame):
 def test_p7_nothing_is_told_by_what_was_not_named(place):
     delta = deltas.difference(b'x', [b'one'])
     with pytest.raises(errors.PeerMisbehaved, match='not named'):
-        joined(differences.frame(delta, [place]))
+        joined(delta_frames.frame(delta, [place]))
 
 
 def test_p7_nor_by_more_chunks_than_help():
     delta = deltas.difference(b'x', [b'one'])
     with pytest.raises(errors.PeerMisbehaved, match='too many'):
-        joined(differences.frame(delta, [(0, 1, 0)] * (deltas.BASES + 1)))
+        joined(delta_frames.frame(delta, [(0, 1, 0)] * (deltas.BASES + 1)))
 
 
 def test_a_base_that_went_is_no_fault_of_the_provider():
     with pytest.raises(errors.BaseMissing):
-        joined(differences.frame(b'x', [(1, 1, 1)]))
+        joined(delta_frames.frame(b'x', [(1, 1, 1)]))

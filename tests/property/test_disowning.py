@@ -14,13 +14,13 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from glance_geo.core.records import codec, disowning
+from glance_geo.core.records import codec, revert
 from glance_geo.core.records.record import NO_SITE, REMOVED
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import written
+from glance_geo.operations import site_writes
 from tests.property.sync import pull
 from tests.support.record_histories import changes
 
@@ -164,11 +164,11 @@ class Disowning(RuleBasedStateMachine):
 
     def drop_at(self, store):
         for record in list(store.everything()):
-            done = written.drop_from(store, record.key, EVIL)
+            done = site_writes.drop_from(store, record.key, EVIL)
             after = store.get(record.kind, record.id)
             # Once more does no harm, and nothing.
-            again = written.drop_from(store, record.key, EVIL)
-            assert all(row.becomes == disowning.STAYS for row in again)
+            again = site_writes.drop_from(store, record.key, EVIL)
+            assert all(row.becomes == revert.STAYS for row in again)
             assert len(again) <= len(done)
             assert store.get(record.kind, record.id) == after
 
@@ -194,8 +194,8 @@ class Disowning(RuleBasedStateMachine):
                 if not dot[0].startswith(NO_SITE)
             }
             assert all(
-                row.becomes == disowning.STAYS
-                for row in written.in_record(record, EVIL)
+                row.becomes == revert.STAYS
+                for row in site_writes.in_record(record, EVIL)
             ), record
             assert is_deleted(record) or not any(
                 dot[0].startswith(f'{EVIL}.')

@@ -7,22 +7,25 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from glance_geo.core import copies
-from glance_geo.core.images.bits import ImageBits
-from glance_geo.core.images.holdings import is_empty, is_whole
+from glance_geo.core import replicas
+from glance_geo.core.images.image_info import ImageBits
 from glance_geo.core.images.location import GeoLocation
+from glance_geo.core.images.replica_reports import is_empty, is_whole
 from glance_geo.core.records import (
     codec,
     fields,
-    gathering,
-    holding_pages,
+    replica_index,
+    report_compaction,
     vectors,
 )
-from glance_geo.core.records.holding_pages import FIELD, Page, Whole
 from glance_geo.core.records.record import Record
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.core.records.replica_index import FIELD, Page, Whole
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.holding import gatherer, telling
+from glance_geo.replication.replicas import (
+    report_compaction as replicas_report_compaction,
+)
+from glance_geo.replication.replicas import reporter
 
 NODE = 'paris/paris'
 IMAGES = [str(uuid.UUID(int=n, version=4)) for n in range(5)]
@@ -45,7 +48,7 @@ wholes = st.dictionaries(
 
 @given(wholes, st.sets(st.binary(min_size=5, max_size=5), max_size=5))
 def test_a_page_tells_what_was_put_in(told, apart):
-    value = gathering.value_of(told, {'paris.1': 5}, apart, IMAGES)
+    value = report_compaction.value_of(told, {'paris.1': 5}, apart, IMAGES)
     assert fields.is_value('holding', FIELD, value)
     page = Page(NODE, value)
     assert len(page) == len(told)
@@ -62,8 +65,8 @@ def test_a_page_tells_what_was_put_in(told, apart):
 
 @given(wholes)
 def test_a_page_that_is_split_tells_the_same(told):
-    page = Page(NODE, gathering.value_of(told, {'paris.1': 5}))
-    parts = gathering.parted(page, '')
+    page = Page(NODE, report_compaction.value_of(told, {'paris.1': 5}))
+    parts = report_compaction.parted(page, '')
     assert len(parts) == 16
     found = {}
     for part, value in parts.items():
@@ -77,13 +80,13 @@ def test_a_page_that_is_split_tells_the_same(told):
 @given(st.uuids() | st.text(min_size=1))
 def test_an_image_is_in_the_page_of_its_part(image):
     image = str(image)
-    mark = holding_pages.mark(image, MANIFESTS[0])
-    assert mark.hex().startswith(holding_pages.part_of(image))
-    assert mark.startswith(holding_pages.image_mark(image))
-    assert len({*holding_pages.keys(NODE, image)}) == 1 + holding_pages.DEPTH
+    mark = replica_index.mark(image, MANIFESTS[0])
+    assert mark.hex().startswith(replica_index.part_of(image))
+    assert mark.startswith(replica_index.image_mark(image))
+    assert len({*replica_index.keys(NODE, image)}) == 1 + replica_index.DEPTH
 
 
-GOOD = gathering.value_of(
+GOOD = report_compaction.value_of(
     {bytes([n]) * 8: Whole(n, n, 'paris') for n in range(3)},
     {'paris.1': 5},
     [b'aaaaa', b'bbbbb'],
@@ -123,10 +126,10 @@ def test_p7_what_is_no_page_is_refused(changes):
 
 
 def test_p7_a_page_has_a_bound():
-    most = holding_pages.IMAGES_MAXIMUM
+    most = replica_index.IMAGES_MAXIMUM
 
     def of(count):
-        return gathering.value_of(
+        return report_compaction.value_of(
             {n.to_bytes(8, 'big'): Whole(0, 0) for n in range(count)}, {}
         )
 
@@ -145,9 +148,11 @@ class Site:
 
     def begin(self):
         """Start the agent again."""
-        self.telling = telling.Telling(self.log, NODE)
+        self.telling = reporter.Telling(self.log, NODE)
         self.telling._takes_turn = lambda *_: True
-        self.gatherer = gatherer.Gatherer(self.log, self.node)
+        self.gatherer = replicas_report_compaction.Gatherer(
+            self.log, self.node
+        )
         self.cursor = {}
 
     def follow(self):
@@ -188,7 +193,7 @@ class Site:
                 )
                 for its in (
                     each.holding
-                    for each in copies.of_image(self.log, bits, [NODE])
+                    for each in replicas.of_image(self.log, bits, [NODE])
                 )
                 if not is_empty(its)
             }
@@ -196,7 +201,7 @@ class Site:
 
     def whole(self):
         """The same, asked for all images at once."""
-        found = copies.Copies(
+        found = replicas.Copies(
             self.log, map(_bits, IMAGES), self.log.list('holding')
         )
         return {image for image in IMAGES if found.complete_at(image)}
@@ -293,10 +298,10 @@ def test_p9_pages_tell_what_was_told(history):
             paris.gather()
         elif step == 'split':
             for part in list(paris.gatherer._parts.get(NODE, ())):
-                page = holding_pages.of(
-                    paris.log.get('holding', holding_pages.page_id(NODE, part))
+                page = replica_index.of(
+                    paris.log.get('holding', replica_index.page_id(NODE, part))
                 )
-                if page and len(part) < holding_pages.DEPTH:
+                if page and len(part) < replica_index.DEPTH:
                     paris.gatherer._parts[NODE].discard(part)
                     paris.gatherer._parts[NODE] |= set(
                         paris.gatherer._split(page, part)
@@ -323,7 +328,7 @@ def test_p9_pages_tell_what_was_told(history):
 
 
 def test_a_record_of_a_page_is_one_like_any_other():
-    record = Record('holding', holding_pages.page_id(NODE, 'a3'))
-    assert holding_pages.owner_of(record.id) == NODE
-    assert holding_pages.part_told(record.id) == 'a3'
+    record = Record('holding', replica_index.page_id(NODE, 'a3'))
+    assert replica_index.owner_of(record.id) == NODE
+    assert replica_index.part_told(record.id) == 'a3'
     assert codec.decode(codec.encode(record)) == record

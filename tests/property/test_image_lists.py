@@ -9,11 +9,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from glance_geo.core.interfaces.engine import MetadataEngine, Trait
+from glance_geo.core.interfaces.backend import MetadataEngine, Trait
 from glance_geo.core.records import image_fields
 from glance_geo.db import api
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.calls import rows
-from glance_geo.db.engines.memory import MemoryEngine
 from glance_geo.db.lists import planner
 from glance_geo.db.lists.filters import (
     Order,

@@ -26,7 +26,7 @@ from glance_geo.core.records.record import (
     unite,
     write,
 )
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from tests.support.record_histories import FIELDS, SITES, histories
 

@@ -8,15 +8,15 @@ from geolab import uploads
 from hypothesis import given
 from hypothesis import strategies as st
 
-from glance_geo.core.images.bits import holding_id, image_bits
-from glance_geo.core.placement import chosen, staged
-from glance_geo.core.placement.chosen import Chosen
-from glance_geo.core.placement.staged import Request
+from glance_geo.core.images.image_info import holding_id, image_bits
+from glance_geo.core.placement import prefetch, replica_set
+from glance_geo.core.placement.prefetch import Request
+from glance_geo.core.placement.replica_set import Chosen
 from glance_geo.core.records.families import STAGED
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.holding.keeping import CopyKeeper
-from glance_geo.replication.holding.missing import missing
+from glance_geo.replication.placement.health import CopyKeeper
+from glance_geo.replication.placement.under_replication import missing
 from tests.support.coordination import coordinator
 from tests.support.markers import ID
 
@@ -61,7 +61,9 @@ def test_p9_copies_are_missing_when_fewer_are_good(told, absent, copies):
     log = made(told, geo_policy='replicas', geo_replicas=str(copies))
     decision = Chosen(SITES[:copies], 'so it is', copies)
     log.update(
-        'placement', ID, lambda _: {chosen.FIELD: chosen.document(decision)}
+        'placement',
+        ID,
+        lambda _: {replica_set.FIELD: replica_set.document(decision)},
     )
     good = {site for site in SITES if told[site] == 4} - absent
     found = missing(
@@ -103,8 +105,8 @@ def test_a_site_that_is_to_have_it_early_stands_in_for_none():
         'placement',
         ID,
         lambda _: {
-            chosen.FIELD: chosen.document(decision),
-            STAGED.field('lyon'): staged.document(Request(2 * NOW)),
+            replica_set.FIELD: replica_set.document(decision),
+            STAGED.field('lyon'): prefetch.document(Request(2 * NOW)),
         },
     )
     found = missing(log, image_bits(log.get('image', ID)), NODES, {}, NOW)

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core.records.record import Record, Sibling
-from glance_geo.replication.sync import admission
+from glance_geo.replication.cluster import admission
 
 SITES = [f's{number:02}' for number in range(24)]
 

@@ -10,7 +10,7 @@ import math
 from hypothesis import given
 from hypothesis import strategies as st
 
-from glance_geo.core.placement import centres, spread
+from glance_geo.core.placement import centres, shards
 from glance_geo.core.placement.planner import Image, Planner, Site
 from glance_geo.core.placement.policy import POLICIES
 from glance_geo.core.placement.rules import Rule
@@ -217,10 +217,10 @@ def test_p9_who_comes_or_goes_moves_little(on_map, count, one):
 
 @given(st.binary(min_size=32, max_size=32), some, st.integers(1, 4))
 def test_p9_a_chunk_moves_only_with_its_sites(chunk, names, count):
-    keepers = spread.keepers(chunk, names, count)
+    keepers = shards.keepers(chunk, names, count)
     assert len(keepers) == min(count, len(names))
     for gone in names:
-        left = spread.keepers(chunk, names - {gone}, count)
+        left = shards.keepers(chunk, names - {gone}, count)
         assert {*keepers} - {gone} <= {*left}
 
 

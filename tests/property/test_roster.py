@@ -14,8 +14,8 @@ from hypothesis.stateful import (
     rule,
 )
 
-from glance_geo.db.engines.memory import MemoryEngine
-from glance_geo.db.records.roster import AT_SITE
+from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.records.node_registry import AT_SITE
 from tests.support import site_nodes
 from tests.support.site_nodes import NAMES
 

@@ -6,9 +6,9 @@ import itertools
 from hypothesis import given
 from hypothesis import strategies as st
 
-from glance_geo.core.records import rounds
+from glance_geo.core.records import stability_rounds
 from glance_geo.core.records.record import includes
-from glance_geo.core.records.rounds import Entry, Kept, Round
+from glance_geo.core.records.stability_rounds import Entry, Kept, Round
 
 SITES = ('paris', 'rennes', 'nantes', 'lyon')
 NAMES = tuple(f'{site}.1' for site in SITES)
@@ -49,7 +49,7 @@ def test_p4_nothing_counts_as_passed_that_a_site_lacks(data):
     kept = dict.fromkeys(SITES, Kept())
 
     def enter(site, theirs, begins=False):
-        kept[site] = rounds.advanced(
+        kept[site] = stability_rounds.advanced(
             kept[site], theirs, Entry(site, has[site], {}), SITES, begins
         )
         return kept[site].going
@@ -70,7 +70,7 @@ def test_p4_nothing_counts_as_passed_that_a_site_lacks(data):
         if act == 'talk':
             enter(site, enter(other, enter(site, None, begins=True)))
         for each in SITES:
-            passed = rounds.passed(
+            passed = stability_rounds.passed(
                 kept[each].done, kept[each].going, has[each], SITES
             )
             assert passed is None or all(
@@ -90,15 +90,24 @@ def test_p4_nothing_counts_as_passed_that_a_site_lacks(data):
     has = dict.fromkeys(SITES, everything)
     for _ in range(3):
         for site, other in itertools.permutations(SITES, 2):
-            begins = kept[site].said != rounds.vectors.digest(everything)
+            begins = kept[site].said != stability_rounds.vectors.digest(
+                everything
+            )
             enter(site, enter(other, enter(site, None, begins=begins)))
     for each in SITES:
         assert (
-            rounds.passed(kept[each].done, kept[each].going, has[each], SITES)
+            stability_rounds.passed(
+                kept[each].done, kept[each].going, has[each], SITES
+            )
             == everything
         )
 
 
 @given(vectors, st.builds(of, copies))
 def test_a_round_is_read_as_it_was_sent(base, its):
-    assert rounds.of_document(rounds.document(its, base), base) == its
+    assert (
+        stability_rounds.of_document(
+            stability_rounds.document(its, base), base
+        )
+        == its
+    )

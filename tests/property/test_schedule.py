@@ -10,12 +10,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core import errors
-from glance_geo.core.transfer import hedges, parts
-from glance_geo.core.transfer.ledger import Ledger
+from glance_geo.core.transfer import bitmaps, hedges
+from glance_geo.core.transfer.priority import Purpose
 from glance_geo.core.transfer.provider import Standing
-from glance_geo.core.transfer.purpose import Purpose
 from glance_geo.core.transfer.schedule import Schedule
-from glance_geo.replication.api.documents import NAMES_MAXIMUM
+from glance_geo.core.transfer.seeding_log import Ledger
+from glance_geo.replication.rpc.messages import NAMES_MAXIMUM
 
 
 # -- the schedule -------------------------------------------------------------
@@ -26,9 +26,9 @@ def test_p6_a_request_goes_on_the_account_of_the_most_urgent():
     def purpose():
         return schedule.next('paris', 1, 0.0).purpose
 
-    schedule.wants.plan({1: parts.ALL}, Purpose.REPAIR)
+    schedule.wants.plan({1: bitmaps.ALL}, Purpose.REPAIR)
     assert purpose() is Purpose.REPAIR
-    schedule.wants.plan({2: parts.ALL}, Purpose.PLACEMENT)
+    schedule.wants.plan({2: bitmaps.ALL}, Purpose.PLACEMENT)
     assert purpose() is Purpose.PLACEMENT
     schedule.wants.read('a guest', {3: 1}, Purpose.BOOT)
     schedule.wants.read('a reader', {3: 2})
@@ -62,15 +62,15 @@ def test_p5_no_request_names_more_than_may_be_asked():
     schedule.providers.meet('paris', Standing.WHOLE)
     schedule.providers.meet('nantes', Standing.PART)
     schedule.providers.has('nantes', 0, 1)
-    schedule.wants.plan(dict.fromkeys(range(1, 300), parts.ALL))
+    schedule.wants.plan(dict.fromkeys(range(1, 300), bitmaps.ALL))
     request = schedule.next('paris', 1500, 0.0)
-    assert parts.checked(request.parts, NAMES_MAXIMUM)
+    assert bitmaps.checked(request.parts, NAMES_MAXIMUM)
 
 
 def test_p6_what_is_read_ahead_of_one_reader_holds_up_no_other_one():
     schedule = Schedule(random.Random(1))
     schedule.providers.meet('paris', Standing.WHOLE)
-    schedule.wants.read('a reader', dict.fromkeys(range(99), parts.ALL))
+    schedule.wants.read('a reader', dict.fromkeys(range(99), bitmaps.ALL))
     schedule.wants.read('a guest', {200: 1}, Purpose.BOOT)
     assert schedule.next('paris', 48, 0.0).parts.keys() != {200}
     assert schedule.next('paris', 48, 0.0).parts == {200: 1}
@@ -92,7 +92,7 @@ def test_p5_no_chunk_is_asked_for_more_than_twice_at_once(pauses):
         assert max(asked.values(), default=0) <= 2
         now += pause
         if request := schedule.next(name, 8, now):
-            asked.update(parts.each(request.parts))
+            asked.update(bitmaps.each(request.parts))
 
 
 @given(st.data())
@@ -104,17 +104,17 @@ def test_p5_what_is_asked_for_twice_keeps_to_a_budget(data):
     for name in names:
         schedule.providers.meet(name, Standing.WHOLE)
         schedule.providers[name].gave(data.draw(st.integers(1, 99)), -1.0, now)
-    schedule.wants.read('a reader', dict.fromkeys(range(3), parts.ALL))
+    schedule.wants.read('a reader', dict.fromkeys(range(3), bitmaps.ALL))
     under_way, asked = [], 0
     while schedule.wants:
         for name in data.draw(st.permutations(names)) * 8:
             if request := schedule.next(name, 8, now):
                 under_way.append(request)
-                asked += parts.count(request.parts)
+                asked += bitmaps.count(request.parts)
         # Nobody is silent for so long that he may have gone.
         now = min(now + data.draw(st.floats(0, 1)), 2.9)
         request = under_way.pop(data.draw(st.integers(0, len(under_way) - 1)))
-        for place in parts.each(request.parts):
+        for place in bitmaps.each(request.parts):
             schedule.arrived(request, *place, now)
         schedule.ended(request, now, failed=False)
     assert asked <= hedges.ALLOWED + (1 + hedges.ALLOWED_SHARE) * 3 * 64
@@ -208,8 +208,8 @@ def test_p5_what_a_member_is_bringing_is_not_asked_of_the_origin_too():
     ):
         schedule.providers.meet(name, standing)
         schedule.providers[name].gave(speed, -1.0, 0.0)
-    schedule.providers.has('nantes', 1, parts.ALL)
-    schedule.wants.read('a reader', {1: parts.ALL})
+    schedule.providers.has('nantes', 1, bitmaps.ALL)
+    schedule.wants.read('a reader', {1: bitmaps.ALL})
     first = schedule.next('nantes', 16, 1.0)
     second = schedule.next('paris', 200, 1.1)
     assert second.parts and not second.parts[1] & first.parts[1]
@@ -275,7 +275,7 @@ def test_p5_what_others_brought_during_a_silence_is_not_waited_for():
 
 # -- the ledger ---------------------------------------------------------------
 wants = st.dictionaries(
-    st.integers(0, 3), st.integers(1, parts.ALL), max_size=4
+    st.integers(0, 3), st.integers(1, bitmaps.ALL), max_size=4
 )
 
 
@@ -284,13 +284,13 @@ def test_p5_a_ledger_gives_a_chunk_to_one_and_names_it_to_the_others(asked):
     ledger, holders = Ledger('own'), {}
     for now, (node, wanted) in enumerate(asked):
         given_now, elsewhere = ledger.give(node, wanted, 100, (), now / 10)
-        assert parts.count(given_now) <= 100
-        for place in parts.each(given_now):
+        assert bitmaps.count(given_now) <= 100
+        for place in bitmaps.each(given_now):
             # Again only to whom it was given, and so was lost there.
             assert holders.setdefault(place, node) == node
         for other, part, mask in elsewhere:
             assert other != node
-            for bit in parts.bits(mask):
+            for bit in bitmaps.bits(mask):
                 assert holders[part, bit] == other
                 assert wanted[part] & bit
     # Who asked there in vain gets it.
@@ -323,18 +323,18 @@ def test_a_ledger_that_began_anew_tells_all_of_its_news():
 def test_places_are_told_in_few_bytes_and_found_again(table, indexes):
     found = {}
     for index in indexes:
-        parts.add(found, *parts.place(table, index))
-    assert parts.count(found) == len(indexes)
-    assert {parts.index(*place) for place in parts.each(found)} == indexes
-    assert {parts.table_of(part) for part in found} <= {table}
-    assert parts.checked(found, max(1, len(indexes))) == found
+        bitmaps.add(found, *bitmaps.place(table, index))
+    assert bitmaps.count(found) == len(indexes)
+    assert {bitmaps.index(*place) for place in bitmaps.each(found)} == indexes
+    assert {bitmaps.table_of(part) for part in found} <= {table}
+    assert bitmaps.checked(found, max(1, len(indexes))) == found
 
 
 @given(wants, st.integers(0, 300))
 def test_the_last_of_some_places_are_in_their_order(places, most):
-    every = list(parts.each(places))
-    found = parts.last_of(places.items(), most)
-    assert list(parts.each(found)) == every[max(0, len(every) - most) :]
+    every = list(bitmaps.each(places))
+    found = bitmaps.last_of(places.items(), most)
+    assert list(bitmaps.each(found)) == every[max(0, len(every) - most) :]
 
 
 @pytest.mark.parametrize(
@@ -344,4 +344,4 @@ def test_the_last_of_some_places_are_in_their_order(places, most):
 )
 def test_p7_places_that_a_peer_names_are_checked(places):
     with pytest.raises(errors.PeerMisbehaved):
-        parts.checked(places, 1)
+        bitmaps.checked(places, 1)

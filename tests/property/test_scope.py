@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo_client import cells, errors
-from glance_geo_client.scope import choice, grammar, joining
+from glance_geo_client.scope import grammar, merge, selection
 from glance_geo_client.scope.grammar import Around, Group, parse
 
 SITES = st.sampled_from('abcde')
@@ -100,11 +100,11 @@ def test_the_chosen_sites_meet_the_scope_whenever_any_can(scope, down):
 
     # Sites are found to be down only by asking them.
     failed = set()
-    while more := set(choice.chosen(scope, failed)) & down - failed:
+    while more := set(selection.chosen(scope, failed)) & down - failed:
         failed |= more
-    answered = set(choice.chosen(scope, failed)) - down
+    answered = set(selection.chosen(scope, failed)) - down
     up = set('abcde') - down
-    assert choice.is_met(scope, failed) == holds(answered) == holds(up)
+    assert selection.is_met(scope, failed) == holds(answered) == holds(up)
     assert bool(answered) == bool(up & set(written(scope)))
 
 
@@ -122,18 +122,18 @@ def test_the_chosen_sites_meet_the_scope_whenever_any_can(scope, down):
     ],
 )
 def test_a_scope_is_a_placement(text, failed, placed):
-    scope = choice.resolve(parse(text), set('abc'), lambda zone: 'bc')
-    assert ' '.join(choice.placement(scope, set(failed)).values()) == placed
+    scope = selection.resolve(parse(text), set('abc'), lambda zone: 'bc')
+    assert ' '.join(selection.placement(scope, set(failed)).values()) == placed
 
 
 def test_an_image_is_not_both_copied_and_spread():
     with pytest.raises(errors.UsageInvalid):
-        choice.placement(parse('a % (b & c)'))
+        selection.placement(parse('a % (b & c)'))
 
 
 @given(st.dictionaries(SITES, st.dictionaries(SITES, SITES), min_size=1))
 def test_joined_images_are_each_there_once_and_in_order(held):
-    _, rows = joining.images(
+    _, rows = merge.images(
         {site: (('ID', 'Name'), [*its.items()]) for site, its in held.items()},
         'name:desc',
     )
@@ -148,7 +148,7 @@ def test_joined_images_are_each_there_once_and_in_order(held):
 
 @given(st.dictionaries(SITES, st.lists(SITES), min_size=1))
 def test_each_sites_list_can_be_told_from_the_joined_one(held):
-    _, rows = joining.rows(
+    _, rows = merge.rows(
         {site: (['X'], [[x] for x in its]) for site, its in held.items()}
     )
     for site, its in held.items():
@@ -162,7 +162,7 @@ def test_differences_are_marked_and_the_order_of_tags_is_none():
         'a': (names, (['x', 'y'], {'os': 'linux', 'v': '1'})),
         'b': (names, (['y', 'x'], {'os': 'linux'})),
     }
-    _, values = joining.fields(answers, folded=False)
+    _, values = merge.fields(answers, folded=False)
     assert [value.human_readable() for value in values] == [
         'x, y',
         'os=linux\n* a: v=1\n* b: v=(none)',

@@ -13,7 +13,7 @@ from glance_geo.core.topology import (
     next_incarnation,
     settled,
 )
-from glance_geo.replication.sync.audit import audit
+from glance_geo.replication.sync.anti_entropy import audit
 from tests.property.sync import Peer
 from tests.support.closing import (
     SITES,

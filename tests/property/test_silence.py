@@ -6,7 +6,7 @@ import dataclasses
 
 import pytest
 
-from glance_geo.core.silence import Silence
+from glance_geo.core.failure_detector import Silence
 
 # As an agent has them: between exchanges, between tries of one that is silent,
 # and until a call is given up.

@@ -17,7 +17,7 @@ import time
 
 import msgpack
 
-from glance_geo.db.engines.riak import client_import
+from glance_geo.db.backends.riak import client_import
 from tests.riak.model import COPIES, Refused, Ring
 
 client_import.load()

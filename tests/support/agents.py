@@ -9,17 +9,17 @@ from geolab import uploads
 
 from glance_geo.core.topology import Address, node_name
 from glance_geo.core.transfer import hedges, provider, stragglers
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.records.node_registry import Heartbeat, Roster
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.db.records.roster import Heartbeat, Roster
 from glance_geo.replication.agent import Agent
-from glance_geo.replication.api.listeners import serve_peers
-from glance_geo.replication.holding.chunks import HoldingRules
-from glance_geo.replication.keys import identity
-from glance_geo.replication.keys.credentials import Credentials
-from glance_geo.replication.peers.client import PeerClient
-from glance_geo.replication.sync import admission
-from glance_geo.replication.sync.peers import Intervals
+from glance_geo.replication.cluster import admission
+from glance_geo.replication.pki import identity
+from glance_geo.replication.pki.credentials import Credentials
+from glance_geo.replication.replicas.chunk_backend import HoldingRules
+from glance_geo.replication.rpc.listeners import serve_peers
+from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.sync.gossip import Intervals
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader
 from tests.support.polling import poll

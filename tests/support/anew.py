@@ -3,7 +3,8 @@
 
 from glance_geo.db.engines import open_engine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import bootstrap, retirement
+from glance_geo.replication.cluster import retirement
+from glance_geo.replication.sync import bootstrap
 from tests.support import meeting
 from tests.support.meeting import client, create, meet
 from tests.support.moving import command

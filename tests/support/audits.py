@@ -7,10 +7,10 @@ import time
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.replication.sync import audit, ranges
-from glance_geo.replication.sync.own_digests import OwnDigests
+from glance_geo.replication.sync import anti_entropy, merkle_ranges
+from glance_geo.replication.sync.digest_cache import OwnDigests
 
-_honest = ranges.answer
+_honest = merkle_ranges.answer
 BY_RECORD, BY_RANGES = 'by record', 'by ranges'
 
 
@@ -19,7 +19,7 @@ def by_ranges(log, peer, own=None):
 
     :param own: what is known of its records; None: they are read
     """
-    whole = ranges.RangeAudit(log, peer, own or OwnDigests(log))
+    whole = merkle_ranges.RangeAudit(log, peer, own or OwnDigests(log))
     while whole.step():
         pass
     assert whole._by_record is None, 'it was not audited by ranges'
@@ -33,8 +33,8 @@ def compare(log, peer, own):
         before
     """
     if own is None:
-        return audit.audit(log, peer)
-    whole = ranges.RangeAudit(log, peer, own)
+        return anti_entropy.audit(log, peer)
+    whole = merkle_ranges.RangeAudit(log, peer, own)
     while whole.step():
         pass
     return whole.done
@@ -72,8 +72,8 @@ def each_way(request, monkeypatch):
         own.prepare(time.monotonic())
         return _honest(own, document)
 
-    monkeypatch.setattr(ranges, 'answer', answer)
-    monkeypatch.setattr(audit, 'audit', by_ranges)
+    monkeypatch.setattr(merkle_ranges, 'answer', answer)
+    monkeypatch.setattr(anti_entropy, 'audit', by_ranges)
     return request.param
 
 

@@ -6,11 +6,11 @@ import shutil
 
 from geolab import uploads
 
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.db.engines import open_engine
-from glance_geo.db.moving.reading import open_reader
+from glance_geo.db.migration.read_only import open_reader
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import backups, listed_bits, restoring
+from glance_geo.operations import backups, referenced_data, restore
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader, NoSource
 
@@ -96,24 +96,24 @@ class Paris:
             opened.append(self.open_records())
             return opened[0]
 
-        return restoring.Node(
+        return restore.Node(
             NODE,
             str(self.folder / 'chunks'),
             OWNER,
             records,
-            lambda: listed_bits.Known(
-                listed_bits.listed(opened[0], 'paris', NODE, False),
-                lambda image: listed_bits.knows(opened[0], image),
+            lambda: referenced_data.Known(
+                referenced_data.listed(opened[0], 'paris', NODE, False),
+                lambda image: referenced_data.knows(opened[0], image),
             ),
         )
 
     def in_the_way(self, merge=False):
-        backup = restoring.chosen(self.backup, True, True)
+        backup = restore.chosen(self.backup, True, True)
         present = None
         if (self.folder / 'm.db').exists():
             present = open_reader(self.url, 'paris')
         try:
-            return restoring.obstacles(
+            return restore.obstacles(
                 self.backup, backup, self.node(), present, merge
             )
         finally:
@@ -123,8 +123,8 @@ class Paris:
     def restore(self, merge=False):
         """Make it anew; it is closed, and opened when that is done."""
         assert not self.in_the_way(merge)
-        backup = restoring.chosen(self.backup, True, True)
+        backup = restore.chosen(self.backup, True, True)
         backups.verify(self.backup, backup)
-        done = restoring.restore(self.backup, backup, self.node())
+        done = restore.restore(self.backup, backup, self.node())
         self.open()
         return done

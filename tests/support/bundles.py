@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 from geolab import uploads
 
-from glance_geo.core.images.bits import image_bits
-from glance_geo.operations import bundles, site_chunks, unbundling
-from glance_geo.replication.sync.admission import Admission
+from glance_geo.core.images.image_info import image_bits
+from glance_geo.operations import bundle_import, bundles, site_inventory
+from glance_geo.replication.cluster.admission import Admission
 from glance_geo.store.download import ImageReader, NoSource
 from tests.support import agents
 from tests.support.agents import Site
@@ -27,7 +27,7 @@ def make(site, target, folder, others=(), holdings=None):
     :param holdings: a file with what that one has
     """
     making = maker(site, target.name)
-    listed = holdings and site_chunks.read(holdings, target.name)
+    listed = holdings and site_inventory.read(holdings, target.name)
     found = making.plan(target.name, others, listed)
     return making.make(
         folder, target.name, found, site.credentials.signer, listed
@@ -35,7 +35,7 @@ def make(site, target, folder, others=(), holdings=None):
 
 
 def node(site):
-    return unbundling.Node(site.name, site.records, site.store)
+    return bundle_import.Node(site.name, site.records, site.store)
 
 
 def opened(site, folder, *named):
@@ -44,7 +44,7 @@ def opened(site, folder, *named):
     :param named: sites in its ``peers``
     """
     check = Admission(site.records, site.name, named).check
-    return unbundling.opened(
+    return bundle_import.opened(
         folder, node(site), site.credentials.signer, check
     )
 
@@ -53,7 +53,7 @@ def take(site, folder, *named, tell=True):
     """Have a site take a bundle in, beside its agent."""
     found = opened(site, folder, *named)
     agent = SimpleNamespace(call=site.agent.local_server._answer)
-    return unbundling.take(found, node(site), agent if tell else None)
+    return bundle_import.take(found, node(site), agent if tell else None)
 
 
 @pytest.fixture

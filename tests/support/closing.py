@@ -4,9 +4,10 @@
 import copy
 
 from glance_geo.core.records import vectors
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import membership, rounds
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.sync import stability_rounds
 from tests.property.sync import Peer, pull
 
 SITES = ('paris', 'rennes', 'nantes', 'lyon')
@@ -53,7 +54,7 @@ def meet(made, rounds=2):
 
 def gossip(made, to, source):
     if not (retires(made[to], source) or retires(made[source], to)):
-        rounds.exchange(made[to], Peer(made[source]))
+        stability_rounds.exchange(made[to], Peer(made[source]))
 
 
 def leak(made, to, source, key):

@@ -3,7 +3,7 @@
 
 from glance.context import get_admin_context
 
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from tests.support.callers import ADMIN
 
 ID = '00000000-0000-4000-8000-000000000000'

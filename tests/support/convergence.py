@@ -10,8 +10,9 @@ import uuid
 from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.db.engines import open_engine
-from glance_geo.replication.peers import wire
-from glance_geo.replication.sync import audit, membership
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.sync import anti_entropy
 from tests.support import audits
 
 
@@ -41,7 +42,7 @@ class Wire:
         if self.twice:
             found = found[::-1] + found
         answer = Frames(found, self.cut)
-        answer.last = wire.pack(mine)
+        answer.last = framing.pack(mine)
         yield answer
 
     @contextlib.contextmanager
@@ -49,7 +50,7 @@ class Wire:
         yield Frames([codec.encode(r) for r in self.origin.states(keys)])
 
     def digest(self, document):
-        return audit.answer(self.origin, document)
+        return anti_entropy.answer(self.origin, document)
 
     def ranges(self, sums):
         return audits.told(audits.kept(self.origin), sums)

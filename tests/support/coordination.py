@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Parts of an agent that see to images, without the agent."""
 
-from glance_geo.replication.holding.coordinating import Coordinator
+from glance_geo.replication.placement.coordinator import Coordinator
 
 
 def coordinator(site, log, syncs=None):

@@ -9,13 +9,13 @@ from collections import Counter, deque
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.transfer import parts
-from glance_geo.core.transfer.asked import Crowd
-from glance_geo.core.transfer.ledger import Ledger
-from glance_geo.core.transfer.pace import Pace
+from glance_geo.core.transfer import bitmaps
+from glance_geo.core.transfer.concurrency import Pace
 from glance_geo.core.transfer.provider import Standing
+from glance_geo.core.transfer.requests import Crowd
+from glance_geo.core.transfer.seeding_log import Ledger
 from glance_geo.replication.transfer.transfer import Transfer
-from glance_geo.replication.transfer.waiting import Waiter, Wanted
+from glance_geo.replication.transfer.waiters import Waiter, Wanted
 
 # Chunks of each table of the image.
 TABLE = 2000
@@ -54,16 +54,16 @@ class Tables:
         self.chunks = chunks
 
     def place(self, number):
-        return parts.place(1 + number // TABLE, number % TABLE)
+        return bitmaps.place(1 + number // TABLE, number % TABLE)
 
     def may_have(self, part):
-        number = parts.table_of(part)
+        number = bitmaps.table_of(part)
         return 0 < number <= 1 + (self.chunks - 1) // TABLE
 
     def names(self, places):
         return [
-            (parts.table_of(part) - 1) * TABLE + parts.index(part, bit)
-            for part, bit in parts.each(places)
+            (bitmaps.table_of(part) - 1) * TABLE + bitmaps.index(part, bit)
+            for part, bit in bitmaps.each(places)
         ]
 
 
@@ -113,10 +113,10 @@ class Node:
         given, told = wanted, None
         if names.seen is not None:
             here = {}
-            for place, name in zip(parts.each(wanted), names, strict=True):
+            for place, name in zip(bitmaps.each(wanted), names, strict=True):
                 if name in self.has:
-                    parts.add(here, *place)
-            given, elsewhere = parts.first_of(here.items(), names.most), []
+                    bitmaps.add(here, *place)
+            given, elsewhere = bitmaps.first_of(here.items(), names.most), []
             if names.once:
                 given, elsewhere = self.ledger.give(
                     reader.name,
@@ -146,7 +146,7 @@ class Node:
 
         frames = deque(
             (place, name if given.get(place[0], 0) & place[1] else None)
-            for place, name in zip(parts.each(wanted), names, strict=True)
+            for place, name in zip(bitmaps.each(wanted), names, strict=True)
         )
         self.answers.append((reader, request, frames, told))
         if not self.is_sending:

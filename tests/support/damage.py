@@ -3,8 +3,8 @@
 
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Creation, Record
-from glance_geo.db.engines.memory import MemoryEngine
-from glance_geo.replication.peers import wire
+from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.replication.rpc import framing
 
 
 def other_record(value):
@@ -24,16 +24,16 @@ DAMAGES = {
     'an early version': lambda value: b'\0' + value[1:],
     'a later version': lambda value: b'\7' + value[1:40],
     'another record': other_record,
-    'no map': lambda value: b'\1' + wire.pack([1, 2, 3]),
+    'no map': lambda value: b'\1' + framing.pack([1, 2, 3]),
     'wrong types': lambda value: (
         b'\1'
-        + wire.pack(
+        + framing.pack(
             {'k': 'image', 'i': 'i', 'b': None, 'c': [['x', 'y']], 'f': {}}
         )
     ),
     'a field of no shape': lambda value: (
         b'\1'
-        + wire.pack(
+        + framing.pack(
             {
                 'k': 'image',
                 'i': 'i',
@@ -45,7 +45,7 @@ DAMAGES = {
     ),
     'a creation of no shape': lambda value: (
         b'\1'
-        + wire.pack(
+        + framing.pack(
             {'k': 'image', 'i': 'i', 'b': [1, 2, 3], 'c': [['x', 1]], 'f': {}}
         )
     ),

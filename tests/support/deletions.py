@@ -3,14 +3,18 @@
 
 import itertools
 
-from glance_geo.core.images.bits import holding_id
-from glance_geo.core.placement import chosen
-from glance_geo.core.placement.chosen import Chosen
+from glance_geo.core.images.image_info import holding_id
+from glance_geo.core.placement import replica_set
+from glance_geo.core.placement.replica_set import Chosen
 from glance_geo.core.records import image_fields
 from glance_geo.db import api
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import audit, rounds, tombstones
+from glance_geo.replication.sync import (
+    anti_entropy,
+    stability_rounds,
+    tombstone_gc,
+)
 from tests.property.sync import Peer, pull
 from tests.support.callers import ADMIN
 from tests.support.convergence import restored
@@ -47,17 +51,17 @@ class Sites:
     def forget(self):
         self.meet()
         for to, source in itertools.permutations(self.stores.values(), 2):
-            rounds.exchange(to, Peer(source))
-        found = tombstones.Tombstones()
+            stability_rounds.exchange(to, Peer(source))
+        found = tombstone_gc.Tombstones()
         for store in self.stores.values():
-            tombstones.collect(store, SITES, 0, found)
+            tombstone_gc.collect(store, SITES, 0, found)
             assert not found.waiting
         return found.collected
 
     def compare(self):
         for _ in range(2):
             for to, source in itertools.permutations(self.stores.values(), 2):
-                audit.audit(to, Peer(source))
+                anti_entropy.audit(to, Peer(source))
             self.meet()
 
     def put_back(self, name, backup):
@@ -155,8 +159,8 @@ def _delete_image_held(calls):
 
 
 def decide(store, *sites):
-    found = chosen.document(Chosen(sites, 'near')) if sites else None
-    store.update('placement', ID, lambda present: {chosen.FIELD: found})
+    found = replica_set.document(Chosen(sites, 'near')) if sites else None
+    store.update('placement', ID, lambda present: {replica_set.FIELD: found})
 
 
 def _decision(calls):

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from glance_geo.disk import room
+from glance_geo.disk import free_space
 
 MB = 1_000_000
 
@@ -55,5 +55,5 @@ def fill(folder, left):
     the file that does."""
     path = folder / 'something else'
     with open(path, 'wb') as file:
-        os.posix_fallocate(file.fileno(), 0, room.free(folder) - left)
+        os.posix_fallocate(file.fileno(), 0, free_space.free(folder) - left)
     return path

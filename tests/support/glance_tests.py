@@ -8,7 +8,7 @@ from oslo_config import cfg
 
 from glance_geo.conf import options, registration, store_options
 from glance_geo.db import api
-from glance_geo.db.calls.placing import ANYWHERE
+from glance_geo.db.calls.placement import ANYWHERE
 from tests.support import engines
 
 CONF = cfg.CONF

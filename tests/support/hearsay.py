@@ -3,7 +3,7 @@
 
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Creation, Record, Sibling
-from glance_geo.replication.peers import wire
+from glance_geo.replication.rpc import framing
 from tests.hostile import members
 
 
@@ -17,7 +17,7 @@ def tells(liar, *frames, vector=lambda honest: honest):
     def lie(body):
         found, last = members.frames_in(body)
         return members.frames(
-            [*found, *frames], wire.pack(vector(wire.unpack(last)))
+            [*found, *frames], framing.pack(vector(framing.unpack(last)))
         )
 
     liar.lies['/v1/records'] = lie

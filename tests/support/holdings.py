@@ -3,7 +3,7 @@
 
 from glance_geo.core.records import vectors
 from glance_geo.core.records.resolution import shown
-from glance_geo.replication.holding.gatherer import Gatherer
+from glance_geo.replication.replicas.report_compaction import Gatherer
 
 
 def holdings_at(site, of):

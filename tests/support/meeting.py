@@ -4,8 +4,8 @@
 import pytest
 from geolab import uploads
 
-from glance_geo.replication.keys import identity
-from glance_geo.replication.sync import audit, rounds
+from glance_geo.replication.pki import identity
+from glance_geo.replication.sync import anti_entropy, stability_rounds
 from glance_geo.replication.sync.pull import pull
 from tests.support.agents import Site
 
@@ -45,7 +45,9 @@ def meet(sites, *names):
     for at in names or sites:
         for to in names or sites:
             if at != to:
-                rounds.exchange(sites[at].records, client(sites, at, to))
+                stability_rounds.exchange(
+                    sites[at].records, client(sites, at, to)
+                )
 
 
 def create(site, id, **fields):
@@ -59,7 +61,7 @@ def delete(site, id):
 def compare(sites, at, *peers):
     """Audit one site with others; return what was merged and dropped."""
     found = [
-        audit.audit(sites[at].records, client(sites, at, peer))
+        anti_entropy.audit(sites[at].records, client(sites, at, peer))
         for peer in peers
     ]
     return sum(f.merged for f in found), sum(f.dropped for f in found)
@@ -68,9 +70,9 @@ def compare(sites, at, *peers):
 def forget(sites, *names):
     for name in names or sites:
         agent = sites[name].agent
-        from glance_geo.replication.sync import tombstones
+        from glance_geo.replication.sync import tombstone_gc
 
-        tombstones.collect(
+        tombstone_gc.collect(
             sites[name].records,
             agent.syncs.members(),
             0,

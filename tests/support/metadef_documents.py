@@ -6,7 +6,7 @@ from pathlib import Path
 import glance
 import pytest
 
-from glance_geo.db.moving import metadef_files
+from glance_geo.db.migration import metadef_files
 
 
 @pytest.fixture(scope='module')

@@ -12,8 +12,8 @@ from glance_geo.core import errors
 from glance_geo.core.topology import node_name
 from glance_geo.db.engines import open_engine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.keys import identity
-from glance_geo.replication.peers.local import LocalAgent
+from glance_geo.replication.pki import identity
+from glance_geo.replication.rpc.local import LocalAgent
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader
 from tests.support import servers

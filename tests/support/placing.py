@@ -4,7 +4,7 @@
 import contextlib
 
 from glance_geo.core import decisions
-from glance_geo.replication.holding import deciding
+from glance_geo.replication.placement import controller
 from tests.support.agents import IMAGE, Site, wait, whole
 
 NAMES = ('paris', 'rennes', 'nantes', 'lyon')
@@ -17,9 +17,9 @@ def starting(folder, authority, monkeypatch, prepare):
     :param prepare: called with each site before any runs, and with what the
         sites are started with
     """
-    monkeypatch.setattr(deciding, '_LOOK_SECONDS', 0.2)
+    monkeypatch.setattr(controller, '_LOOK_SECONDS', 0.2)
     # On a busy machine one seems to be far from others, and then another.
-    monkeypatch.setattr(deciding, '_NEAR_SECONDS', 9.0)
+    monkeypatch.setattr(controller, '_NEAR_SECONDS', 9.0)
     made = []
 
     def start(**given):

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What sites take back of one that was retired."""
 
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
 from tests.support import meeting
 
 sites = meeting.sites  # a fixture

@@ -4,10 +4,10 @@ pace, and that tests turn."""
 
 import itertools
 
-from glance_geo.core.interfaces.engine import Entry, Stored, Trait
+from glance_geo.core.interfaces.backend import Entry, Stored, Trait
 from glance_geo.core.topology import Address, node_name
-from glance_geo.db.records.notes import Notes
-from glance_geo.db.records.roster import Roster
+from glance_geo.db.records.local_state import Notes
+from glance_geo.db.records.node_registry import Roster
 
 NAMES = [node_name('paris', node) for node in ('a', 'b', 'c')]
 

@@ -7,11 +7,11 @@ import itertools
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.db.engines.memory import MemoryEngine
-from glance_geo.db.records import stretches as pieces
+from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.records import batches as pieces
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.peers import wire
-from glance_geo.replication.sync import audit, bootstrap
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.sync import anti_entropy, bootstrap
 from tests.property.sync import Peer, pull
 from tests.support import audits
 
@@ -98,9 +98,9 @@ class Link(Peer):
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch):
-    monkeypatch.setattr(audit, 'STRETCH', STRETCH)
-    monkeypatch.setattr(audit, '_COUNTED', STRETCH)
-    monkeypatch.setattr(wire, 'PAGE', STRETCH)
+    monkeypatch.setattr(anti_entropy, 'STRETCH', STRETCH)
+    monkeypatch.setattr(anti_entropy, '_COUNTED', STRETCH)
+    monkeypatch.setattr(framing, 'PAGE', STRETCH)
     monkeypatch.setattr(pieces, '_BATCH', STRETCH)
     monkeypatch.setattr(bootstrap, '_PAUSES', (0.0, 0.0))
 

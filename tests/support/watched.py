@@ -8,11 +8,11 @@ import httpx
 import pytest
 from geolab import uploads
 
-from glance_geo.core.images.bits import holding_id
+from glance_geo.core.images.image_info import holding_id
 from glance_geo.core.topology import node_name
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.api.listeners import serve_page
+from glance_geo.replication.rpc.listeners import serve_page
 from tests.support import agents, servers
 
 MANIFEST = b'm' * 32

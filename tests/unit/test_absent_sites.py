@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from glance_geo.db.engines.memory import MemoryEngine
-from glance_geo.db.records.notes import Notes
-from glance_geo.replication.sync import absences
-from glance_geo.replication.sync.absences import AbsentSites
+from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.records.local_state import Notes
+from glance_geo.replication.cluster import dead_sites
+from glance_geo.replication.cluster.dead_sites import AbsentSites
 
 SITES = ('paris', 'rennes', 'nantes', 'lyon')
 HOUR = 3600.0
@@ -44,7 +44,7 @@ class Watch:
     def __init__(self, monkeypatch):
         self.now = 1000.0
         clock = SimpleNamespace(monotonic=lambda: self.now)
-        monkeypatch.setattr(absences, 'time', clock)
+        monkeypatch.setattr(dead_sites, 'time', clock)
         self.syncs = Syncs()
         self.notes = Notes(MemoryEngine(), 'paris')
         self.start()

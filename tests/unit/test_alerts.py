@@ -10,12 +10,14 @@ import pytest
 import yaml
 from prometheus_client import ProcessCollector
 
-from glance_geo.replication.monitoring import families
+from glance_geo.replication.monitoring import metric_families
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS, RULES = ROOT / 'doc' / 'source', ROOT / 'etc' / 'prometheus'
 (GROUP,) = yaml.safe_load((RULES / 'alerts.yml').read_text())['groups']
-LABELS = {its.full_name: {'site', *its.labels} for its in families.ALL} | {
+LABELS = {
+    its.full_name: {'site', *its.labels} for its in metric_families.ALL
+} | {
     sample.name: set()
     for metric in ProcessCollector('glance_geo', registry=None).collect()
     for sample in metric.samples
@@ -25,7 +27,7 @@ LABELS = {its.full_name: {'site', *its.labels} for its in families.ALL} | {
 def test_every_metric_is_documented_as_it_is():
     text = (DOCS / 'metrics.rst').read_text()
     assert re.findall(r'^``glance_geo_(\S+)``\n  (.*)', text, re.M) == [
-        (its.form, its.text) for its in families.ALL
+        (its.form, its.text) for its in metric_families.ALL
     ]
 
 

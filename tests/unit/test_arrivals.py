@@ -7,7 +7,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of
-from glance_geo.replication.transfer.arrivals import Arrivals
+from glance_geo.replication.transfer.writer import Arrivals
 from tests.support import chunks
 
 store = chunks.store  # a fixture

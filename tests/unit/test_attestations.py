@@ -5,11 +5,11 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records import fields
-from glance_geo.replication.keys import identity
-from glance_geo.replication.keys.credentials import Credentials
-from glance_geo.replication.peers import wire
+from glance_geo.replication.pki import identity
+from glance_geo.replication.pki.credentials import Credentials
+from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync.attestations import MARK, Attestations, Latest
-from glance_geo.replication.sync.hearsay import Testimony
+from glance_geo.replication.sync.claim_verification import Testimony
 
 FIRST, SECOND = 'rennes.1-0123456789ab', 'rennes.2-0123456789ab'
 
@@ -94,14 +94,14 @@ def test_p7_a_site_takes_nothing_of_itself(make):
 )
 def test_p7_what_is_malformed_ends_the_exchange(make, found):
     with pytest.raises(errors.PeerMisbehaved):
-        make('paris').take(MARK + wire.pack(found))
+        make('paris').take(MARK + framing.pack(found))
 
 
 def test_p7_nobody_has_another_check_signatures_without_end(make):
     testimony = Testimony(
         'nantes', 'paris', {}, lambda site: None, make('paris')
     )
-    frame = MARK + wire.pack([FIRST, 5, b'', b''])
+    frame = MARK + framing.pack([FIRST, 5, b'', b''])
     for _ in range(fields.SITES_MAXIMUM):
         assert testimony.shows(frame)
     with pytest.raises(errors.PeerMisbehaved):

@@ -9,11 +9,15 @@ import time
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.images import likeness
+from glance_geo.core.images import similarity
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer.provider import Standing
-from glance_geo.replication.transfer.bases import Alike, Bases, Likenesses
-from glance_geo.replication.transfer.tables import TableCache
+from glance_geo.replication.transfer.delta_bases import (
+    Alike,
+    Bases,
+    Likenesses,
+)
+from glance_geo.replication.transfer.manifest_index import TableCache
 from glance_geo.store.upload import upload
 from tests.support import chunks
 
@@ -94,14 +98,14 @@ def test_images_that_begin_together_have_the_others_read_once(
     stored(store, 'other', with_other(0.1, 1))
     wanted = stored(store, 'wanted', DATA)
     likenesses = Likenesses(store, holders, holders.tenant, TableCache())
-    sketch, made = likeness.sketch, []
+    sketch, made = similarity.sketch, []
 
     def slow(segments):
         made.append(segments)
         time.sleep(0.05)  # enough for the other one to begin as well
         return sketch(segments)
 
-    monkeypatch.setattr(likeness, 'sketch', slow)
+    monkeypatch.setattr(similarity, 'sketch', slow)
     both = [
         threading.Thread(target=likenesses.find, args=('wanted', wanted, ''))
         for _ in range(2)

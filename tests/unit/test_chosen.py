@@ -4,11 +4,11 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from glance_geo.core.placement import chosen, room
-from glance_geo.core.placement.chosen import Chosen
+from glance_geo.core.placement import capacity, replica_set
+from glance_geo.core.placement.replica_set import Chosen
 from glance_geo.core.records import codec, digests, validation
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 
 ID = '00000000-0000-4000-8000-000000000000'
@@ -17,13 +17,15 @@ names = st.sets(st.sampled_from(NAMES))
 
 
 def decide(log, *sites):
-    found = chosen.document(Chosen(sites, 'geo_replicas=2', 2))
-    return log.update('placement', ID, lambda present: {chosen.FIELD: found})
+    found = replica_set.document(Chosen(sites, 'geo_replicas=2', 2))
+    return log.update(
+        'placement', ID, lambda present: {replica_set.FIELD: found}
+    )
 
 
 def decided(log):
-    return chosen.of_document(
-        shown(log.get('placement', ID)).get(chosen.FIELD)
+    return replica_set.of_document(
+        shown(log.get('placement', ID)).get(replica_set.FIELD)
     )
 
 
@@ -43,7 +45,7 @@ def test_p4_concurrent_decisions_merge_and_a_later_one_replaces_both():
     send(paris, nantes)
     send(rennes, nantes)
     assert decided(nantes).sites == ('rennes',)
-    assert len(nantes.get('placement', ID).fields[chosen.FIELD]) == 2
+    assert len(nantes.get('placement', ID).fields[replica_set.FIELD]) == 2
     decide(nantes, 'nantes')
     send(nantes, paris)
     assert paris.get('placement', ID) == nantes.get('placement', ID)
@@ -64,7 +66,7 @@ def test_a_decision_goes_with_its_image():
     log.create('image', ID, lambda present: {'owner': 'one'})
     record = decide(log, 'paris')
     assert not log.is_gone(record) and not log.is_dead(record)
-    record = log.update('placement', ID, lambda _: {chosen.FIELD: None})
+    record = log.update('placement', ID, lambda _: {replica_set.FIELD: None})
     assert log.is_gone(record)
     entry = log.engine.get(f'placement/{ID}')
     assert not log.bury(record, entry.token)  # it may come back yet
@@ -80,7 +82,7 @@ def test_one_site_decides_and_it_is_the_home_if_it_can(
     sites, silent, home, image
 ):
     silent &= sites
-    found = chosen.deciding(image, home, sites, silent)
+    found = replica_set.deciding(image, home, sites, silent)
     # Who reaches only half of them is cut off himself.
     able = sites - silent if 2 * len(silent) < len(sites) else sites
     assert found in able if able else found is None
@@ -88,19 +90,19 @@ def test_one_site_decides_and_it_is_the_home_if_it_can(
         assert found == home
     # Who goes changes nothing unless he decided.
     for gone in able - {found}:
-        assert chosen.deciding(image, home, able - {gone}, ()) == found
+        assert replica_set.deciding(image, home, able - {gone}, ()) == found
 
 
 def test_homes_are_found_without_a_look_at_all_sites(monkeypatch):
     # Each site asks for thousands of images whenever a site changes.
-    monkeypatch.setattr(chosen, 'hashlib', None)
-    assert chosen.deciding(ID, 's1', NAMES, {'s2'}) == 's1'
+    monkeypatch.setattr(replica_set, 'hashlib', None)
+    assert replica_set.deciding(ID, 's1', NAMES, {'s2'}) == 's1'
 
 
 @given(names, st.text(max_size=20), st.integers(0, 9), st.integers(0, 9))
 def test_decisions_are_told_as_they_are(sites, why, copies, lacking):
     found = Chosen(tuple(sorted(sites)), why, copies, lacking)
-    assert chosen.of_document(chosen.document(found)) == found
+    assert replica_set.of_document(replica_set.document(found)) == found
     assert not found.replaces(Chosen(found.sites, 'nearer', copies, lacking))
 
 
@@ -109,9 +111,9 @@ sizes = st.integers(0, 1 << 50)
 
 @given(sizes, st.none() | sizes)
 def test_room_is_told_about_right_and_seldom(free, before):
-    told = room.told(free, before)
+    told = capacity.told(free, before)
     assert told <= free * 4 / 3
     assert told >= free / 2 - (1 << 26)
-    assert room.told(free, told) == told
+    assert capacity.told(free, told) == told
     # A little more or less is no news.
-    assert room.told(free * 9 // 10, told) in (told, 0) or told != free
+    assert capacity.told(free * 9 // 10, told) in (told, 0) or told != free

@@ -12,7 +12,7 @@ from glance_geo.core.images import chunker
 from glance_geo.core.images.manifest import name_of
 from glance_geo.store import download
 from glance_geo.store.body import SizeMismatch
-from glance_geo.store.chunks import agreement, compression, packs
+from glance_geo.store.chunks import compression, consistency, packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.upload import upload
 from tests.support import chunks
@@ -197,7 +197,7 @@ def test_p8_an_image_deleted_during_a_scan_is_not_taken_for_lost(
         return rows
 
     monkeypatch.setattr(store.index, 'query', query_then_step)
-    assert agreement.lost_references(store) == {}
+    assert consistency.lost_references(store) == {}
 
 
 def test_p8_uploads_reads_and_collections_at_once(store, rng):

@@ -13,7 +13,13 @@ import requests
 from keystoneauth1 import access, fixture, session
 
 from glance_geo_client import api, cells, errors
-from glance_geo_client.scope import grammar, hook, saving, sites, writing
+from glance_geo_client.scope import (
+    download,
+    grammar,
+    hook,
+    sites,
+    write_commands,
+)
 
 OURS = metadata.entry_points(group='openstack.image_geo.v1')
 IMAGE = '7c1d9a52-3f0e-4b8a-9d41-6e2f5a8c0b17'
@@ -48,8 +54,8 @@ def test_every_command_that_writes_can_wait():
         if name.startswith('image') and name.endswith(
             ('create', 'set', 'delete')
         ):
-            assert hook.runner(name) is writing.run
-        if hook.runner(name) is writing.run:
+            assert hook.runner(name) is write_commands.run
+        if hook.runner(name) is write_commands.run:
             parser = entry.load()(None, None).get_parser(name)
             assert '[--wait]' in hook.add_wait_options(parser).format_usage()
 
@@ -150,17 +156,17 @@ def test_a_write_that_may_be_done_is_not_repeated(
     second = requests_mock.post('http://b/v2/images', json={'id': IMAGE})
     given = Write(), SimpleNamespace(wait=False, wait_timeout=1), within('a|b')
     if is_repeated:
-        assert writing.run(*given) == 0
+        assert write_commands.run(*given) == 0
     else:
         with pytest.raises(errors.ClientError, match='may have been done'):
-            writing.run(*given)
+            write_commands.run(*given)
     assert second.called == is_repeated
 
 
 @pytest.fixture
 def save(requests_mock, tmp_path, monkeypatch):
     """Saves from sites that have some data each; returns who was asked."""
-    monkeypatch.setattr(saving, '_RANGE', 300)
+    monkeypatch.setattr(download, '_RANGE', 300)
     image = {
         'id': IMAGE,
         'status': 'active',
@@ -183,7 +189,9 @@ def save(requests_mock, tmp_path, monkeypatch):
 
         requests_mock.get(f'/v2/images/{IMAGE}/file', content=content)
         given = SimpleNamespace(image=IMAGE, filename=str(tmp_path / 'out'))
-        return saving.run(None, given, within(scope)), ' '.join(sorted(asked))
+        return download.run(None, given, within(scope)), ' '.join(
+            sorted(asked)
+        )
 
     return run
 

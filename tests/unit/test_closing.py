@@ -14,7 +14,8 @@ from glance_geo.core.records.record import (
     includes,
     join,
 )
-from glance_geo.replication.sync import bootstrap, retirement, tombstones
+from glance_geo.replication.cluster import retirement
+from glance_geo.replication.sync import bootstrap, tombstone_gc
 from glance_geo.replication.sync.pull import pull as pull_records
 from tests.property.sync import Peer
 from tests.support.closing import (
@@ -68,8 +69,8 @@ def test_p4_tombstones_do_not_wait_for_what_is_closed():
         for source in made:
             if to != source:
                 gossip(made, to, source)
-    found = tombstones.Tombstones()
-    tombstones.collect(made['nantes'], list(made), 0, found)
+    found = tombstone_gc.Tombstones()
+    tombstone_gc.collect(made['nantes'], list(made), 0, found)
     assert (found.waiting, found.collected) == (0, 1)
 
 

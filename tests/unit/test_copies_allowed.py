@@ -6,16 +6,16 @@ import pytest
 import webob.exc
 
 from glance_geo.core import decisions
-from glance_geo.core.images.bits import image_bits
-from glance_geo.core.placement import allowance, defaults, staged
-from glance_geo.core.placement.allowance import Allowances, Counted
-from glance_geo.core.placement.staged import Request
+from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.placement import defaults, prefetch, quota
+from glance_geo.core.placement.prefetch import Request
+from glance_geo.core.placement.quota import Allowances, Counted
 from glance_geo.core.records import validation
 from glance_geo.core.records.families import STAGED
 from glance_geo.db import api
-from glance_geo.db.calls.placing import Placing
-from glance_geo.replication.holding.allowing import Allower
-from glance_geo.replication.holding.missing import missing
+from glance_geo.db.calls.placement import Placing
+from glance_geo.replication.placement.quota import Allower
+from glance_geo.replication.placement.under_replication import missing
 from tests.histories.world import user
 from tests.support.callers import ADMIN
 from tests.support.coordination import coordinator
@@ -151,7 +151,7 @@ def test_p8_what_gets_no_copies_lacks_none_and_need_not_stay_elsewhere(cloud):
     request = Request(1 << 52)
     field = STAGED.field('lyon')
     records.update(
-        'placement', image, lambda _: {field: staged.document(request)}
+        'placement', image, lambda _: {field: prefetch.document(request)}
     )
     assert cloud.decision(image, 'lyon').why == request.why
     assert not cloud.decision(image, 'rennes').wanted
@@ -244,17 +244,15 @@ def test_p9_they_get_their_copies_once_the_operator_allows_more(cloud):
     ],
 )
 def test_copies_count_where_the_image_is_not_at_home(properties, copies):
-    found = allowance.asked(properties, 'paris', GIB)
+    found = quota.asked(properties, 'paris', GIB)
     assert Counted(SITES).bytes(found) == copies * GIB
     if found is not None:
-        assert allowance.of_term(allowance.to_term(found, id_of(1))) == found
+        assert quota.of_term(quota.to_term(found, id_of(1))) == found
 
 
 def test_p7_lists_of_zones_that_are_all_different_are_soon_counted():
     counted = Counted(SITES)
-    found = {
-        counted.bytes(allowance.Asked(1, 9, f'eu,{n}')) for n in range(99)
-    }
+    found = {counted.bytes(quota.Asked(1, 9, f'eu,{n}')) for n in range(99)}
     assert found == {2, 3}
 
 

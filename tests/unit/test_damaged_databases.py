@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.db import engines
+from glance_geo.db import backends
 from glance_geo.disk import sqlite
 from glance_geo.store.chunks import check
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -84,11 +84,11 @@ def test_p1_an_index_whose_schema_is_no_text_can_be_made_anew(tmp_path):
 
 def test_metadata_whose_schema_is_no_text_is_named(tmp_path):
     path = tmp_path / 'metadata.db'
-    engines.open_engine(f'sqlite:///{path}').close()
+    backends.open_engine(f'sqlite:///{path}').close()
     fold(path)
     no_text(path, path.read_bytes().find(b'entries'))
     with pytest.raises(errors.ConfigurationInvalid, match='metadata.db'):
-        engines.open_engine(f'sqlite:///{path}')
+        backends.open_engine(f'sqlite:///{path}')
 
 
 def test_p8_an_index_with_keys_out_of_order_is_refused(tmp_path):

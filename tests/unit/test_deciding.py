@@ -7,15 +7,15 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import decisions
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.images.progress import State
-from glance_geo.core.placement import chosen
-from glance_geo.core.placement.chosen import Chosen
+from glance_geo.core.placement import replica_set
+from glance_geo.core.placement.replica_set import Chosen
 from glance_geo.core.records import validation
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.holding import deciding, refusals
-from glance_geo.replication.holding.deciding import Decider
+from glance_geo.replication.placement import controller, exclusions
+from glance_geo.replication.placement.controller import Decider
 from tests.support.coordination import coordinator
 
 GIB = 1 << 30
@@ -103,7 +103,7 @@ def test_p9_who_stands_in_for_the_home_does_not_move_copies_back_and_forth():
     image = next(
         image
         for image in (world.create(n, GIB) for n in range(99))
-        if chosen.deciding(image, 'paris', names, {'paris'}) == 'rennes'
+        if replica_set.deciding(image, 'paris', names, {'paris'}) == 'rennes'
     )
     # Only the link between these two is down. No position is told yet, so
     # each takes all others to be as far from each other as by way of itself.
@@ -126,7 +126,7 @@ def test_p9_who_is_next_finds_out_that_the_home_is_silent():
     names = ('paris', 'rennes', 'nantes', 'lyon')
     world = World(**dict.fromkeys(names, 100 * GIB))
     image = world.create(1, GIB)
-    heir = chosen.deciding(image, 'paris', names, {'paris'})
+    heir = replica_set.deciding(image, 'paris', names, {'paris'})
     asked = []
     for site in names[1:]:
         decider = world.decider(site)
@@ -151,7 +151,9 @@ def test_p9_a_site_that_is_named_twice_is_one_copy():
     image = world.create(1, GIB, geo_replicas='3')
     lie = Chosen(('paris', 'rennes', 'rennes'), 'so it is', 3)
     world.log.update(
-        'placement', image, lambda _: {chosen.FIELD: chosen.document(lie)}
+        'placement',
+        image,
+        lambda _: {replica_set.FIELD: replica_set.document(lie)},
     )
     world.follow(world.decider('paris'))
     assert len({*world.chosen(image).sites}) == 3
@@ -161,9 +163,9 @@ def test_distances_are_worked_out_once_for_images_that_come_one_by_one(
     monkeypatch,
 ):
     measured = []
-    make = deciding.Planner
+    make = controller.Planner
     monkeypatch.setattr(
-        deciding,
+        controller,
         'Planner',
         lambda *given: measured.append(given) or make(*given),
     )
@@ -198,7 +200,7 @@ def test_p8_a_site_that_had_no_room_for_a_moment_is_soon_chosen_again(
     monkeypatch,
 ):
     clock = SimpleNamespace(now=1.0, monotonic=lambda: clock.now)
-    monkeypatch.setattr(refusals, 'time', clock)
+    monkeypatch.setattr(exclusions, 'time', clock)
     world = World(paris=100 * GIB, rennes=100 * GIB)
     decider, image = world.decider('paris'), world.create(1, GIB)
     world.follow(decider)

@@ -8,11 +8,11 @@ from oslo_config import cfg
 
 from glance_geo.conf import placement_options, registration
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.placement import defaults
 from glance_geo.core.records import validation
 from glance_geo.db import api
-from glance_geo.db.calls.placing import Placing
+from glance_geo.db.calls.placement import Placing
 from glance_geo.operations import trash
 from glance_geo.operations.images import places_of
 from tests.support import locations

@@ -10,12 +10,12 @@ import pytest
 from glance_geo.core import coordinates, errors
 from glance_geo.core.coordinates import Position
 from glance_geo.core.records import validation
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.holding.holders import Holders
-from glance_geo.replication.site_work import led
-from glance_geo.replication.sync import distances
-from glance_geo.replication.sync.distances import Distances
+from glance_geo.replication.cluster import distances
+from glance_geo.replication.cluster.distances import Distances
+from glance_geo.replication.cluster.leader_tasks import led
+from glance_geo.replication.replicas.source_finder import Holders
 from glance_geo.replication.sync.peer_sync import PeerSync
 
 # In milliseconds, on a line; the last one was never reached.

@@ -12,11 +12,11 @@ from geolab import uploads
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.chunks import LocalChunks
-from glance_geo.core.placement import chosen
-from glance_geo.core.placement.chosen import Chosen
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.core.placement import replica_set
+from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.holding.eviction import Evictor
+from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.store.chunks.references import COPY, Reference
 from tests.support.interleaving import every_order, step
 
@@ -212,7 +212,9 @@ def test_p8_as_many_copies_stay_as_placement_asks_for(log, having, least):
     )
     decision = Chosen(('lyon', 'paris'), 'so it is', 2)
     log.update(
-        'placement', IMAGE, lambda _: {chosen.FIELD: chosen.document(decision)}
+        'placement',
+        IMAGE,
+        lambda _: {replica_set.FIELD: replica_set.document(decision)},
     )
     assert min(evicting(log, having, least, ('rennes', 'nantes'))) == least
 

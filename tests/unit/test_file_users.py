@@ -3,7 +3,7 @@
 
 import subprocess
 
-from glance_geo.disk import users
+from glance_geo.disk import open_files
 
 
 def test_only_who_has_those_files_open_is_named(tmp_path):
@@ -18,8 +18,10 @@ def test_only_who_has_those_files_open_is_named(tmp_path):
         )
     try:
         (folder / 'pack').unlink()
-        (found,) = users.users([str(folder)])
+        (found,) = open_files.users([str(folder)])
         assert found == (running.pid, 'cat', str(folder / 'pack'))
-        assert list(users.users([str(other), str(tmp_path / 'chunk')])) == []
+        assert (
+            list(open_files.users([str(other), str(tmp_path / 'chunk')])) == []
+        )
     finally:
         running.communicate()

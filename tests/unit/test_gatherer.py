@@ -7,20 +7,28 @@ import uuid
 import msgpack
 import pytest
 
-from glance_geo.core import copies, errors, topology
-from glance_geo.core.images import holdings
-from glance_geo.core.images.bits import ImageBits
+from glance_geo.core import errors, replicas, topology
+from glance_geo.core.images import replica_reports
+from glance_geo.core.images.image_info import ImageBits
 from glance_geo.core.images.location import GeoLocation
-from glance_geo.core.records import codec, gathering, holding_pages, vectors
-from glance_geo.core.records.holding_pages import Whole
+from glance_geo.core.records import (
+    codec,
+    replica_index,
+    report_compaction,
+    vectors,
+)
+from glance_geo.core.records.replica_index import Whole
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.records.vectors import Vector
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.holding import gatherer
-from glance_geo.replication.holding.gatherer import Gatherer
-from glance_geo.replication.holding.telling import Telling
-from glance_geo.replication.sync import retirement, tombstones
+from glance_geo.replication.cluster import retirement
+from glance_geo.replication.replicas import (
+    report_compaction as replicas_report_compaction,
+)
+from glance_geo.replication.replicas.report_compaction import Gatherer
+from glance_geo.replication.replicas.reporter import Telling
+from glance_geo.replication.sync import tombstone_gc
 
 NODE = 'paris/paris'
 MANIFEST = 'ab' * 32
@@ -83,7 +91,7 @@ class Node:
         return [
             record
             for record in self.log.list('holding')
-            if not holding_pages.is_page(record.id)
+            if not replica_index.is_page(record.id)
         ]
 
     @property
@@ -91,7 +99,7 @@ class Node:
         return [
             page
             for record in self.log.list('holding')
-            if (page := holding_pages.of(record)) is not None
+            if (page := replica_index.of(record)) is not None
         ]
 
 
@@ -101,12 +109,12 @@ def node():
 
 
 def test_many_images_are_one_record(node):
-    for number in range(gatherer._MANY):
+    for number in range(replicas_report_compaction._MANY):
         assert not node.pages
         node.telling.tell(holding(number))
         node.gather()
     (page,) = node.pages
-    assert len(page) == gatherer._MANY and not node.singles
+    assert len(page) == replicas_report_compaction._MANY and not node.singles
     whole = page.find(image(3), MANIFEST)
     assert (whole.stored, whole.source) == (5000, 'rennes')
     assert page.find(image(3), 'cd' * 32) is None
@@ -124,8 +132,8 @@ def test_a_few_wait_for_a_week(node, monkeypatch):
 
 
 def test_records_are_followed_while_much_is_gathered(node, monkeypatch):
-    monkeypatch.setattr(gatherer, '_AT_ONCE', 2)
-    monkeypatch.setattr(gathering, 'SPLIT', 30)
+    monkeypatch.setattr(replicas_report_compaction, '_AT_ONCE', 2)
+    monkeypatch.setattr(report_compaction, 'SPLIT', 30)
     for number in range(400):
         node.telling.tell(holding(number))
     node.follow()
@@ -165,10 +173,10 @@ def test_p8_what_is_gone_is_told_at_once(node):
     assert not node.telling.end(image(2), b'another')
     node.telling.tell(holding(3, here=1))
     told = {
-        holding_pages.image_of(each.id): shown(each)['holding']
+        replica_index.image_of(each.id): shown(each)['holding']
         for each in node.singles
     }
-    assert holdings.is_empty(told[image(1)])
+    assert replica_reports.is_empty(told[image(1)])
     assert told[image(3)]['here'] == 1 and len(told) == 2
     node.gather(everything=True)
     (page,) = node.pages
@@ -199,7 +207,7 @@ def test_who_waits_for_an_image_hears_that_it_is_somewhere(node):
 def test_pages_are_split_and_tell_the_same_if_that_is_cut_off(
     node, monkeypatch
 ):
-    monkeypatch.setattr(gathering, 'SPLIT', 30)
+    monkeypatch.setattr(report_compaction, 'SPLIT', 30)
     for number in range(100):
         node.telling.tell(holding(number))
     update, left = node.log.update, [0]
@@ -218,7 +226,7 @@ def test_pages_are_split_and_tell_the_same_if_that_is_cut_off(
         except errors.EngineUnavailable:
             pass
         monkeypatch.undo()
-        monkeypatch.setattr(gathering, 'SPLIT', 30)
+        monkeypatch.setattr(report_compaction, 'SPLIT', 30)
         node = Node(node.log)
         for number in range(100):
             node.telling.tell(holding(number))
@@ -240,12 +248,12 @@ def heard(node, site):
 def forget(log, monkeypatch):
     """Forget what was deleted, as if every site had passed it."""
     monkeypatch.setattr(log, 'passed_by_all', lambda sites: log.vector())
-    tombstones.collect(log, ['paris'], -1, tombstones.Tombstones())
+    tombstone_gc.collect(log, ['paris'], -1, tombstone_gc.Tombstones())
 
 
 def test_many_images_that_come_and_go_leave_few_pages(node, monkeypatch):
-    monkeypatch.setattr(gathering, 'SPLIT', 4)
-    monkeypatch.setattr(gathering, 'UNITE', 3)
+    monkeypatch.setattr(report_compaction, 'SPLIT', 4)
+    monkeypatch.setattr(report_compaction, 'UNITE', 3)
     for number in range(60):
         node.telling.tell(holding(number))
     node.gather()
@@ -283,14 +291,14 @@ def test_many_images_that_come_and_go_leave_few_pages(node, monkeypatch):
 def test_pages_are_united_and_tell_the_same_if_that_is_cut_off(
     node, monkeypatch
 ):
-    monkeypatch.setattr(gathering, 'SPLIT', 30)
+    monkeypatch.setattr(report_compaction, 'SPLIT', 30)
     for number in range(40):
         node.telling.tell(holding(number))
     node.gather(everything=True)
     node.gather(everything=True)
     assert len(node.pages) == 16
-    monkeypatch.setattr(gathering, 'UNITE', 20)
-    monkeypatch.setattr(gathering, 'SPLIT', 512)
+    monkeypatch.setattr(report_compaction, 'UNITE', 20)
+    monkeypatch.setattr(report_compaction, 'SPLIT', 512)
     for number in range(20):
         node.telling.end(image(number))
     node.gather(everything=True)
@@ -313,7 +321,7 @@ def test_pages_are_united_and_tell_the_same_if_that_is_cut_off(
         assert {
             number
             for number in range(40)
-            if copies.page_of(node.log, image(number), NODE).find_any(
+            if replicas.page_of(node.log, image(number), NODE).find_any(
                 image(number)
             )
         } == {*range(20, 40)}
@@ -348,7 +356,7 @@ def test_p9_the_pages_of_a_retired_site_end(node, monkeypatch):
         rennes.absorb(record)
     rennes.advance(paris.vector())
     retirement.retire(rennes, 'paris', 'rennes', True)
-    assert not any(map(holding_pages.of, rennes.list('holding')))
+    assert not any(map(replica_index.of, rennes.list('holding')))
     # Once every site has heard of it, nothing is left; nor does a backup of
     # another one bring it back.
     forget(rennes, monkeypatch)
@@ -360,12 +368,16 @@ def test_a_hundred_thousand_images_are_few_records():
     """Some 15 bytes each; see the test of the same by an agent's own way."""
     parts = {}
     for number in range(100_000):
-        mark = holding_pages.mark(image(number), MANIFEST)
+        mark = replica_index.mark(image(number), MANIFEST)
         parts.setdefault(mark.hex()[:2], {})[mark] = Whole(1, 5000, 'rennes')
     assert len(parts) == 256
-    assert max(map(len, parts.values())) <= gathering.SPLIT
+    assert max(map(len, parts.values())) <= report_compaction.SPLIT
     sizes = [
-        len(msgpack.packb(gathering.value_of(its, {'paris.0123456789ab': 9})))
+        len(
+            msgpack.packb(
+                report_compaction.value_of(its, {'paris.0123456789ab': 9})
+            )
+        )
         for its in parts.values()
     ]
     assert sum(sizes) < 1_600_000
@@ -402,10 +414,10 @@ def test_p8_a_node_that_gives_an_image_up_speaks_for_itself_alone(node):
         ),
         {},
     )
-    found = copies.Copies(node.log, [bits], node.log.list('holding'))
+    found = replicas.Copies(node.log, [bits], node.log.list('holding'))
     assert found.complete_at(image(1)) == {'paris'}
     other.end(image(1))
-    found = copies.Copies(node.log, [bits], node.log.list('holding'))
+    found = replicas.Copies(node.log, [bits], node.log.list('holding'))
     assert found.complete_at(image(1)) == frozenset()
 
 

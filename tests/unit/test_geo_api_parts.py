@@ -8,13 +8,13 @@ import webob
 from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.records import markers, vectors
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.core.records import deletion_markers, vectors
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import barriers, conflicts, images, links
-from glance_geo.replication.holding import events
-from glance_geo.replication.transfer import causes
-from glance_geo.rest import refusals
+from glance_geo.replication.monitoring import events
+from glance_geo.replication.transfer import failure_causes
+from glance_geo.rest import errors as rest_errors
 from glance_geo.rest.middleware import GeoMiddleware
 from tests.support.agents import IMAGE
 
@@ -39,7 +39,9 @@ def test_p7_before_the_context_filter_nothing_is_served():
     [(errors.EngineUnavailable, 503), (OSError, 500), (KeyError, 500)],
 )
 def test_p7_a_failure_is_told_without_its_text(kind, status):
-    answer = refusals.of_failure(kind('/run/secret'), 'paris').response(None)
+    answer = rest_errors.of_failure(kind('/run/secret'), 'paris').response(
+        None
+    )
     assert answer.status_int == status and b'secret' not in answer.body
     assert ('Retry-After' in answer.headers) is (status == 503)
 
@@ -47,7 +49,9 @@ def test_p7_a_failure_is_told_without_its_text(kind, status):
 def test_p7_a_marker_tells_of_a_deletion_to_the_owner_alone(records):
     assert not barriers.is_deleted(records, IMAGE, 'demo')
     later = mock.Mock()
-    later.states.return_value = [markers.marker(records.get('image', IMAGE))]
+    later.states.return_value = [
+        deletion_markers.marker(records.get('image', IMAGE))
+    ]
     assert barriers.is_deleted(later, IMAGE, 'demo')
     assert not barriers.is_deleted(later, IMAGE, 'other')
 
@@ -99,7 +103,7 @@ def test_who_missed_events_is_told_so(monkeypatch):
 
 def test_users_hear_of_a_pause_and_not_of_each_of_500_sites():
     asked = [(f'site s{n}', errors.TransferPaused('x')) for n in range(500)]
-    said = causes.unavailable(IMAGE, 1, asked).plain
+    said = failure_causes.unavailable(IMAGE, 1, asked).plain
     assert 'paused' in said and '495 more' in said and len(said) < 400
 
 

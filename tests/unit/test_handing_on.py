@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Who waits for a site to hand on what it has is told how long, and why."""
 
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.records.record import Record
-from glance_geo.core.transfer.movement import Meter
-from glance_geo.replication.holding.handing_on import HandingOn
+from glance_geo.core.transfer.stats import Meter
+from glance_geo.replication.placement.drain_progress import HandingOn
 
 
 def found(*sizes):

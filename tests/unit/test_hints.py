@@ -3,9 +3,9 @@
 
 import pytest
 
-from glance_geo.replication.api.peers import BODY_MAXIMA
-from glance_geo.replication.peers import wire
-from glance_geo.replication.sync import hints
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.peer_server import BODY_MAXIMA
+from glance_geo.replication.sync import notifications
 
 A, B = 'paris.0123456789ab', 'nantes.0123456789ab'
 
@@ -22,35 +22,38 @@ A, B = 'paris.0123456789ab', 'nantes.0123456789ab'
     ],
 )
 def test_p4_a_hint_names_what_the_other_site_lacks(theirs, expected):
-    assert hints.news({A: 5, B: 2}, *theirs) == expected
+    assert notifications.news({A: 5, B: 2}, *theirs) == expected
 
 
 def test_p4_where_there_is_much_news_a_hint_only_says_so():
     mine = {f'paris.{number:012x}': 1 for number in range(100)}
-    assert hints.news(mine, {}) is None
+    assert notifications.news(mine, {}) is None
 
 
 def test_p4_a_hint_with_long_names_is_short():
     mine = {f'{"x" * 255}.{number:012x}': 1 for number in range(3)}
-    found = hints.news(mine, {})
-    assert len(wire.pack({'news': found})) <= BODY_MAXIMA['/v1/hint']
-    assert hints.news({**mine, A: 1, f'{"y" * 255}.{0:012x}': 1}, {}) is None
+    found = notifications.news(mine, {})
+    assert len(framing.pack({'news': found})) <= BODY_MAXIMA['/v1/hint']
+    assert (
+        notifications.news({**mine, A: 1, f'{"y" * 255}.{0:012x}': 1}, {})
+        is None
+    )
 
 
 def test_p4_an_engine_without_numbers_only_says_that_there_is_something():
-    assert hints.news({'changed': 1_700_000_000_000}, {A: 1}) is None
+    assert notifications.news({'changed': 1_700_000_000_000}, {A: 1}) is None
 
 
 @pytest.fixture
 def now(monkeypatch):
     """Set the clock."""
     time = [100.0]
-    monkeypatch.setattr(hints.time, 'monotonic', lambda: time[0])
+    monkeypatch.setattr(notifications.time, 'monotonic', lambda: time[0])
     return time
 
 
 def test_p4_one_peer_is_asked_for_news_and_others_if_it_takes_long(now):
-    asked = hints.Asked()
+    asked = notifications.Asked()
     assert asked.pause({A: 5}) == 0
     now[0] += 0.25
     assert asked.pause({A: 5}) == 0.75

@@ -6,10 +6,11 @@ import time
 
 import pytest
 
-from glance_geo.cmd import authority, keys
+from glance_geo.cmd import ca as cmd_ca
+from glance_geo.cmd import keys
 from glance_geo.core import errors
-from glance_geo.replication.keys import identity, issued
-from glance_geo.replication.keys.credentials import Credentials
+from glance_geo.replication.pki import identity, issued
+from glance_geo.replication.pki.credentials import Credentials
 from tests.support.commands import run
 
 
@@ -17,14 +18,14 @@ from tests.support.commands import run
 def ca(tmp_path):
     """An authority that has issued to three nodes of two sites."""
     folder = tmp_path / 'ca'
-    run(authority.CAInit, '--dir', str(folder))
+    run(cmd_ca.CAInit, '--dir', str(folder))
     for site, node, days in (
         ('paris', 'paris', 700),
         ('rennes', 'a', 20),
         ('rennes', 'b', 40),
     ):
         run(
-            authority.SiteInit,
+            cmd_ca.SiteInit,
             site,
             '--node',
             node,
@@ -138,7 +139,7 @@ def test_nothing_counts_longer_than_its_authority(ca, tmp_path, monkeypatch):
 
 def test_another_authority_by_commands(ca, tmp_path):
     new = tmp_path / 'new'
-    told(authority.CAInit, '--dir', new, '--replaces', ca)
+    told(cmd_ca.CAInit, '--dir', new, '--replaces', ca)
     assert (new / 'ca.crt').read_text().count('BEGIN CERTIFICATE') == 2
     with pytest.raises(errors.ConfigurationInvalid, match='paris, rennes'):
         run(keys.CAFinish, '--ca-dir', str(new))

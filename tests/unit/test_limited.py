@@ -5,11 +5,11 @@ import contextlib
 
 import pytest
 
-from glance_geo.core.transfer.asked import PlacedNames
 from glance_geo.core.transfer.rates import Rates
-from glance_geo.replication.transfer.flow import Flow
-from glance_geo.replication.transfer.limited import LimitedProvider
+from glance_geo.core.transfer.requests import PlacedNames
+from glance_geo.replication.transfer.limited_provider import LimitedProvider
 from glance_geo.replication.transfer.pauses import Pauses
+from glance_geo.replication.transfer.rate_limiter import Flow
 
 
 def test_all_that_does_not_come_is_said_before_it_is_told_who_has_it():

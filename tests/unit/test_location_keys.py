@@ -16,9 +16,9 @@ from glance_geo.cmd import location_keys as command
 from glance_geo.conf import location_keys
 from glance_geo.core import errors
 from glance_geo.core.images import location
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import membership, site_keys
+from glance_geo.replication.cluster import membership, site_keys
 from tests.support.commands import run
 
 IMAGE = '11111111-2222-3333-4444-555555555555'

@@ -8,12 +8,12 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.images.bits import holding_id, image_bits
+from glance_geo.core.images.image_info import holding_id, image_bits
 from glance_geo.core.records.site_properties import IMPORT_LOCK, property_field
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.holding import materializing
-from glance_geo.replication.holding.materializing import Materializer
+from glance_geo.replication.replicas import materializer
+from glance_geo.replication.replicas.materializer import Materializer
 from tests.support.agents import wait
 from tests.support.coordination import coordinator
 
@@ -80,8 +80,8 @@ class Glance:
 @pytest.fixture
 def fill(monkeypatch):
     """Return what makes a running materializer that knows all images."""
-    monkeypatch.setattr(materializing, '_LOOK_SECONDS', 0.01)
-    monkeypatch.setattr(materializing, '_RETRY_SECONDS', 0.1)
+    monkeypatch.setattr(materializer, '_LOOK_SECONDS', 0.01)
+    monkeypatch.setattr(materializer, '_RETRY_SECONDS', 0.1)
     made = []
 
     def fill(glance):
@@ -114,7 +114,7 @@ def test_glance_copies_one_image_after_the_other(fill):
 
 
 def test_an_import_that_broke_off_holds_up_no_other(fill, monkeypatch):
-    monkeypatch.setattr(materializing, '_LONGEST_SECONDS', 0.1)
+    monkeypatch.setattr(materializer, '_LONGEST_SECONDS', 0.1)
     glance = Glance()
     fill(glance)
     wait(lambda: {*glance.asked} == {*glance.images})

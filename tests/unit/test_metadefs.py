@@ -3,7 +3,7 @@
 
 from glance_geo.core.records.resolution import conflicts, shown
 from glance_geo.db import api
-from glance_geo.db.moving import metadef_files
+from glance_geo.db.migration import metadef_files
 from tests.support import metadef_documents
 from tests.support.callers import ADMIN
 from tests.support.conflicts import meet

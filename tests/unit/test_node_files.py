@@ -5,10 +5,10 @@ import logging
 
 import pytest
 
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.records.record import Record
 from glance_geo.db import api
-from glance_geo.replication.holding.node_files import NodeFiles
+from glance_geo.replication.replicas.node_files import NodeFiles
 from tests.support.callers import ADMIN
 from tests.support.conflicts import ID, delayed_deletion, meet, scrub
 from tests.support.locations import GEO, create

@@ -5,7 +5,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, name_of
-from glance_geo.replication.transfer.opening import _checked
+from glance_geo.replication.transfer.first_request import _checked
 
 DATA = b'some bytes'
 

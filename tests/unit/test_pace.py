@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Over how many connections a provider is asked, on links of several kinds."""
 
-from glance_geo.core.transfer.pace import Pace
+from glance_geo.core.transfer.concurrency import Pace
 
 FIRST = Pace().connections
 

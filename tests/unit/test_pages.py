@@ -13,14 +13,14 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records.record import includes
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.engines import open_engine
-from glance_geo.db.engines.memory import MemoryEngine
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.api.peers import PeerServer
-from glance_geo.replication.peers import wire
+from glance_geo.replication.cluster.admission import Admission
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.peer_server import PeerServer
 from glance_geo.replication.sync import bootstrap
-from glance_geo.replication.sync.admission import Admission
 from glance_geo.replication.sync.pull import pull as pull_records
 from tests.histories import peers
 from tests.property.sync import pull
@@ -105,7 +105,7 @@ class Flickering(Marked):
     def records(self, vector, bootstrap=False, **going_on):
         with super().records(vector, bootstrap, **going_on) as frames:
             self.pages += 1
-            if bootstrap == wire.FETCH and self.pages % 3 == 2:
+            if bootstrap == framing.FETCH and self.pages % 3 == 2:
                 self.cuts += 1
                 here = frames[: self.rng.randrange(len(frames) + 1)]
                 self.again += len(frames)

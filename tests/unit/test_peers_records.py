@@ -11,14 +11,14 @@ from glance_geo.core import errors
 from glance_geo.core.records import codec, digests, validation
 from glance_geo.core.records.record import Creation, Record, Sibling
 from glance_geo.core.records.resolution import shown
-from glance_geo.core.records.rounds import Round
+from glance_geo.core.records.stability_rounds import Round
 from glance_geo.db import api
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import review
-from glance_geo.replication.peers import wire
-from glance_geo.replication.sync import audit
+from glance_geo.operations import quarantine
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync.pull import pull
 from tests.property.sync import Peer
 from tests.support.callers import ADMIN
@@ -106,7 +106,7 @@ RAW = {
     'a line of creations that is none': codec.encode(
         with_(extra={'replaces': [7]})
     ),
-    'a word that is none': b'\0' + wire.pack({'k': 7}),
+    'a word that is none': b'\0' + framing.pack({'k': 7}),
     'a later version of nothing': b'\7garbage',
 }
 FRAMES = {
@@ -151,9 +151,9 @@ def test_p4_a_bad_record_is_set_aside_and_holds_up_no_other(name, origin):
             assert aside.key == BAD[name].key[:1024]
         # Nobody may think that it is here.
         assert here.vector().get('lyon.1', 0) < 3
-    audit.audit(here, bad)
+    anti_entropy.audit(here, bad)
     # Once somebody said so, it is passed over.
-    review.discard(here, aside.id)
+    quarantine.discard(here, aside.id)
     pull(here, bad)
     assert not list(here.aside())
     assert here.vector()['lyon.1'] == 9
@@ -178,9 +178,9 @@ def test_p4_a_record_that_comes_from_elsewhere_counts_as_here(origin):
 
 
 def test_a_peer_does_not_fill_the_disk(origin, monkeypatch):
-    from glance_geo.db.records import set_aside
+    from glance_geo.db.records import quarantine
 
-    monkeypatch.setattr(set_aside, '_MAXIMUM', 5)
+    monkeypatch.setattr(quarantine, '_MAXIMUM', 5)
     here = RecordStore(MemoryEngine(), 'rennes')
     pull(
         here,
@@ -346,7 +346,7 @@ def test_p7_vectors_are_checked_by_meaning(found, origin):
         @contextlib.contextmanager
         def records(self, vector, bootstrap=False, **going_on):
             with super().records(vector, bootstrap) as frames:
-                frames.last = wire.pack(found)
+                frames.last = framing.pack(found)
                 yield frames
 
     with pytest.raises(errors.PeerMisbehaved):
@@ -433,7 +433,7 @@ def test_p7_digests_buckets_and_keys_are_checked_by_meaning(origin):
 def test_p4_an_audit_takes_in_only_what_it_asked_for(origin):
     here = RecordStore(MemoryEngine(), 'rennes')
     peer = Peer(origin, lambda found: [codec.encode(image(name='x')), *found])
-    audit.audit(here, peer)
+    anti_entropy.audit(here, peer)
     assert here.get('image', 'bad') is None
     assert shown(here.get('image', 'last')) == {'name': 'x'}
     assert {aside.why for aside in here.aside()} == {'it was not asked for'}

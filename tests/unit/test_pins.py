@@ -6,13 +6,13 @@ from geolab.uploads import KEY
 
 from glance_geo.core import errors
 from glance_geo.core.images import location
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.images.progress import State
 from glance_geo.core.interfaces.pins import PinReference
 from glance_geo.core.ipfs import cids
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.holding import pins, places
+from glance_geo.replication.replicas import pins, replica_status
 from glance_geo.store.ipfs.pins import PinReferences
 from tests.support.agents import IMAGE, wait
 from tests.support.chunks import OTHER
@@ -90,10 +90,10 @@ def at(records, pinner):
     pinner.tell_on()  # as the follower does, every now and then
     (place,) = [
         each
-        for each in places.of_image(
+        for each in replica_status.of_image(
             records,
             image_bits(records.get('image', IMAGE)),
-            places.members(records, ['paris', 'rennes']),
+            replica_status.members(records, ['paris', 'rennes']),
         )
         if each.site == 'rennes'
     ]

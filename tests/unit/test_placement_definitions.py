@@ -8,7 +8,7 @@ import pytest
 
 from glance_geo.core.placement import policy
 from glance_geo.db import api
-from glance_geo.db.moving import metadef_files
+from glance_geo.db.migration import metadef_files
 from tests.support.callers import ADMIN
 
 ROOT = Path(__file__).resolve().parents[2]

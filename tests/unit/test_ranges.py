@@ -13,11 +13,11 @@ from glance_geo.core import errors
 from glance_geo.core.records import digest_tree, digests
 from glance_geo.db.records import entries
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.peers import wire
-from glance_geo.replication.sync import audit, ranges
-from glance_geo.replication.sync import upkeep as sync_upkeep
-from glance_geo.replication.sync.own_digests import OwnDigests
-from glance_geo.replication.sync.upkeep import Upkeep
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.sync import anti_entropy, merkle_ranges
+from glance_geo.replication.sync import peer_maintenance as sync_upkeep
+from glance_geo.replication.sync.digest_cache import OwnDigests
+from glance_geo.replication.sync.peer_maintenance import Upkeep
 from tests.property.sync import pull
 from tests.support import audits, stretches
 from tests.support.stretches import Counting, Link, sites, together
@@ -40,14 +40,14 @@ class Ranged(Link):
     def ranges(self, sums):
         with self._call():
             said = {'ranges': audits.told(self.own, sums)}
-        question, answer = wire.pack({'ranges': sums}), wire.pack(said)
+        question, answer = framing.pack({'ranges': sums}), framing.pack(said)
         self.questions += 1
         self.bytes += len(question) + len(answer)
-        return wire.unpack(answer)['ranges']
+        return framing.unpack(answer)['ranges']
 
 
 def run(log, peer, own, since=0.0):
-    whole = ranges.RangeAudit(log, peer, own, since=since)
+    whole = merkle_ranges.RangeAudit(log, peer, own, since=since)
     while whole.step():
         pass
     return whole.done
@@ -71,7 +71,7 @@ def test_p4_what_differs_among_100_000_records_is_found_for_little(
     rng, monkeypatch
 ):
     """Questions and answers together; the records that came are besides."""
-    monkeypatch.setattr(audit, 'STRETCH', 1000)  # as it is
+    monkeypatch.setattr(anti_entropy, 'STRETCH', 1000)  # as it is
     paris, rennes = (RecordStore(Counting(), name) for name in ('paris', 'b'))
     for number in range(12):
         paris.create('image', f'{number}', lambda present: {'name': 'x'})
@@ -138,9 +138,9 @@ def test_a_peer_that_has_no_sums_is_audited_by_record(rng):
 
     class Starting(Link):
         def ranges(self, sums):
-            return ranges.answer(OwnDigests(self.origin), {'ranges': sums})[
-                'ranges'
-            ]
+            return merkle_ranges.answer(
+                OwnDigests(self.origin), {'ranges': sums}
+            )['ranges']
 
     upkeep = Upkeep(
         rennes, Starting(paris), 60, 3600, digests=OwnDigests(rennes)
@@ -162,7 +162,7 @@ def test_a_site_that_lacks_nearly_all_is_read_in_pieces(rng):
     for key in every:
         paris.engine.delete(key)
     own, most = OwnDigests(rennes), 0
-    whole = ranges.RangeAudit(rennes, Ranged(paris), own)
+    whole = merkle_ranges.RangeAudit(rennes, Ranged(paris), own)
     own.prepare()
     while True:
         before = rennes.engine.given
@@ -214,7 +214,7 @@ def test_p7_garbage_about_ranges_is_refused(what, rng):
 @pytest.mark.parametrize('how', ['all', 'one at a time', 'records'])
 def test_p7_ranges_without_end_end(how, rng, monkeypatch):
     """Sums that never agree, or records that nobody has."""
-    monkeypatch.setattr(ranges, '_IN_VAIN_MAXIMUM', 20)
+    monkeypatch.setattr(merkle_ranges, '_IN_VAIN_MAXIMUM', 20)
     paris, rennes = sites(rng, 2)
     link, asked = Ranged(paris), 0
     names = {f'image/{n}' for n in range(3000)}
@@ -241,7 +241,7 @@ def test_p7_ranges_without_end_end(how, rng, monkeypatch):
 
     link.ranges = answer
     own = OwnDigests(rennes)
-    whole = ranges.RangeAudit(rennes, link, own)
+    whole = merkle_ranges.RangeAudit(rennes, link, own)
     with pytest.raises(errors.PeerMisbehaved, match='without end'):
         while whole.step():
             assert len(whole._differing) < 120_000, 'it takes memory'
@@ -268,7 +268,7 @@ def test_p7_ranges_without_end_end(how, rng, monkeypatch):
 def test_p7_a_question_that_no_site_asks_is_refused(asked, rng):
     paris, _ = sites(rng, 2)
     with pytest.raises(errors.PeerMisbehaved):
-        ranges.answer(audits.digests_of(paris), {'ranges': asked})
+        merkle_ranges.answer(audits.digests_of(paris), {'ranges': asked})
 
 
 # -- the digests at hand ------------------------------------------------------

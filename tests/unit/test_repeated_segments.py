@@ -8,11 +8,11 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of, parse_root
-from glance_geo.replication.api.differences import _Index
-from glance_geo.replication.transfer import bases
-from glance_geo.replication.transfer.bases import Base
-from glance_geo.replication.transfer.members import ManifestMembers
-from glance_geo.replication.transfer.tables import TableCache
+from glance_geo.replication.rpc.delta_encoder import _Index
+from glance_geo.replication.transfer import delta_bases
+from glance_geo.replication.transfer.delta_bases import Base
+from glance_geo.replication.transfer.manifest_index import TableCache
+from glance_geo.replication.transfer.manifest_members import ManifestMembers
 from glance_geo.store.chunks import compression
 from glance_geo.store.chunks.view import ChunkView
 from tests.support import chunks
@@ -54,7 +54,7 @@ def test_p7_each_segment_is_looked_at_once(store, monkeypatch):
     names = [name_of(HERE), name_of(AWAY), name_of(b'of no image')]
     (stranger,) = ManifestMembers().strangers(view, view._name, names)
     assert stranger == names[-1]
-    assert list(bases._names(view)) == [names[:2]]
+    assert list(delta_bases._names(view)) == [names[:2]]
     base = Base(IMAGE, view._name, view, TableCache())
     _Index().fill(base.tables, [base])
     assert len(reads) < 20

@@ -3,8 +3,8 @@
 
 import pytest
 
-from glance_geo.db.engines.riak import client_import
-from glance_geo.db.engines.riak.answers import Answer
+from glance_geo.db.backends.riak import client_import
+from glance_geo.db.backends.riak.responses import Answer
 
 riak = client_import.load()
 

@@ -3,8 +3,8 @@
 
 import pytest
 
-from glance_geo.replication.holding import scrubbing
-from glance_geo.replication.holding.scrubbing import Scrubber
+from glance_geo.replication.replicas import scrubber
+from glance_geo.replication.replicas.scrubber import Scrubber
 from glance_geo.store.chunks import packs, scrub
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import chunks
@@ -90,8 +90,8 @@ def test_a_pack_that_is_compacted_meanwhile_is_no_damage(two, monkeypatch):
 
 
 def test_p2_damage_is_told_and_the_rate_is_kept(two, monkeypatch):
-    monkeypatch.setattr(scrubbing, '_FIRST_SECONDS', 0)
-    monkeypatch.setattr(scrubbing, '_AT_ONCE', 1)
+    monkeypatch.setattr(scrubber, '_FIRST_SECONDS', 0)
+    monkeypatch.setattr(scrubber, '_AT_ONCE', 1)
     path, entry = next(first_chunks(two))
     flip(path, entry.offset + 20)
     told = []

@@ -6,19 +6,19 @@ import contextlib
 import pytest
 from geolab import uploads
 
-from glance_geo.core import copies, decisions, errors
-from glance_geo.core.images.bits import image_bits
-from glance_geo.core.placement import chosen
-from glance_geo.core.placement.chosen import Chosen
-from glance_geo.core.placement.spread import Share, mark
-from glance_geo.core.placement.staged import Request
+from glance_geo.core import decisions, errors, replicas
+from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.placement import replica_set
+from glance_geo.core.placement.prefetch import Request
+from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.core.placement.shards import Share, mark
 from glance_geo.core.records import fields
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import staging
-from glance_geo.replication.holding import shares
-from glance_geo.replication.holding.heirs import Heirs
-from glance_geo.replication.sync import membership
+from glance_geo.operations import prefetch
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.placement.handoff import Heirs
+from glance_geo.replication.replicas import shards
 from glance_geo.store.chunks.references import COPY, Reference
 from tests.unit import test_shares_in_every_order as orders
 from tests.unit.test_evictions_in_every_order import IMAGE, MANIFEST
@@ -108,21 +108,21 @@ def test_p8_nothing_goes_while_fewer_keep_each_part_than_asked(
         if is_enough
         else pytest.raises(errors.BitsUnavailable, match='at 2 .* no room')
     ):
-        shares.check_copies(bits, Chosen(TWO, 'no room', 2, 2, 1))
-    shares.check_copies(bits, Chosen(orders.SITES, 'so it is', 2, 0, 2))
+        shards.check_copies(bits, Chosen(TWO, 'no room', 2, 2, 1))
+    shards.check_copies(bits, Chosen(orders.SITES, 'so it is', 2, 0, 2))
 
 
 @pytest.mark.parametrize('each', [0, 3])
 def test_no_image_is_spread_over_fewer_sites_than_keep_each_part(each):
     found = world(TWO)
     (log, *_) = orders.decided(each, TWO)
-    assert shares.spread(log, found.bits) is None
+    assert shards.spread(log, found.bits) is None
 
 
 @pytest.mark.parametrize('each', ['2', -1, [1]])
 def test_p7_a_decision_says_in_numbers_how_many_keep_each_part(each):
-    value = {**chosen.document(Chosen(TWO, 'so it is')), 'each': each}
-    assert not fields.is_value('placement', chosen.FIELD, value)
+    value = {**replica_set.document(Chosen(TWO, 'so it is')), 'each': each}
+    assert not fields.is_value('placement', replica_set.FIELD, value)
 
 
 def test_p8_a_spread_image_is_lost_with_a_site_only_if_others_lack_parts():
@@ -135,27 +135,29 @@ def test_p8_a_spread_image_is_lost_with_a_site_only_if_others_lack_parts():
 
     now, before = mark(orders.AFTER, 1), mark(TWO, 1)
     paris = told('paris', now)
-    assert copies.have_parts(log, bits, [paris, told('nantes', now)])
-    assert copies.have_parts(log, bits, [paris, told('nantes', None, 3)])
-    assert not copies.have_parts(log, bits, [paris, told('nantes', before)])
-    assert not copies.have_parts(log, bits, [paris])
+    assert replicas.have_parts(log, bits, [paris, told('nantes', now)])
+    assert replicas.have_parts(log, bits, [paris, told('nantes', None, 3)])
+    assert not replicas.have_parts(log, bits, [paris, told('nantes', before)])
+    assert not replicas.have_parts(log, bits, [paris])
     # One more site keeps each part than can be away.
     (log,) = orders.decided(2, orders.SITES)
     now = mark(orders.SITES, 2)
     held = [told('paris', now), told('nantes', now)]
-    assert copies.have_parts(log, bits, held)
-    assert not copies.have_parts(log, bits, held[:1])
+    assert replicas.have_parts(log, bits, held)
+    assert not replicas.have_parts(log, bits, held[:1])
 
 
 def test_who_keeps_a_share_gets_all_of_it_where_that_is_asked_for():
     log = RecordStore(MemoryEngine(), 'paris')
     its = {'geo_policy': 'spread'}
     uploads.record(log, 'paris', IMAGE, MANIFEST, 10, **its)
-    found = chosen.document(Chosen(orders.SITES, 'so it is', 2, 0, 2))
-    log.update('placement', IMAGE, lambda _: {chosen.FIELD: found})
+    found = replica_set.document(Chosen(orders.SITES, 'so it is', 2, 0, 2))
+    log.update('placement', IMAGE, lambda _: {replica_set.FIELD: found})
     bits = image_bits(log.get('image', IMAGE))
     assert decisions.decide(log, bits, 'nantes').share
-    staging.stage(log, [log.get('image', IMAGE)], ['nantes'], Request(1 << 52))
+    prefetch.stage(
+        log, [log.get('image', IMAGE)], ['nantes'], Request(1 << 52)
+    )
     its = decisions.decide(log, bits, 'nantes')
     assert its.wanted and its.share is None
     assert decisions.decide(log, bits, 'nantes', staged=False).share

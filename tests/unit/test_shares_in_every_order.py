@@ -9,16 +9,16 @@ import functools
 from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.images.manifest import all_of
 from glance_geo.core.interfaces.chunks import LocalChunks
-from glance_geo.core.placement import chosen
-from glance_geo.core.placement.chosen import Chosen
-from glance_geo.core.placement.spread import Share, keepers
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.core.placement import replica_set
+from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.core.placement.shards import Share, keepers
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.holding import shares
-from glance_geo.replication.holding.eviction import Evictor
+from glance_geo.replication.replicas import shards
+from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.store.chunks.references import COPY, Reference
 from tests.support.interleaving import every_order, step
 from tests.unit.test_evictions_in_every_order import IMAGE, MANIFEST, Later
@@ -131,7 +131,7 @@ class Node:
         """Hear of the later decision, and fetch what that has here."""
         self.log.heard = 1
         step()
-        found = shares.spread(self.log, self.world.bits)
+        found = shards.spread(self.log, self.world.bits)
         share = Share(self.site, found.sites, found.each)
         if self.site not in found.sites:
             return
@@ -152,7 +152,7 @@ class Link:
         self._near, self._far = near, far
 
     def ask(self, path, asked):
-        assert path == shares.CALL
+        assert path == shards.CALL
         step()
         try:
             answer = self._far.evictor.promise_share(self._near.site, asked)
@@ -206,7 +206,7 @@ def decided(each, *decisions):
         log = RecordStore(MemoryEngine(), 'paris')
         its = {'geo_policy': 'spread', 'geo_replicas': str(each)}
         uploads.record(log, 'paris', IMAGE, MANIFEST, 10, **its)
-        found = chosen.document(Chosen(sites, 'so it is', each, 0, each))
+        found = replica_set.document(Chosen(sites, 'so it is', each, 0, each))
         log.update('placement', IMAGE, lambda _, its=found: {'decision': its})
         made.append(Known(log))
     return made

@@ -6,7 +6,7 @@ from glance.common import exception
 from glance.db.sqlalchemy import models
 
 from glance_geo.core import errors
-from glance_geo.core.images.bits import image_bits
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.records import validation
 from glance_geo.core.records.record import Record, Sibling
 from glance_geo.core.records.resolution import shown

@@ -8,7 +8,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import Extent, ManifestBuilder
-from glance_geo.store.chunks import agreement, locks, roomy
+from glance_geo.store.chunks import consistency, locks, open_packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import chunks
 from tests.support.chunks import IMAGE, OTHER, data_of, get, put
@@ -32,7 +32,7 @@ def test_a_small_image_takes_no_thread_and_two_syncs(store, monkeypatch):
 
 
 def test_packs_are_shared_until_they_are_large(store, monkeypatch):
-    monkeypatch.setattr(roomy, '_ROOMY', 3 * SMALL)
+    monkeypatch.setattr(open_packs, '_ROOMY', 3 * SMALL)
     images = [(f'{n:036d}', data_of(SMALL, n, holes=False)) for n in range(8)]
     stored = [put(store, data, image) for image, data in images]
     assert len(store.pack_files()) == 3
@@ -103,7 +103,7 @@ def test_p8_what_was_deleted_as_index_and_packs_were_held_against_each_other(
             store.roomy.close()
         return is_unused(path)
 
-    monkeypatch.setattr(agreement, 'is_unused', after_all)
+    monkeypatch.setattr(consistency, 'is_unused', after_all)
     store.agree()
     assert not store.refs.all()
 

@@ -3,9 +3,9 @@
 
 from unittest import mock
 
-from glance_geo.core.placement import chosen
-from glance_geo.core.placement.chosen import Chosen
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.core.placement import replica_set
+from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.glance_sql import records
 from glance_geo.db.glance_sql.records import SQLRecords
 
@@ -15,8 +15,10 @@ def test_decisions_are_shown_once_each(monkeypatch):
     log = SQLRecords(MemoryEngine(), 'paris', mock.Mock(rows=lambda _: []))
 
     def decide(*sites):
-        found = chosen.document(Chosen(sites, 'near'))
-        log.update('placement', 'i', lambda present: {chosen.FIELD: found})
+        found = replica_set.document(Chosen(sites, 'near'))
+        log.update(
+            'placement', 'i', lambda present: {replica_set.FIELD: found}
+        )
 
     decide('paris')
     assert [found.key for found in log.newer({})] == ['placement/i']

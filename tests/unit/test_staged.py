@@ -12,19 +12,19 @@ from hypothesis import strategies as st
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.decisions import Placement
-from glance_geo.core.images.bits import image_bits
-from glance_geo.core.placement import chosen, staged
-from glance_geo.core.placement.chosen import Chosen
-from glance_geo.core.placement.staged import Request
-from glance_geo.core.records import codec, disowning, record, validation
+from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.placement import prefetch, replica_set
+from glance_geo.core.placement.prefetch import Request
+from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.core.records import codec, record, revert, validation
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.core.records.families import STAGED
 from glance_geo.core.records.record import Record, Sibling
-from glance_geo.db.engines.memory import MemoryEngine
-from glance_geo.db.records.notes import wall_ms
+from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.records.local_state import wall_ms
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import staging as operations
-from glance_geo.replication.holding.staging import Stager
+from glance_geo.operations import prefetch as operations
+from glance_geo.replication.placement.prefetch import Stager
 from tests.support.coordination import coordinator
 
 ID = '00000000-0000-4000-8000-000000000000'
@@ -102,7 +102,7 @@ def test_what_properties_forbid_is_refused_and_stays_forbidden(
     log.update(
         'placement',
         ID,
-        lambda _: {STAGED.field('rennes'): staged.document(LATER)},
+        lambda _: {STAGED.field('rennes'): prefetch.document(LATER)},
     )
     found = decisions.decide(log, image_bits(image), 'rennes')
     assert not found.allowed and not found.wanted and why in found.why
@@ -164,12 +164,14 @@ def test_decisions_and_requests_do_not_touch_each_other():
     create(log, geo_policy='replicas')
     found = Chosen(('paris', 'nantes'), 'near')
     log.update(
-        'placement', ID, lambda _: {chosen.FIELD: chosen.document(found)}
+        'placement',
+        ID,
+        lambda _: {replica_set.FIELD: replica_set.document(found)},
     )
     ask(log, 'rennes')
     assert decisions.chosen_by(log.get('placement', ID)) == found
     assert wanted(log, 'rennes').wanted and wanted(log, 'nantes').wanted
-    log.update('placement', ID, lambda _: {chosen.FIELD: None})
+    log.update('placement', ID, lambda _: {replica_set.FIELD: None})
     assert asked(log) == {'rennes': LATER}
     assert not log.is_gone(log.get('placement', ID))
 
@@ -178,7 +180,7 @@ def test_decisions_and_requests_do_not_touch_each_other():
 @given(st.integers(0, 1 << 50), st.none() | st.integers(0, 1 << 50))
 def test_requests_are_told_as_they_are(until, by):
     found = Request(until, by)
-    assert staged.of_document(staged.document(found)) == found
+    assert prefetch.of_document(prefetch.document(found)) == found
     assert found.why
 
 
@@ -213,7 +215,7 @@ def test_p7_what_a_site_asked_for_goes_when_its_writes_do():
     sent = codec.decode(codec.encode(evil.get('placement', ID)))
     validation.record(sent)
     log.absorb(sent)
-    changes = disowning.without(log.get('placement', ID), 'nantes', NOW)
+    changes = revert.without(log.get('placement', ID), 'nantes', NOW)
     assert changes == {STAGED.field('rennes'): record.REMOVED}
     log.update('placement', ID, lambda _: changes)
     assert asked(log) == {'paris': LATER}
@@ -294,7 +296,7 @@ def test_thousands_of_requests_are_followed_in_no_time():
     field = STAGED.field('rennes')
     images = [f'00000000-0000-4000-8000-{n:012}' for n in range(3000)]
     for number, image in enumerate(images):
-        value = staged.document(Request(LATER.until, NOW + number))
+        value = prefetch.document(Request(LATER.until, NOW + number))
         log.update('placement', image, lambda _, its=value: {field: its})
     began = time.process_time()
     for each in log.newer({}):

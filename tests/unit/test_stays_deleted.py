@@ -6,14 +6,14 @@ For every kind of record and every part of one that somebody deletes."""
 import pytest
 from glance.common import exception
 
-from glance_geo.core.records import lifetimes, markers, validation
+from glance_geo.core.records import deletion_markers, lifetimes, validation
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records import index_terms
-from glance_geo.db.records.notes import wall_ms
+from glance_geo.db.records.local_state import wall_ms
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import review
-from glance_geo.replication.sync import tombstones
+from glance_geo.operations import quarantine
+from glance_geo.replication.sync import tombstone_gc
 from tests.support.callers import ADMIN
 from tests.support.convergence import snapshot
 from tests.support.deletions import (
@@ -214,7 +214,7 @@ def test_p4_a_tasks_marker_goes_when_no_state_of_it_would_show(
     later = wall_ms() + 2 * DAY_US // 1000
     monkeypatch.setattr('time.time_ns', lambda: later * 1_000_000)
     # Each by itself: whoever has it still does not give it to the others.
-    tombstones.collect(sites['paris'], SITES, 0, tombstones.Tombstones())
+    tombstone_gc.collect(sites['paris'], SITES, 0, tombstone_gc.Tombstones())
     sites.compare()
     assert list(sites['paris'].markers()) == []
     assert sites.forget() == 2
@@ -249,10 +249,10 @@ def test_a_tasks_marker_tells_no_more_than_it_must():
     store = RecordStore(MemoryEngine(), 'paris')
     task(store, ID, 1)
     record = store.get('task', ID)
-    left = markers.marker(record)
+    left = deletion_markers.marker(record)
     assert left.extra == {
-        markers.GONE: b'',
-        markers.UNTIL: (
+        deletion_markers.GONE: b'',
+        deletion_markers.UNTIL: (
             shown(record)['created_at'] + lifetimes.TASK_DAYS * DAY_US
         ),
     }
@@ -275,7 +275,7 @@ def test_a_task_that_a_marker_took_can_be_looked_at(sites):
     sites.compare()
     assert not sites.live('task')
     (kept,) = rennes.aside()
-    made = review.restore(rennes, kept.id)
+    made = quarantine.restore(rennes, kept.id)
     assert made.kind == 'task' and made.id != ID
     sites.meet()
     assert sites.live('task') == {made.id}

@@ -8,13 +8,13 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images import location
-from glance_geo.core.images.bits import holding_id
+from glance_geo.core.images.image_info import holding_id
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, name_of
-from glance_geo.core.records import holding_pages
+from glance_geo.core.records import replica_index
 from glance_geo.core.records.record import Record
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import listed_bits
+from glance_geo.operations import referenced_data
 from glance_geo.store.chunks import check, packs, rebuild, references, scrub
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.references import COPY
@@ -235,7 +235,7 @@ def test_p8_no_rebuild_gives_up_what_metadata_can_not_say(
     if gathered:
         gather(records, 'paris/paris')
         assert all(
-            holding_pages.is_page(each.id) for each in records.list('holding')
+            replica_index.is_page(each.id) for each in records.list('holding')
         )
     store.close()
     store.folder.index.unlink()
@@ -244,8 +244,8 @@ def test_p8_no_rebuild_gives_up_what_metadata_can_not_say(
     rebuild.rebuild(
         store.path,
         '',
-        listed_bits.listed(records, 'paris', 'paris/paris', False),
-        knows=lambda image: listed_bits.knows(records, image),
+        referenced_data.listed(records, 'paris', 'paris/paris', False),
+        knows=lambda image: referenced_data.knows(records, image),
     )
     again = ChunkStore(store.path)
     again.collect()
@@ -278,8 +278,8 @@ def test_p8_a_rebuild_gives_up_what_metadata_has_deleted(store, records):
         rebuild.rebuild(
             store.path,
             '',
-            listed_bits.listed(records, 'paris', 'paris/paris', False),
-            knows=lambda image: listed_bits.knows(records, image),
+            referenced_data.listed(records, 'paris', 'paris/paris', False),
+            knows=lambda image: referenced_data.knows(records, image),
         )
         again = ChunkStore(store.path)
         assert again.refs.all() == [], end

@@ -54,9 +54,9 @@ def test_two_stores_on_one_folder_are_refused(tmp_path):
 
 
 def test_a_network_file_system_is_refused(tmp_path, monkeypatch):
-    from glance_geo.store.chunks import folder
+    from glance_geo.store.chunks import directory
 
-    monkeypatch.setattr(folder, 'file_system', lambda path: 'nfs4')
+    monkeypatch.setattr(directory, 'file_system', lambda path: 'nfs4')
     with pytest.raises(errors.StoreUnusable, match='nfs4'):
         ChunkStore(tmp_path)
 

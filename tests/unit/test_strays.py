@@ -4,12 +4,12 @@
 import pytest
 
 from glance_geo.core import decisions
-from glance_geo.core.images.bits import image_bits
-from glance_geo.core.placement import staged
-from glance_geo.core.placement.staged import Request
+from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.placement import prefetch
+from glance_geo.core.placement.prefetch import Request
 from glance_geo.core.records.families import STAGED
-from glance_geo.replication.holding import strays
-from glance_geo.replication.holding.strays import StrayDecisions
+from glance_geo.replication.placement import orphans
+from glance_geo.replication.placement.orphans import StrayDecisions
 from tests.support import deletions
 from tests.support.coordination import coordinator
 from tests.support.markers import ID
@@ -17,7 +17,7 @@ from tests.support.markers import ID
 
 @pytest.fixture
 def sites(monkeypatch):
-    monkeypatch.setattr(strays, '_WAIT_SECONDS', 0)
+    monkeypatch.setattr(orphans, '_WAIT_SECONDS', 0)
     return deletions.Sites()
 
 
@@ -39,7 +39,7 @@ def end(sites):
 
 def ask(log):
     """Ask for it until the end of time."""
-    request = staged.document(Request(1 << 52))
+    request = prefetch.document(Request(1 << 52))
     log.update('placement', ID, lambda _: {STAGED.field('rennes'): request})
 
 

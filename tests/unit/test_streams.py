@@ -10,17 +10,17 @@ import pytest
 
 from glance_geo.core.images.manifest import name_of
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.transfer import parts
+from glance_geo.core.transfer import bitmaps
+from glance_geo.core.transfer.priority import Purpose
 from glance_geo.core.transfer.provider import Standing
-from glance_geo.core.transfer.purpose import Purpose
 from glance_geo.replication.transfer.streams import Streams
 from glance_geo.replication.transfer.transfer import Transfer
-from glance_geo.replication.transfer.waiting import Waiter, Wanted
+from glance_geo.replication.transfer.waiters import Waiter, Wanted
 
 CHUNKS = {
     name_of(data): data for data in map(str.encode, map(str, range(3000)))
 }
-PLACES = {name: parts.place(1, at) for at, name in enumerate(CHUNKS)}
+PLACES = {name: bitmaps.place(1, at) for at, name in enumerate(CHUNKS)}
 NAMES = {place: name for name, place in PLACES.items()}
 
 
@@ -28,7 +28,7 @@ class Tables:
     """Of images that have the same chunks."""
 
     def names(self, places):
-        return [NAMES[place] for place in parts.each(places)]
+        return [NAMES[place] for place in bitmaps.each(places)]
 
 
 class Provider:

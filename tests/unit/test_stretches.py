@@ -9,9 +9,9 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records.record import Unreadable
-from glance_geo.replication.sync import audit
-from glance_geo.replication.sync import upkeep as sync_upkeep
-from glance_geo.replication.sync.upkeep import Upkeep
+from glance_geo.replication.sync import anti_entropy
+from glance_geo.replication.sync import peer_maintenance as sync_upkeep
+from glance_geo.replication.sync.peer_maintenance import Upkeep
 from tests.support import audits, stretches
 from tests.support.stretches import STRETCH, Link, sites, together
 
@@ -58,7 +58,7 @@ def test_p4_an_audit_in_stretches_heals_what_one_in_one_piece_does(
         for _ in made:
             for to, source in itertools.permutations(made, 2):
                 link = Link(source)
-                found = audit.audit(to, link)
+                found = anti_entropy.audit(to, link)
                 most = 4 * STRETCH if each_way == audits.BY_RECORD else 16 * 64
                 assert link.most <= most, 'of one request'
         if not lost:
@@ -74,7 +74,7 @@ def test_p4_an_audit_in_stretches_heals_what_one_in_one_piece_does(
 def test_p4_an_audit_that_is_cut_off_goes_on_where_it_was(rng):
     paris, rennes = sites(rng, 2)
     whole = Link(paris)
-    audit.audit(rennes, whole)
+    anti_entropy.audit(rennes, whole)
     disturb(rng, [rennes], 12)
     link = Link(paris)
     upkeep = Upkeep(rennes, link, 60.0, 3600.0)
@@ -104,7 +104,7 @@ def test_p4_an_audit_lets_pulls_come_between(rng, monkeypatch):
     assert steps > 2 and not upkeep.once() and not upkeep.unfinished
     upkeep._audit_due = 0.0
     with monkeypatch.context() as patch:
-        patch.setattr(audit, 'answer', lambda *_: {'indexes': 7})
+        patch.setattr(anti_entropy, 'answer', lambda *_: {'indexes': 7})
         with pytest.raises(errors.PeerMisbehaved):
             upkeep.once()
     assert not upkeep.unfinished
@@ -114,7 +114,7 @@ def test_p4_an_audit_lets_pulls_come_between(rng, monkeypatch):
 
 def test_p4_what_is_written_between_two_stretches_is_no_difference(rng):
     paris, rennes = sites(rng, 2)
-    running = audit.Audit(rennes, Link(paris))
+    running = anti_entropy.Audit(rennes, Link(paris))
     while running.step():
         for store in (paris, rennes):
             for _ in range(STRETCH + 2):
@@ -154,9 +154,9 @@ def test_p7_a_peer_that_goes_backwards_or_beyond_is_refused(order, rng):
 
     with pytest.raises(errors.PeerMisbehaved):
         if order == 'counts':
-            audit.total(Wrong(paris), ['kind/image'])
+            anti_entropy.total(Wrong(paris), ['kind/image'])
         else:
-            audit.audit(rennes, Wrong(paris))
+            anti_entropy.audit(rennes, Wrong(paris))
     assert rennes.digests() == before
 
 
@@ -184,7 +184,7 @@ def test_p8_what_an_index_lost_is_not_taken_for_absent(rng, each_way):
             hide(rng, store.engine)
         for to, source in itertools.permutations(made, 2):
             link = Link(source)
-            found = audit.audit(to, link)
+            found = anti_entropy.audit(to, link)
             assert (found.merged, found.dropped, link.asked) == (0, 0, 0)
         for store in made:
             assert {one.key for one in store.everything()} == every
@@ -203,5 +203,5 @@ def test_p4_entries_that_both_sites_lost_do_not_end_an_audit(rng, each_way):
             del store.engine._entries[key]
     id = keys[-1].partition('/')[2]
     made[0].update(kind, id, lambda present: {'name': 'newer'})
-    audit.audit(made[1], Link(made[0]))
+    anti_entropy.audit(made[1], Link(made[0]))
     assert made[1].get(kind, id) == made[0].get(kind, id)

@@ -7,9 +7,9 @@ import time
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.replication.holding.swarm import Swarm
 from glance_geo.replication.monitoring.metrics import StatusCollector
-from glance_geo.store.chunks.absent import AbsentChunks
+from glance_geo.replication.replicas.ipfs_backend import Swarm
+from glance_geo.store.chunks.null_store import AbsentChunks
 from glance_geo.store.ipfs import kubo_config
 
 

@@ -9,9 +9,9 @@ from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Creation
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.peers import wire
+from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync.pull import pull
 
 
@@ -32,7 +32,7 @@ class Sender:
         answer = Frames(
             self.extra + [codec.encode(r) for r in self.origin.newer(vector)]
         )
-        answer.last = wire.pack(self.origin.vector())
+        answer.last = framing.pack(self.origin.vector())
         yield answer
 
 
@@ -77,7 +77,7 @@ def test_p4_a_process_that_missed_a_restore_does_not_claim_lost_writes():
 
 def newer_release(record, seen):
     """Return a record as a later release might write it."""
-    return b'\x63' + wire.pack(
+    return b'\x63' + framing.pack(
         {
             'k': record.kind,
             'i': record.id,

@@ -11,10 +11,10 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.transfer.asked import Crowd
-from glance_geo.core.transfer.pace import Pace
+from glance_geo.core.transfer.concurrency import Pace
 from glance_geo.core.transfer.provider import Standing
-from glance_geo.replication.transfer.causes import unavailable
+from glance_geo.core.transfer.requests import Crowd
+from glance_geo.replication.transfer.failure_causes import unavailable
 from glance_geo.replication.transfer.transfer import Transfer, Waiter, Wanted
 from tests.support.crowds import Label, Tables
 

@@ -4,7 +4,7 @@
 import pytest
 from geolab import uploads
 
-from glance_geo.core.images.bits import bits_under_id, with_manifest
+from glance_geo.core.images.image_info import bits_under_id, with_manifest
 from glance_geo.core.records.collisions import MOVED_FROM
 from glance_geo.db import api
 from glance_geo.operations import trash

@@ -9,9 +9,9 @@ import pytest
 from glance_geo.core.records import clock, codec, collisions
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import audit
+from glance_geo.replication.sync import anti_entropy
 from tests.property.sync import Peer, pull
 from tests.support import audits
 from tests.support.deletions import DELETED, SITES, Sites
@@ -88,7 +88,7 @@ def test_p7_a_new_site_takes_no_id(sites, kind, deleted, forgotten):
         assert found is None or shown(found)['owner'] == 'p'
     exchange(stores)
     for to, source in itertools.permutations(stores, 2):
-        audit.audit(to, Peer(source))
+        anti_entropy.audit(to, Peer(source))
     check_equal(stores)
     for store in stores:
         (moved,) = [

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from glance_geo.replication.api.unsent import Unsent
+from glance_geo.replication.rpc.send_buffer import Unsent
 
 STEP = 16 * 1024
 

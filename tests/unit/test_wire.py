@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core import errors
-from glance_geo.replication.peers import wire
-from glance_geo.replication.peers.client import PeerClient
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.peer_client import PeerClient
 
 
 def pieces(data, size):
@@ -23,24 +23,24 @@ def pieces(data, size):
     st.integers(1, 4000),
 )
 def test_round_trip(items, last, size):
-    stream = b''.join(wire.frames(items, last))
-    reader = wire.FrameReader(pieces(stream, size), 5000)
+    stream = b''.join(framing.frames(items, last))
+    reader = framing.FrameReader(pieces(stream, size), 5000)
     assert list(reader) == items and reader.last == last
 
 
 @given(st.integers(0, 400))
 def test_a_stream_cut_anywhere_is_noticed(cut):
-    stream = b''.join(wire.frames([bytes(range(200)), b'x' * 50], b'end'))
-    reader = wire.FrameReader([stream[: min(cut, len(stream) - 5)]], 5000)
+    stream = b''.join(framing.frames([bytes(range(200)), b'x' * 50], b'end'))
+    reader = framing.FrameReader([stream[: min(cut, len(stream) - 5)]], 5000)
     with pytest.raises((errors.Unreachable, errors.PeerMisbehaved)):
         list(reader)
 
 
 def test_a_frame_that_is_too_long_is_refused_before_it_is_taken():
-    stream = b''.join(wire.frames([bytes(10_000_000)], b''))
+    stream = b''.join(framing.frames([bytes(10_000_000)], b''))
     assert len(stream) < 10_000
     with pytest.raises(errors.PeerMisbehaved, match='10000000'):
-        list(wire.FrameReader([stream], 1000))
+        list(framing.FrameReader([stream], 1000))
 
 
 def test_a_window_that_is_too_large_is_refused():
@@ -49,7 +49,7 @@ def test_a_window_that_is_too_large_is_refused():
     stream = made.compressobj()
     data = stream.compress(bytes(1 << 20)) + stream.flush()
     with pytest.raises((errors.PeerMisbehaved, errors.Unreachable)):
-        list(wire.FrameReader([data], 1 << 24))
+        list(framing.FrameReader([data], 1 << 24))
 
 
 @pytest.mark.parametrize(
@@ -57,7 +57,7 @@ def test_a_window_that_is_too_large_is_refused():
 )
 def test_garbage_is_no_message(data):
     with pytest.raises(errors.PeerMisbehaved):
-        wire.unpack(data)
+        framing.unpack(data)
 
 
 @pytest.mark.parametrize('empty', [b'\x90', b'\x80'])
@@ -67,7 +67,7 @@ def test_a_message_does_not_grow_when_it_is_unpacked(empty):
     tracemalloc.start()
     try:
         with pytest.raises(errors.PeerMisbehaved, match='too many'):
-            wire.unpack(data)
+            framing.unpack(data)
         _, most = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -80,14 +80,14 @@ def test_a_burst_does_not_make_a_link_seem_faster_than_it_is():
     client._measure(36_000_000, 3.0, False)
     for is_least in (False, True, True):
         client._measure(400_000, 0.01, is_least)
-    assert 12e6 < client.rate < 13e6 < wire.DIFFERENCES_BELOW
+    assert 12e6 < client.rate < 13e6 < framing.DIFFERENCES_BELOW
     client._measure(3_000_000, 3.0, False)
     assert client.rate < 6e6
 
 
 def test_the_level_of_compression_follows_the_link():
     assert [
-        wire.level_for(rate)
+        framing.level_for(rate)
         for rate in (None, 100e6, 30e6, 20e6, 12e6, 2e6, 100e3)
     ] == [3, 1, 1, 4, 6, 9, 12]
 
@@ -95,6 +95,6 @@ def test_the_level_of_compression_follows_the_link():
 @pytest.mark.parametrize('level', [1, 4, 6, 9, 12])
 def test_frames_of_every_level_read_back(level):
     items = [bytes(range(256)) * n for n in range(60)]
-    stream = b''.join(wire.frames(items, b'end', level))
-    reader = wire.FrameReader(pieces(stream, 1000), 1 << 20)
+    stream = b''.join(framing.frames(items, b'end', level))
+    reader = framing.FrameReader(pieces(stream, 1000), 1 << 20)
     assert list(reader) == items and reader.last == b'end'

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core import errors
-from glance_geo.core.images.unwanted import COPY, unwanted_references
-from glance_geo.replication.work_queue import WorkQueue, pause_after
+from glance_geo.core.images.unreferenced import COPY, unwanted_references
+from glance_geo.replication.runtime.work_queue import WorkQueue, pause_after
 from tests.support.agents import wait
 
 

@@ -6,7 +6,7 @@ import threading
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.replication.worker import Worker
+from glance_geo.replication.runtime.worker import Worker
 from tests.support.agents import wait
 
 

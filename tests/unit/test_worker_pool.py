@@ -6,8 +6,8 @@ import time
 
 import pytest
 
-from glance_geo.replication import worker_pool
-from glance_geo.replication.worker_pool import WorkerPool
+from glance_geo.replication.runtime import worker_pool
+from glance_geo.replication.runtime.worker_pool import WorkerPool
 from tests.support.agents import wait
 
 

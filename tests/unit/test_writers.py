@@ -8,12 +8,12 @@ import threading
 import pytest
 
 from glance_geo.core.records.record import NO_SITE, covers
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.engines import open_engine
-from glance_geo.db.engines.memory import MemoryEngine
 from glance_geo.db.records import sibling_writer
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.db.records.sibling_writer import SiblingWriter
-from glance_geo.replication.sync import tombstones
+from glance_geo.replication.sync import tombstone_gc
 from tests.support import engines
 
 DELETED = {'status': 'deleted', 'deleted': True, 'deleted_at': 1}
@@ -62,8 +62,8 @@ def test_p4_a_write_built_before_a_renewal_is_in_the_vector(
         )
         assert not list(store.newer(vector))
         store.meet(None, begin=True)
-        found = tombstones.Tombstones()
-        tombstones.collect(store, ['paris'], 0, found)
+        found = tombstone_gc.Tombstones()
+        tombstone_gc.collect(store, ['paris'], 0, found)
         assert (found.waiting, found.collected) == (0, 1)
     finally:
         store.engine.close()

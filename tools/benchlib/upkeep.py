@@ -23,19 +23,19 @@ import webob
 from geolab import madeup, uploads
 
 from glance_geo.core import errors
-from glance_geo.core.images.bits import holding_id
+from glance_geo.core.images.image_info import holding_id
 from glance_geo.core.images.manifest import Extent, ManifestBuilder
 from glance_geo.core.topology import node_name
-from glance_geo.db.engines.sqlite.engine import SQLiteEngine
+from glance_geo.db.backends.sqlite.backend import SQLiteEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
-from glance_geo.replication.api.peers import PEER_ENVIRON, PeerServer
-from glance_geo.replication.holding.chunks import HoldingRules
-from glance_geo.replication.peers import wire
-from glance_geo.replication.peers.client import PeerClient
-from glance_geo.replication.sync import audit, bootstrap
-from glance_geo.replication.sync.admission import Admission
-from glance_geo.replication.sync.peers import Intervals
+from glance_geo.replication.cluster.admission import Admission
+from glance_geo.replication.replicas.chunk_backend import HoldingRules
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.peer_server import PEER_ENVIRON, PeerServer
+from glance_geo.replication.sync import anti_entropy, bootstrap
+from glance_geo.replication.sync.gossip import Intervals
 from glance_geo.store.chunks.chunkstore import ChunkStore
 
 
@@ -135,7 +135,7 @@ class _Peer(PeerClient):
     @contextlib.contextmanager
     def _request(self, path, document):
         request = webob.Request.blank(
-            path, method='POST', body=wire.pack(document)
+            path, method='POST', body=framing.pack(document)
         )
         request.environ[PEER_ENVIRON] = {
             'subjectAltName': (
@@ -252,12 +252,14 @@ def _peers(node, folder, found):
     other = Node(folder, 'lyon')
     peer = _Peer('lyon', node)
     total = sum(1 for _ in node.records.all_states())
-    peer.cut = max(total // 2, wire.PAGE + 1)  # some of it has come by then
+    peer.cut = max(total // 2, framing.PAGE + 1)  # some of it has come by then
     found['bootstrap'], _ = _timed(lambda: bootstrap.run(other.records, peer))
     found['bootstrap_request'] = peer.longest
     found['sent_again'] = peer.frames - total
     peer = _Peer('lyon', node)
-    found['audit'], done = _timed(lambda: audit.audit(other.records, peer))
+    found['audit'], done = _timed(
+        lambda: anti_entropy.audit(other.records, peer)
+    )
     found['audit_request'], found['audit_requests'] = (
         peer.longest,
         peer.requests,

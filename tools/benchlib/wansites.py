@@ -21,8 +21,8 @@ from benchlib.wanimages import Disguised, Noise
 from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.db import api
-from glance_geo.replication.peers.local import LocalAgent
-from glance_geo.replication.transfer.tables import TableCache, Tables
+from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.transfer.manifest_index import TableCache, Tables
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader
 from glance_geo.store.upload import upload

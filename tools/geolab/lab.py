@@ -26,7 +26,7 @@ from geolab.links_relay import RelayLinks
 from geolab.links_wan import WanLinks
 from geolab.processes import LabError, program
 from geolab.shaping import Shape
-from glance_geo.replication.keys import identity
+from glance_geo.replication.pki import identity
 
 _LINKS = {'relay': RelayLinks, 'wan': WanLinks, 'hosts': HostLinks}
 _PATIENCE = 300.0

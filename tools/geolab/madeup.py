@@ -13,16 +13,16 @@ from typing import Any
 from geolab import uploads
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, name_of
-from glance_geo.core.images.unwanted import COPY
-from glance_geo.core.interfaces.engine import Stored, Term
-from glance_geo.core.records import gathering, holding_pages
-from glance_geo.core.records.holding_pages import Whole
+from glance_geo.core.images.unreferenced import COPY
+from glance_geo.core.interfaces.backend import Stored, Term
+from glance_geo.core.records import replica_index, report_compaction
+from glance_geo.core.records.replica_index import Whole
 from glance_geo.core.topology import node_name
-from glance_geo.db.engines.sqlite import puts
-from glance_geo.db.engines.sqlite.engine import SQLiteEngine
+from glance_geo.db.backends.sqlite import puts
+from glance_geo.db.backends.sqlite.backend import SQLiteEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.disk.sqlite import Connections
-from glance_geo.replication.sync.standing import Standing
+from glance_geo.replication.cluster.site_status import Standing
 from glance_geo.store.chunks import compression, packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 
@@ -215,25 +215,29 @@ def tell(records: RecordStore, site: str, images: Mapping[str, bytes]) -> None:
     """
     owner = node_name(site)
     digits = 0
-    while digits < holding_pages.DEPTH and (
-        len(images) >> (4 * digits) > gathering.SPLIT // 2
+    while digits < replica_index.DEPTH and (
+        len(images) >> (4 * digits) > report_compaction.SPLIT // 2
     ):
         digits += 1
     parts: dict[str, dict[str, bytes]] = {'': {}}
     for id, manifest in images.items():
-        part = holding_pages.part_of(id)[:digits]
+        part = replica_index.part_of(id)[:digits]
         for place in range(digits):  # those that were split
             parts.setdefault(part[:place], {})
         parts.setdefault(part, {})[id] = manifest
     now = int(time.time())
     for part, its in sorted(parts.items()):
-        page = holding_pages.page_id(owner, part)
+        page = replica_index.page_id(owner, part)
         wholes = {
-            holding_pages.mark(id, manifest.hex()): Whole(now, SIZE)
+            replica_index.mark(id, manifest.hex()): Whole(now, SIZE)
             for id, manifest in its.items()
         }
-        value = gathering.value_of(wholes, {}) if its or not digits else None
-        write(records, page, {holding_pages.FIELD: value})
+        value = (
+            report_compaction.value_of(wholes, {})
+            if its or not digits
+            else None
+        )
+        write(records, page, {replica_index.FIELD: value})
         if site == records.site:
             records.note_page(page, its)
 

@@ -16,9 +16,9 @@ from geolab.processes import program
 
 from glance_geo.core.topology import node_name
 from glance_geo.db.site_records import open_records
-from glance_geo.replication.keys import identity
-from glance_geo.replication.peers.local import LocalAgent
-from glance_geo.replication.sync.peers import Intervals
+from glance_geo.replication.pki import identity
+from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.sync.gossip import Intervals
 from studylib.cloud import creation
 from studylib.network import Traffic
 from studylib.relay import Address, Relay
@@ -28,7 +28,7 @@ _CONF = """\
 enabled_backends = geo:geo
 log_file = {folder}/agent.log
 # Only this logger, which has a line for each exchange.
-default_log_levels = glance_geo.replication.peers.exchanges=DEBUG
+default_log_levels = glance_geo.replication.rpc.http_client=DEBUG
 logging_debug_format_suffix =
 
 [glance_geo]

@@ -20,10 +20,10 @@ from unittest import mock
 
 import greenlet
 
-from glance_geo.core.records import codec, rounds
-from glance_geo.db.records import notes
-from glance_geo.replication.keys import certificates
-from glance_geo.replication.worker_pool import PooledWorker, WorkerPool
+from glance_geo.core.records import codec, stability_rounds
+from glance_geo.db.records import local_state
+from glance_geo.replication.pki import certificates
+from glance_geo.replication.runtime.worker_pool import PooledWorker, WorkerPool
 
 DRAWN_SECONDS = 24.0
 """When sites draw new random partners, for the first time."""
@@ -157,10 +157,10 @@ class Clock:
             mock.patch.object(uuid, 'uuid4', self._uuid),
             # Pure functions, of which hundreds of sites ask the same.
             _remembered(codec, 'decode', 8192),
-            _remembered(notes, 'unpack', 1024),
+            _remembered(local_state, 'unpack', 1024),
             _remembered(certificates, '_time', 16),
             _remembered(certificates, 'named', 2048),
-            mock.patch.object(rounds, 'of_document', _Rounds()),
+            mock.patch.object(stability_rounds, 'of_document', _Rounds()),
         ):
             yield
 
@@ -191,10 +191,12 @@ class _Rounds:
     are remembered, too."""
 
     def __init__(self) -> None:
-        self._made: dict[int, tuple[object, rounds.Round]] = {}
-        self._of_document = rounds.of_document
+        self._made: dict[int, tuple[object, stability_rounds.Round]] = {}
+        self._of_document = stability_rounds.of_document
 
-    def __call__(self, found: object, base: Mapping[str, int]) -> rounds.Round:
+    def __call__(
+        self, found: object, base: Mapping[str, int]
+    ) -> stability_rounds.Round:
         if base:
             return self._of_document(found, base)
         before, made = self._made.get(id(found), (None, None))

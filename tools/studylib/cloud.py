@@ -8,15 +8,15 @@ from collections.abc import Callable
 from typing import Any
 
 from glance_geo.core.interfaces.nodes import Node
-from glance_geo.core.records import rounds, vectors
+from glance_geo.core.records import stability_rounds, vectors
 from glance_geo.core.records.record import Context, Record
-from glance_geo.core.records.rounds import Entry, Kept
-from glance_geo.db.engines.memory import MemoryEngine
-from glance_geo.db.records import rounds as round_notes
+from glance_geo.core.records.stability_rounds import Entry, Kept
+from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.records import stability_rounds as round_notes
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.db.records.vectors import ROUND
-from glance_geo.replication.sync.peers import Intervals
-from glance_geo.replication.sync.standing import Standing
+from glance_geo.replication.cluster.site_status import Standing
+from glance_geo.replication.sync.gossip import Intervals
 from studylib.clock import Clock
 from studylib.layers import Ground, LayeredEngine, SharedEngine
 from studylib.network import Network, nodes_of
@@ -166,7 +166,7 @@ class Cloud:
         """Let all know that all have everything, as after a quiet hour."""
         kept = Kept()
         for name in self.names:
-            kept = rounds.advanced(
+            kept = stability_rounds.advanced(
                 Kept(kept.going),
                 None,
                 Entry(name, vector, {}),

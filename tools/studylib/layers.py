@@ -9,14 +9,14 @@ from collections.abc import Iterator, Sequence, Set
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.engine import (
+from glance_geo.core.interfaces.backend import (
     Entry,
     Position,
     Range,
     Repair,
     Trait,
 )
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from studylib.clock import Clock
 
 

@@ -8,15 +8,15 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from glance_geo.db.engines.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.api.listeners import serve_peers
-from glance_geo.replication.api.peers import PeerServer
-from glance_geo.replication.keys import identity
-from glance_geo.replication.keys.credentials import Credentials
-from glance_geo.replication.peers.client import PeerClient
-from glance_geo.replication.sync.admission import Admission
-from glance_geo.store.chunks.absent import AbsentChunks
+from glance_geo.replication.cluster.admission import Admission
+from glance_geo.replication.pki import identity
+from glance_geo.replication.pki.credentials import Credentials
+from glance_geo.replication.rpc.listeners import serve_peers
+from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.peer_server import PeerServer
+from glance_geo.store.chunks.null_store import AbsentChunks
 from studylib.relay import Crossed, Relay
 
 _ROUNDS = 20

@@ -22,12 +22,12 @@ from geolab import madeup, planning, processes
 from glance_geo.core import errors
 from glance_geo.core.records.digest_tree import DIGITS, SUM_BYTES
 from glance_geo.core.records.record import Context
-from glance_geo.db.engines.sqlite.engine import SQLiteEngine
+from glance_geo.db.backends.sqlite.backend import SQLiteEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.keys import identity
-from glance_geo.replication.keys.credentials import Credentials
-from glance_geo.replication.peers.client import PeerClient
-from glance_geo.replication.peers.local import LocalAgent
+from glance_geo.replication.pki import identity
+from glance_geo.replication.pki.credentials import Credentials
+from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync import bootstrap
 from studylib.cloud import Progress
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from glance_geo.core import overlay
-from glance_geo.replication.sync.peers import Intervals
+from glance_geo.replication.sync.gossip import Intervals
 from studylib import scale
 from studylib.agents import Agents, Exchange
 from studylib.clock import DRAWN_SECONDS

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
 from glance_geo.core.records.record import Context, Record
-from glance_geo.core.records.rounds import Round
+from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.records.vectors import Vector
 from glance_geo.db.records.record_store import RecordStore
 from studylib.layers import LayeredEngine

@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 from glance_geo.core import errors
 from glance_geo.core.records import digests
 from glance_geo.core.records.resolution import shown
-from glance_geo.replication.sync import retirement
-from glance_geo.replication.sync.peers import Intervals
+from glance_geo.replication.cluster import retirement
+from glance_geo.replication.sync.gossip import Intervals
 from studylib.cloud import Cloud, Progress, image
 from studylib.sites import Node, Site
 

@@ -8,29 +8,28 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any
 
 from glance_geo.core.records.record import Context, Record, Unreadable
-from glance_geo.core.records.rounds import Round
+from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.topology import Address, NodeName
-from glance_geo.db.records.roster import Roster
-from glance_geo.replication import site_work
-from glance_geo.replication.api.peers import PeerServer
-from glance_geo.replication.keys.certificates import Certificate
-from glance_geo.replication.keys.signing import Signed, Signer
-from glance_geo.replication.nodes import (
+from glance_geo.db.records.node_registry import Roster
+from glance_geo.replication.cluster import admission, leader_tasks, site_keys
+from glance_geo.replication.cluster.admission import Admission
+from glance_geo.replication.cluster.leader import (
     Alone,
     Presence,
     own_nodes,
     reaching_all,
 )
-from glance_geo.replication.peers.client import PeerClient
-from glance_geo.replication.peers.nodes import NodeClients
-from glance_geo.replication.sync import admission, site_keys
-from glance_geo.replication.sync.admission import Admission
+from glance_geo.replication.cluster.site_status import Standing
+from glance_geo.replication.pki.certificates import Certificate
+from glance_geo.replication.pki.signing import Signed, Signer
+from glance_geo.replication.rpc.node_clients import NodeClients
+from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.peer_server import PeerServer
 from glance_geo.replication.sync.attestations import Attestations
-from glance_geo.replication.sync.own_digests import OwnDigests
-from glance_geo.replication.sync.peers import Intervals, PeerSyncs
-from glance_geo.replication.sync.standing import Standing
-from glance_geo.replication.sync.tombstones import Tombstones
-from glance_geo.store.chunks.absent import AbsentChunks
+from glance_geo.replication.sync.digest_cache import OwnDigests
+from glance_geo.replication.sync.gossip import Intervals, PeerSyncs
+from glance_geo.replication.sync.tombstone_gc import Tombstones
+from glance_geo.store.chunks.null_store import AbsentChunks
 from studylib.clock import Clock, Process, SimulatedPool
 from studylib.layers import LayeredEngine
 from studylib.network import Network, SimulatedClient, nodes_of
@@ -139,8 +138,8 @@ class Node:
             leads=self.presence.leads,
             attested=attested,
         )
-        led = site_work.led(self.records, self._look)
-        self._work = site_work.SiteWork(
+        led = leader_tasks.led(self.records, self._look)
+        self._work = leader_tasks.SiteWork(
             site,
             led,
             self.syncs,

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Sequence
 
 from glance_geo_client import api, cells, errors, terminal
-from glance_geo_client.scope import joining
+from glance_geo_client.scope import merge
 from glance_geo_client.scope.sites import Sites, each
 
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.1, 1.0
@@ -143,7 +143,7 @@ class Barrier:
             # that a later write does not keep the two apart for ever.
             path = f'/metadefs/namespaces/{api.quoted(namespace)}'
             ours, its = self._origin.find(path), there.find(path)
-            if joining.mark(ours) != joining.mark(its):
+            if merge.mark(ours) != merge.mark(its):
                 return f'the change of namespace {namespace} has not arrived'
         return None
 

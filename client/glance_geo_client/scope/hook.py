@@ -17,7 +17,13 @@ from cliff import display
 from osc_lib import shell
 
 from glance_geo_client import errors, terminal
-from glance_geo_client.scope import grammar, reading, saving, sites, writing
+from glance_geo_client.scope import (
+    download,
+    grammar,
+    read_commands,
+    sites,
+    write_commands,
+)
 
 _OURS = ('image ', 'cached image ')
 _READS = (' list', ' show', ' get', ' info', ' explain')
@@ -59,10 +65,10 @@ def runner(name: str) -> Any:
     An unknown command counts as a write, which is never run twice.
     """
     if name == 'image save':
-        return saving.run
+        return download.run
     if name.endswith(_READS) or name.startswith(_OF_ONE_SITE):
-        return reading.run
-    return writing.run
+        return read_commands.run
+    return write_commands.run
 
 
 def add_wait_options(parser: argparse.ArgumentParser) -> Any:
@@ -121,7 +127,7 @@ def _take_over(command: Any) -> None:
     name = _full_name(command)
     if name is None and (not option or command.app.interactive_mode):
         return  # a scope of a whole session is for its image commands
-    if name and runner(name) is writing.run:
+    if name and runner(name) is write_commands.run:
         stock = command.get_parser
         command.get_parser = lambda program: add_wait_options(stock(program))
     command.run = lambda parsed_args: terminal.exit_code(

@@ -18,7 +18,7 @@ from tqdm.utils import CallbackIOWrapper
 
 from glance_geo_client import errors, terminal
 from glance_geo_client.api import Api, Document, error_of
-from glance_geo_client.scope import choice
+from glance_geo_client.scope import selection
 from glance_geo_client.scope.changes import Changes
 from glance_geo_client.scope.grammar import Around, Scope
 
@@ -192,7 +192,7 @@ class Sites:
         self._lists: dict[str | None, list[Document]] = {}
         self._unmeasured: dict[str, str] = {}
         self.failed: dict[str, Exception] = {}
-        self.scope = choice.resolve(scope, self._endpoints, self._expand)
+        self.scope = selection.resolve(scope, self._endpoints, self._expand)
 
     def __getitem__(self, name: str) -> Site:
         if name not in self._endpoints:
@@ -270,7 +270,7 @@ class Sites:
     @property
     def chosen(self) -> list[str]:
         """The sites that the scope means now, failed ones too."""
-        return choice.chosen(self.scope, self.failed)
+        return selection.chosen(self.scope, self.failed)
 
     def ask(self, work: Callable[[Site], Any]) -> dict[str, Any]:
         """Do something at the chosen sites, and at others in place of those
@@ -308,7 +308,7 @@ class Sites:
             reasons.setdefault(text, []).append(name)
         for text, names in reasons.items():
             terminal.say(f'{", ".join(names)}: {text}')
-        return choice.is_met(self.scope, self.failed) and not left_out
+        return selection.is_met(self.scope, self.failed) and not left_out
 
     def give_up(self) -> errors.Exit:
         """Say why no site did what was asked."""

@@ -11,10 +11,10 @@ from enum import StrEnum
 from typing import Any
 
 from glance_geo.core import units
-from glance_geo.core.images import holdings
-from glance_geo.core.images.holdings import Holding
+from glance_geo.core.images import replica_reports
+from glance_geo.core.images.replica_reports import Holding
 from glance_geo.core.placement.policy import Decision
-from glance_geo.core.transfer.movement import Movement
+from glance_geo.core.transfer.stats import Movement
 
 
 class State(StrEnum):
@@ -143,7 +143,7 @@ def of(
     if holding is None:
         return Progress(State.WAITING if wanted else State.NONE, 0, size)
     movement = Movement.told(holding.get('movement'))
-    if holdings.is_whole(holding):
+    if replica_reports.is_whole(holding):
         return Progress(
             State.COMPLETE,
             size or 0,
@@ -164,7 +164,7 @@ def of(
             movement=movement,
         )
     pull: Mapping[str, Any] = holding.get('pull') or {}
-    if not wanted and not (ready and holdings.fill(holding)):
+    if not wanted and not (ready and replica_reports.fill(holding)):
         return Progress(
             State.PARTIAL if held or holding['here'] else State.NONE,
             held,

@@ -26,7 +26,7 @@ from glance_geo.core.images.manifest import (
     Manifest,
     SegmentRef,
 )
-from glance_geo.core.placement.room import Room
+from glance_geo.core.placement.capacity import Room
 
 
 class ChunkSession(Protocol):

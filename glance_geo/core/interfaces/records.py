@@ -11,18 +11,18 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
-from glance_geo.core.interfaces.engine import IndexChecked
-from glance_geo.core.records import holding_pages
-from glance_geo.core.records.aside import Aside
+from glance_geo.core.interfaces.backend import IndexChecked
+from glance_geo.core.records import replica_index
 from glance_geo.core.records.digests import Digested
 from glance_geo.core.records.pages import Page
+from glance_geo.core.records.quarantine import Aside
 from glance_geo.core.records.record import (
     Context,
     Creation,
     Record,
     Unreadable,
 )
-from glance_geo.core.records.rounds import Round
+from glance_geo.core.records.stability_rounds import Round
 
 
 class RecordReader(Protocol):
@@ -138,7 +138,7 @@ class RecordExchange(Protocol):
         self, theirs: Round | None, teller: str = ..., begin: bool = ...
     ) -> Round | None:
         """Unite what is known here of the present round with what another
-        site knows, and enter it; see ``core.records.rounds``.
+        site knows, and enter it; see ``core.records.stability_rounds``.
 
         :param theirs: None: the other site knows of none
         :param begin: begin one if there is none, and something was written
@@ -274,7 +274,7 @@ class RecordUpkeep(Protocol):
         marker, or that of the image of which it is a holding, or the page that
         has taken it in."""
 
-    def drop_taken(self, page: holding_pages.Page) -> set[str]:
+    def drop_taken(self, page: replica_index.Page) -> set[str]:
         """Remove the single holdings that a page took in last.
 
         :returns: the images that have one still: it was written since

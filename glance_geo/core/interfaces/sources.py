@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 
+from glance_geo.core.transfer.priority import Purpose
 from glance_geo.core.transfer.provider import Standing
-from glance_geo.core.transfer.purpose import Purpose
 
 
 class ChunkProvider(Protocol):

@@ -13,10 +13,10 @@ import dataclasses
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 from glance_geo.core import units
-from glance_geo.core.placement import bitsets, spread
+from glance_geo.core.placement import bitsets, shards
 from glance_geo.core.placement.centres import Region, Sites, seconds
-from glance_geo.core.placement.choice import Choice
 from glance_geo.core.placement.rules import Rule
+from glance_geo.core.placement.site_selection import Choice
 
 # Lists of zones for which regions are kept, and sites that a sentence names.
 _REGIONS = 32
@@ -244,8 +244,8 @@ class Planner:
         as many as there are copies of a chunk."""
         rule = image.rule
         count = len(rule.sites) or min(2 * rule.copies, len(region.names))
-        copies = spread.copies_of_each(rule.copies, count)
-        size = spread.share(image.size, copies, count)
+        copies = shards.copies_of_each(rule.copies, count)
+        size = shards.share(image.size, copies, count)
         why = 'geo_policy=spread'
         if rule.sites:
             why += f' geo_sites={",".join(rule.sites)}'

@@ -10,8 +10,8 @@ import dataclasses
 import fnmatch
 from collections.abc import Iterable, Mapping
 
-from glance_geo.core.placement.chosen import Chosen
-from glance_geo.core.placement.spread import Share
+from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.core.placement.shards import Share
 
 PREFIX = 'geo_'
 """Properties that begin so are ours: users set those of placement alone."""

@@ -13,8 +13,8 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from glance_geo.core.placement import allowance, chosen, defaults
-from glance_geo.core.records import holding_pages
+from glance_geo.core.placement import defaults, quota, replica_set
+from glance_geo.core.records import replica_index
 from glance_geo.core.records.families import (
     ANSWERS,
     LOCATIONS,
@@ -242,7 +242,7 @@ _FIELDS: dict[str, dict[str, Check]] = {
         defaults.FIELD: _optional(
             _map({'sets': _texts}, site=is_name, asks=is_name)
         ),
-        allowance.FIELD: _optional(is_name),
+        quota.FIELD: _optional(is_name),
     },
     'namespace': {
         'id': _integer,
@@ -318,12 +318,12 @@ _FIELDS: dict[str, dict[str, Check]] = {
                 ),
             )
         ),
-        holding_pages.FIELD: _optional(
-            lambda value: _PAGE(value) and holding_pages.is_sound(value)
+        replica_index.FIELD: _optional(
+            lambda value: _PAGE(value) and replica_index.is_sound(value)
         ),
     },
     'placement': {
-        chosen.FIELD: _optional(
+        replica_set.FIELD: _optional(
             _map(
                 {'sites': _names, 'why': is_name},
                 copies=is_count,
@@ -432,8 +432,8 @@ def writer(found: Record, name: str, value: Any) -> str | None:
     if found.kind == 'holding' and name == 'holding' and value:
         own: str | None = value['site']
         return own if value['total'] or value['here'] else None
-    if found.kind == 'holding' and name == holding_pages.FIELD and value:
-        return holding_pages.site_of(holding_pages.owner_of(found.id))
+    if found.kind == 'holding' and name == replica_index.FIELD and value:
+        return replica_index.site_of(replica_index.owner_of(found.id))
     if found.kind == 'image' and LOCATIONS.has(name):
         named: str | None = value['site']
         return named

@@ -11,9 +11,9 @@ Times are in seconds, and told.
 
 from collections.abc import Callable, Collection, Iterable
 
-from glance_geo.core.transfer.asked import Request
-from glance_geo.core.transfer.parts import Parts, add, count, last_of
+from glance_geo.core.transfer.bitmaps import Parts, add, count, last_of
 from glance_geo.core.transfer.provider import Providers
+from glance_geo.core.transfer.requests import Request
 from glance_geo.core.transfer.stragglers import is_overdue
 
 # So many chunks may be asked for twice, and this share of those that came.

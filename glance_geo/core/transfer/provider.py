@@ -6,7 +6,7 @@ import heapq
 import math
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
-from glance_geo.core.transfer.parts import (
+from glance_geo.core.transfer.bitmaps import (
     ALL,
     Parts,
     add,

@@ -17,9 +17,7 @@ import operator
 import random
 from collections.abc import Callable, Collection, Iterable
 
-from glance_geo.core.transfer.asked import MOST, Request
-from glance_geo.core.transfer.hedges import Hedges
-from glance_geo.core.transfer.parts import (
+from glance_geo.core.transfer.bitmaps import (
     PART,
     Parts,
     add,
@@ -27,14 +25,16 @@ from glance_geo.core.transfer.parts import (
     first_of,
     remove,
 )
+from glance_geo.core.transfer.demand import Wants
+from glance_geo.core.transfer.hedges import Hedges
 from glance_geo.core.transfer.provider import (
     Provider,
     Providers,
     Standing,
     overdue,
 )
+from glance_geo.core.transfer.requests import MOST, Request
 from glance_geo.core.transfer.stragglers import Stragglers, is_overdue
-from glance_geo.core.transfer.wants import Wants
 
 # What would come later than the rest by so much is asked of another one too.
 _LATE_SECONDS = 5.0

@@ -19,8 +19,8 @@ import math
 from collections import Counter
 from collections.abc import Collection
 
-from glance_geo.core.transfer.asked import Request
 from glance_geo.core.transfer.provider import Provider, Providers, Standing
+from glance_geo.core.transfer.requests import Request
 from glance_geo.core.transfer.throughput import WINDOW_SECONDS
 
 # Who brings this share of what another one would, for a whole window, is slow.

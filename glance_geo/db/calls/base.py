@@ -8,10 +8,10 @@ from glance.common import exception, utils
 from oslo_utils import timeutils
 
 from glance_geo.core.interfaces.agent import NodeAgent
-from glance_geo.core.interfaces.engine import Entry
+from glance_geo.core.interfaces.backend import Entry
 from glance_geo.core.records import image_fields, resolution
 from glance_geo.db.calls.new_locations import Verify, trusting
-from glance_geo.db.calls.placing import ANYWHERE, ImagePlacement
+from glance_geo.db.calls.placement import ANYWHERE, ImagePlacement
 from glance_geo.db.records.record_store import Change, RecordStore
 
 # MySQL's utf8 can't hold 4-byte characters, so Glance's API refuses them; the

@@ -13,7 +13,7 @@ from glance.common import exception
 from oslo_utils import timeutils
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.engine import Term
+from glance_geo.core.interfaces.backend import Term
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record

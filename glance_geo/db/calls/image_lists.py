@@ -13,7 +13,7 @@ from glance_geo.core.records.families import TAGS
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.calls import readings
+from glance_geo.db.calls import read_snapshots
 from glance_geo.db.calls.base import Calls, check_4byte, not_found
 from glance_geo.db.calls.image_access import ImageAccess
 from glance_geo.db.lists import planner
@@ -169,11 +169,11 @@ class TagCalls(Calls):
 
     def image_tag_get_all(self, context, image_id):
         tags = self._tags(image_id)
-        readings.of_tags_read(image_id).tags = set(tags)
+        read_snapshots.of_tags_read(image_id).tags = set(tags)
         return tags
 
     def image_tag_set_all(self, context, image_id, tags):
-        reading, tags = readings.of_tags_saved(image_id), list(tags)
+        reading, tags = read_snapshots.of_tags_saved(image_id), list(tags)
 
         def change(present: Any) -> dict[str, Any] | None:
             if present is None:
@@ -188,7 +188,7 @@ class TagCalls(Calls):
 
     def image_tag_create(self, context, image_id, value):
         check_4byte(value)
-        readings.saved(None)
+        read_snapshots.saved(None)
 
         def change(present: Any) -> dict[str, Any] | None:
             if present is None:

@@ -5,7 +5,7 @@ from typing import Any
 
 from glance.common import exception
 
-from glance_geo.db.calls import reach
+from glance_geo.db.calls import location_scope
 from glance_geo.db.calls.base import Calls, check_4byte, not_found
 from glance_geo.db.calls.location_changes import LocationChanges
 
@@ -71,7 +71,9 @@ class LocationCalls(Calls):
             ((_, gone),) = changes.items()
             if gone['site'] not in (None, self._records.site):
                 return None  # that site frees it
-            if reach.removes_last(present, changes, self._records.site):
+            if location_scope.removes_last(
+                present, changes, self._records.site
+            ):
                 # If Glance dies before it deletes the image, the image must
                 # still have its data.
                 return None

@@ -11,7 +11,7 @@ from typing import Any
 
 from glance.common import exception
 
-from glance_geo.core.interfaces.engine import Entry
+from glance_geo.core.interfaces.backend import Entry
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import ANSWERS, MEMBERS
 from glance_geo.core.records.image_fields import Row

@@ -16,7 +16,7 @@ from glance_geo.core.records import image_fields, validation
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.records.site_properties import property_fields
-from glance_geo.db.calls import readings, rows
+from glance_geo.db.calls import read_snapshots, rows
 from glance_geo.db.calls.base import Calls, check_4byte, now_us
 from glance_geo.db.calls.image_access import (
     ImageAccess,
@@ -54,7 +54,7 @@ class ImageCalls(Calls):
         image = self._access.row(
             context, record, show_deleted=force_show_deleted
         )
-        readings.attach(image)
+        read_snapshots.attach(image)
         return db_utils.mutate_image_dict_to_v1(image) if v1_mode else image
 
     def is_image_mutable(self, context, image):
@@ -120,9 +120,9 @@ class ImageCalls(Calls):
                 f'Image ID {values["id"]} already exists!'
             ) from error
         image = self._access.row(context, record)
-        reading = readings.Reading(record.id)
+        reading = read_snapshots.Reading(record.id)
         reading.tags = set()
-        readings.saved(reading)
+        read_snapshots.saved(reading)
         return db_utils.mutate_image_dict_to_v1(image) if v1_mode else image
 
     def image_update(
@@ -141,7 +141,7 @@ class ImageCalls(Calls):
         values = db_utils.ensure_image_dict_v2_compliant(dict(values))
         properties = stored_properties(values.pop('properties', {}))
         locations = stored_locations(values.pop('locations', None))
-        reading = readings.behind(image_id, values)
+        reading = read_snapshots.behind(image_id, values)
         if 'owner' in values and not values['owner']:
             values['owner'] = None
         for name in ('created_at', 'updated_at', 'deleted_at', 'deleted'):
@@ -208,7 +208,7 @@ class ImageCalls(Calls):
             raise
         reading.knows(wanted, properties, locations)
         reading.is_destroyed = destroys
-        readings.saved(reading)
+        read_snapshots.saved(reading)
         image = self._access.row(context, record)
         return db_utils.mutate_image_dict_to_v1(image) if v1_mode else image
 
@@ -234,7 +234,7 @@ class ImageCalls(Calls):
         self._update_image(image_id, change)
 
     def image_destroy(self, context, image_id):
-        if readings.just_destroyed(image_id):
+        if read_snapshots.just_destroyed(image_id):
             return self._access.row(context, self._access.find(image_id))
 
         def change(present: Any) -> dict[str, Any]:

@@ -11,12 +11,12 @@ from typing import Any
 import webob.exc
 from glance.common import exception
 
-from glance_geo.core.images.own_stores import is_superseded
+from glance_geo.core.images.site_local_stores import is_superseded
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.calls import new_locations, reach, rows
+from glance_geo.db.calls import location_scope, new_locations, rows
 from glance_geo.db.calls.base import now_us
 from glance_geo.db.calls.new_locations import Verify
 from glance_geo.db.records.record_store import RecordStore
@@ -148,7 +148,7 @@ class LocationChanges:
 
     def needed(self, record: Record, changes: Mapping[str, Any]) -> str | None:
         """Say why other sites need a location that changes take away."""
-        return reach.needed(
+        return location_scope.needed(
             record,
             changes,
             self._records.site,

@@ -6,7 +6,7 @@ from typing import Any
 
 from glance.common import exception
 
-from glance_geo.core.interfaces.engine import Entry
+from glance_geo.core.interfaces.backend import Entry
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.db.calls.namespace_rows import namespace_row

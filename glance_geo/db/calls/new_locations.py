@@ -15,7 +15,7 @@ from typing import Any
 from glance.common import exception
 from glance.context import get_admin_context
 
-from glance_geo.core import errors, telling
+from glance_geo.core import errors, user_messages
 from glance_geo.core.images import location
 
 LOG = logging.getLogger(__name__)
@@ -60,7 +60,7 @@ def check(
         if url not in listed():
             LOG.warning('Image %s: a location is refused: %s', image_id, error)
             raise exception.BadStoreUri(
-                message=telling.told(error, image=image_id)
+                message=user_messages.told(error, image=image_id)
             ) from error
 
 

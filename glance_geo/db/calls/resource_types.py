@@ -5,7 +5,7 @@ from typing import Any
 
 from glance.common import exception
 
-from glance_geo.core.interfaces.engine import Entry
+from glance_geo.core.interfaces.backend import Entry
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import REMOVED, Record

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from glance_geo.core.images.location import Elsewhere
-from glance_geo.core.images.own_stores import own_locations
+from glance_geo.core.images.site_local_stores import own_locations
 from glance_geo.core.records.families import LOCATIONS, PROPERTIES
 from glance_geo.core.records.image_fields import (
     TIMES,

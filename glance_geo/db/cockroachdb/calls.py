@@ -23,7 +23,7 @@ from oslo_db import exception
 
 from glance_geo.core import errors
 from glance_geo.core.sql_events import SQLEvent
-from glance_geo.db.calls import answers
+from glance_geo.db.calls import error_mapping
 from glance_geo.db.cockroachdb import (
     call_context,
     database_errors,
@@ -135,7 +135,9 @@ def unavailable(error: Exception) -> webob.exc.HTTPException:
     if isinstance(error, database_errors.AmbiguousCommit):
         plain = 'it is unknown whether the change was stored'
         line = f'{plain} ({line})'
-    return answers.refusal('database', errors.EngineUnavailable(line, plain))
+    return error_mapping.refusal(
+        'database', errors.EngineUnavailable(line, plain)
+    )
 
 
 class _Call:
@@ -172,7 +174,7 @@ class _Call:
             )
             try:
                 answer = self._attempt(allowed, arguments, options)
-                answers.worked()
+                error_mapping.worked()
                 if allowed.single:
                     self._singles = min(self._singles + 1, _TRIES)
                 return answer

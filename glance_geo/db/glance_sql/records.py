@@ -15,14 +15,14 @@ import sqlalchemy as sa
 from glance.db.sqlalchemy import models
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.engine import MetadataEngine
+from glance_geo.core.interfaces.backend import MetadataEngine
 from glance_geo.core.records import codec, image_fields
 from glance_geo.core.records.families import PROPERTIES
 from glance_geo.core.records.record import Context, Record, Unreadable, write
 from glance_geo.db.glance_sql.source import SQLSource
 from glance_geo.db.records import index_terms
-from glance_geo.db.records.following import PASS_SECONDS
-from glance_geo.db.records.notes import wall_ms
+from glance_geo.db.records.change_feed import PASS_SECONDS
+from glance_geo.db.records.local_state import wall_ms
 from glance_geo.db.records.record_store import OF_AGENTS, RecordStore
 
 _CHANGED = 'sql'

@@ -21,7 +21,7 @@ from typing import Any
 from glance.common import utils
 from oslo_utils import timeutils
 
-from glance_geo.core.interfaces.engine import Range
+from glance_geo.core.interfaces.backend import Range
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import PROPERTIES, TAGS
 from glance_geo.core.records.site_properties import is_own

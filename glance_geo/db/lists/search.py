@@ -8,7 +8,7 @@ import itertools
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from glance_geo import green
-from glance_geo.core.interfaces.engine import Entry, Position, Range, Trait
+from glance_geo.core.interfaces.backend import Entry, Position, Range, Trait
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
 from glance_geo.db.lists import planner

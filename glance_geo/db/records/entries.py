@@ -5,9 +5,14 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.engine import Entry, MetadataEngine, Trait
-from glance_geo.core.records import codec, digests, markers, validation
-from glance_geo.core.records.aside import REFUSED, Aside
+from glance_geo.core.interfaces.backend import Entry, MetadataEngine, Trait
+from glance_geo.core.records import (
+    codec,
+    deletion_markers,
+    digests,
+    validation,
+)
+from glance_geo.core.records.quarantine import REFUSED, Aside
 from glance_geo.core.records.record import (
     Context,
     Creation,
@@ -15,9 +20,9 @@ from glance_geo.core.records.record import (
     Unreadable,
     includes,
 )
-from glance_geo.db.records import index_terms, write_names
-from glance_geo.db.records.notes import Notes
-from glance_geo.db.records.set_aside import SetAside
+from glance_geo.db.records import incarnations, index_terms
+from glance_geo.db.records.local_state import Notes
+from glance_geo.db.records.quarantine import SetAside
 
 LOG = logging.getLogger(__name__)
 
@@ -74,7 +79,7 @@ class RecordEntries:
 
         :raises RecordCorrupt, RecordTooNew: it can't be read
         """
-        record, *aside = write_names.decode(entry)
+        record, *aside = incarnations.decode(entry)
         if record.key != key:
             raise errors.RecordCorrupt(f'it is a record of {record.key}')
         if sum(map(len, entry.values)) > codec.MAX_RECORD_BYTES:
@@ -131,7 +136,7 @@ class RecordEntries:
         key for good."""
         entry = self.engine.get(key)
         try:
-            return entry is not None and markers.marks(
+            return entry is not None and deletion_markers.marks(
                 self.state(key, entry), creation
             )
         except UNREADABLE:

@@ -15,7 +15,7 @@ from array import array
 from collections.abc import Collection, Iterator
 from typing import Protocol
 
-from glance_geo.core.interfaces.engine import (
+from glance_geo.core.interfaces.backend import (
     Entry,
     IndexChecked,
     MetadataEngine,

@@ -15,16 +15,16 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import decisions
-from glance_geo.core.interfaces.engine import Term
-from glance_geo.core.placement import allowance, chosen
+from glance_geo.core.interfaces.backend import Term
+from glance_geo.core.placement import quota, replica_set
 from glance_geo.core.records import (
     clock,
     codec,
-    folding,
-    holding_pages,
+    deletion_markers,
+    field_gc,
     image_fields,
     lifetimes,
-    markers,
+    replica_index,
 )
 from glance_geo.core.records.families import PROPERTIES, STAGED, TAGS
 from glance_geo.core.records.record import PENDING, Record
@@ -124,7 +124,7 @@ def of(record: Record, numbered: bool = True) -> Iterator[Term]:
         return
     gone = gone_since(record) or lifetimes.expiry(record)
     if gone is not None:
-        if record.kind not in markers.KEPT_WHOLE:
+        if record.kind not in deletion_markers.KEPT_WHOLE:
             yield Term(GONE, b'%016x/%s' % (gone, record.key.encode()))
     elif record.kind in _LISTED and not record.sealed:
         yield Term(live_index(record.kind), record.id.encode())
@@ -180,12 +180,12 @@ def gone_since(record: Record) -> int | None:
             and deletion.get('status') != 'pending_delete'
         )
         return deletion.get('deleted_at') if final else None
-    if record.kind in markers.OF_IMAGES:
+    if record.kind in deletion_markers.OF_IMAGES:
         holding = values.get('holding') or {}
         if (
             holding.get('total')
-            or values.get(holding_pages.FIELD)
-            or values.get(chosen.FIELD)
+            or values.get(replica_index.FIELD)
+            or values.get(replica_set.FIELD)
             or any(map(STAGED.has, values))
         ):
             return None
@@ -193,7 +193,7 @@ def gone_since(record: Record) -> int | None:
         return 1000 * max(
             (
                 clock.milliseconds(value.hlc)
-                for name in ('holding', holding_pages.FIELD, chosen.FIELD)
+                for name in ('holding', replica_index.FIELD, replica_set.FIELD)
                 for value in record.fields.get(name, {}).values()
             ),
             default=1,
@@ -279,14 +279,13 @@ def _image(record: Record) -> Iterator[Term]:
     if values['deleted']:
         yield Term('image.deleted', record.id.encode())
     else:
-        if folding.leaves_markers(record):
+        if field_gc.leaves_markers(record):
             yield Term(REMOVED, record.id.encode())
         yield from _listed(record.id, values, members)
         asked = decisions.asked(shows) if values['owner'] else None
         if asked is not None:
             yield Term(
-                copies_index(values['owner']),
-                allowance.to_term(asked, record.id),
+                copies_index(values['owner']), quota.to_term(asked, record.id)
             )
         for field, value in _equal(values, shows):
             yield Term(

@@ -14,17 +14,22 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.engine import Entry, MetadataEngine, Trait
-from glance_geo.core.records import codec, collisions, markers, validation
-from glance_geo.core.records.aside import DAMAGED, REFUSED
+from glance_geo.core.interfaces.backend import Entry, MetadataEngine, Trait
+from glance_geo.core.records import (
+    codec,
+    collisions,
+    deletion_markers,
+    validation,
+)
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.core.records.limits import Limits
+from glance_geo.core.records.quarantine import DAMAGED, REFUSED
 from glance_geo.core.records.record import Creation, Record, join_extra, write
-from glance_geo.db.records import write_names
-from glance_geo.db.records.bounds import Bounds
+from glance_geo.db.records import incarnations
 from glance_geo.db.records.entries import key_of
-from glance_geo.db.records.notes import wall_ms
-from glance_geo.db.records.upkeep import RecordUpkeep
+from glance_geo.db.records.gc import RecordUpkeep
+from glance_geo.db.records.limits import Bounds
+from glance_geo.db.records.local_state import wall_ms
 
 LOG = logging.getLogger(__name__)
 
@@ -142,7 +147,7 @@ class RecordStore(RecordUpkeep):
                 changes = change(None if gone else present)
                 if changes is None:
                     return None if gone else present
-                if gone and kind in markers.NEVER_AGAIN:
+                if gone and kind in deletion_markers.NEVER_AGAIN:
                     raise errors.IdTaken(
                         f'{kind} {id} was deleted; its id is not given again'
                     )
@@ -189,7 +194,7 @@ class RecordStore(RecordUpkeep):
         present: Record | None,
         changes: Mapping[str, Any],
         create: dict[str, Any] | None,
-        name: write_names.Name,
+        name: incarnations.Name,
     ) -> Record:
         hlc = self.clock.next()
         base = present
@@ -250,7 +255,7 @@ class RecordStore(RecordUpkeep):
             for value in siblings.values():
                 self.clock.observe(value.hlc)
         if (
-            incoming.kind in markers.OF_IMAGES
+            incoming.kind in deletion_markers.OF_IMAGES
             and not self.is_gone(incoming)
             and self.is_dead(incoming)
         ):

@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.engine import MetadataEngine
+from glance_geo.core.interfaces.backend import MetadataEngine
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context
 from glance_geo.core.records.vectors import Vector

@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from glance_geo import forks
-from glance_geo.core.interfaces.engine import Entry, MetadataEngine, Stored
+from glance_geo.core.interfaces.backend import Entry, MetadataEngine, Stored
 from glance_geo.core.records import codec, collisions
 from glance_geo.core.records.record import Record, merge
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.identity import Identity
-from glance_geo.db.records.write_names import Name, decode, fresh_incarnation
+from glance_geo.db.records.incarnations import Name, decode, fresh_incarnation
 
 _ATTEMPTS = 20
 

@@ -7,16 +7,16 @@ there.
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from glance_geo.core.interfaces.engine import Entry, MetadataEngine
-from glance_geo.core.records import rounds, validation, vectors
+from glance_geo.core.interfaces.backend import Entry, MetadataEngine
+from glance_geo.core.records import stability_rounds, validation, vectors
 from glance_geo.core.records.record import Context, Record, covers, includes
 from glance_geo.core.records.record import join as union
 from glance_geo.core.records.resolution import shown
-from glance_geo.core.records.rounds import Round
+from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.records.vectors import Vector
 from glance_geo.db.records import index_terms, writers
 from glance_geo.db.records.entries import RecordEntries
-from glance_geo.db.records.notes import wall_ms
+from glance_geo.db.records.local_state import wall_ms
 
 CHANGED = 'changed'
 """Stands for all incarnations on an engine without numbers."""
@@ -143,7 +143,7 @@ class RecordVectors(RecordEntries):
         :param which: ``going``, or ``done``: the last that all were in
         """
         kept = self.notes.get(ROUND).get(which)
-        return None if kept is None else rounds.of_document(kept, {})
+        return None if kept is None else stability_rounds.of_document(kept, {})
 
     def passed_by_all(
         self, sites: Collection[str] | None = None
@@ -153,7 +153,7 @@ class RecordVectors(RecordEntries):
 
         :param sites: all that take part; None: by their records
         """
-        return rounds.passed(
+        return stability_rounds.passed(
             self.round('done'),
             self.round('going'),
             self.vector(),

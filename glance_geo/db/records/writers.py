@@ -11,14 +11,14 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from glance_geo.core import errors, topology
-from glance_geo.core.interfaces.engine import Entry, MetadataEngine, Trait
+from glance_geo.core.interfaces.backend import Entry, MetadataEngine, Trait
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record, number, renumbered
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.fence import Fence
 from glance_geo.db.records.identity import Identity
+from glance_geo.db.records.incarnations import Name
 from glance_geo.db.records.sibling_writer import SiblingWriter
-from glance_geo.db.records.write_names import Name
 
 LOG = logging.getLogger(__name__)
 

@@ -18,10 +18,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from glance_geo import logs
-from glance_geo.core.images.holdings import few_words
-from glance_geo.replication.api.calls import Live
+from glance_geo.core.images.replica_reports import few_words
 from glance_geo.replication.monitoring.catalogue import View
-from glance_geo.replication.worker import Worker
+from glance_geo.replication.rpc.wsgi_call import Live
+from glance_geo.replication.runtime.worker import Worker
 
 WATCHERS_MAXIMUM = 32
 _FRESH_SECONDS = 2.0

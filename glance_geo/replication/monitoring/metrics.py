@@ -17,7 +17,7 @@ from prometheus_client.core import (
 
 from glance_geo.core import errors
 from glance_geo.core.health import Readiness
-from glance_geo.replication.monitoring import families
+from glance_geo.replication.monitoring import metric_families
 
 
 class StatusCollector:
@@ -36,7 +36,7 @@ class StatusCollector:
             status = self._status()
         except errors.GeoError:
             status = {'site': self._site, 'health': Readiness.FAILING}
-        for family in families.ALL:
+        for family in metric_families.ALL:
             kind = (
                 CounterMetricFamily if family.is_counter else GaugeMetricFamily
             )

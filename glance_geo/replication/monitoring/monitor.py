@@ -6,10 +6,9 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.holdings import Holding
+from glance_geo.core.images.replica_reports import Holding
 from glance_geo.core.interfaces.records import RecordLog
 from glance_geo.core.sql_events import SQLEvent
-from glance_geo.replication.holding import places
 from glance_geo.replication.monitoring import healthz, metrics, overview
 from glance_geo.replication.monitoring.board import Board
 from glance_geo.replication.monitoring.catalogue import PAGE, Catalogue, View
@@ -17,6 +16,7 @@ from glance_geo.replication.monitoring.page import StatusPage
 from glance_geo.replication.monitoring.probe import Probe
 from glance_geo.replication.monitoring.rows import Rows
 from glance_geo.replication.monitoring.systemd import Notifier
+from glance_geo.replication.replicas import replica_status
 
 _SQL_EVENTS = {event.encode(): event.name.lower() for event in SQLEvent}
 
@@ -101,7 +101,7 @@ class Monitor:
             status = self._probe.status()
         except errors.GeoError as error:
             return {'error': str(error), 'at': time.time()}
-        self._rows.nodes = places.members(self._log, status['sites'])
+        self._rows.nodes = replica_status.members(self._log, status['sites'])
         zones = decisions.zones(self._log.list('site'))
         moving = [*list(status['pulling'])[:PAGE], *self.catalogue.moving()]
         return {

@@ -10,7 +10,7 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.replication.api.lanes import Lane
+from glance_geo.replication.rpc.fair_pool import Lane
 
 _FRESH_SECONDS = 1.0
 # Prometheus gives a scrape ten seconds.

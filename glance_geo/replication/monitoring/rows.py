@@ -10,18 +10,18 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
-from glance_geo.core.images.bits import image_bits
-from glance_geo.core.images.holdings import Holding
+from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.images.progress import PULLS, State
+from glance_geo.core.images.replica_reports import Holding
 from glance_geo.core.interfaces.records import RecordLog
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import PROPERTIES
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import conflicts, shown
 from glance_geo.core.topology import NodeName, incarnation_site
-from glance_geo.replication.holding import places
-from glance_geo.replication.holding.places import Place
 from glance_geo.replication.monitoring.catalogue import PAGE, Catalogue
+from glance_geo.replication.replicas import replica_status
+from glance_geo.replication.replicas.replica_status import Place
 
 _RANK = {state: rank for rank, state in enumerate(State)}
 _SECOND = 1_000_000
@@ -83,7 +83,9 @@ class Rows:
             return {'name': '(deleted)', 'cells': []}
         bits = image_bits(record)
         found = _furthest(
-            places.of_image(self._log, bits, self.nodes, self._live(image))
+            replica_status.of_image(
+                self._log, bits, self.nodes, self._live(image)
+            )
         )
         if found and not any(its.progress.state in PULLS for its in found):
             self._catalogue.settled(image, news)

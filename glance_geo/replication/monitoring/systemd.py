@@ -5,7 +5,7 @@ import os
 import socket
 from collections.abc import Callable, Mapping
 
-from glance_geo.replication.worker import Worker
+from glance_geo.replication.runtime.worker import Worker
 
 _SEND_SECONDS = 5.0
 _SIGNS_PER_PERIOD = 4

@@ -9,9 +9,9 @@ from typing import NamedTuple
 from glance_geo.core import errors
 from glance_geo.core.records import fields
 from glance_geo.core.topology import incarnation_order, incarnation_site
-from glance_geo.replication.keys.certificates import Certificate
-from glance_geo.replication.keys.signing import Signed, Signer
-from glance_geo.replication.peers import wire
+from glance_geo.replication.pki.certificates import Certificate
+from glance_geo.replication.pki.signing import Signed, Signer
+from glance_geo.replication.rpc import framing
 
 MARK = b'\xff'
 """Begins a frame with an attestation, in the place of a record's version."""
@@ -69,7 +69,7 @@ class Attestations:
             signed = signer.sign(_text(latest))
             if signed is None:
                 return None
-            frame = MARK + wire.pack([*latest, *signed])
+            frame = MARK + framing.pack([*latest, *signed])
             self._own = own = latest, signer, frame
         return own[-1]
 
@@ -124,11 +124,11 @@ class Attestations:
 
 
 def _text(latest: Latest) -> bytes:
-    return b'wrote\0' + wire.pack([*latest])
+    return b'wrote\0' + framing.pack([*latest])
 
 
 def _parsed(frame: bytes) -> tuple[Latest, Signed]:
-    found = wire.unpack(frame[len(MARK) :])
+    found = framing.unpack(frame[len(MARK) :])
     if not (
         isinstance(found, list)
         and len(found) == 4

@@ -24,10 +24,10 @@ from glance_geo.core.records.record import (
     Unreadable,
     includes,
 )
-from glance_geo.disk import room
-from glance_geo.replication.peers import wire
-from glance_geo.replication.peers.client import PeerClient
-from glance_geo.replication.sync import audit, ranges
+from glance_geo.disk import free_space
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.sync import anti_entropy, merkle_ranges
 from glance_geo.replication.sync.paging import Paging
 from glance_geo.replication.sync.pull import pull
 
@@ -59,7 +59,7 @@ class Fetched:
         size: int,
     ):
         self.site = site
-        self.last = wire.pack(vector)
+        self.last = framing.pack(vector)
         self.vector = vector
         self.count = count
         self.size = size
@@ -77,8 +77,8 @@ class Fetched:
 
     def __iter__(self) -> Iterator[bytes]:
         self._file.seek(0)
-        yield from wire.FrameReader(
-            iter(lambda: self._file.read(_PIECE), b''), wire.RECORD_MAXIMUM
+        yield from framing.FrameReader(
+            iter(lambda: self._file.read(_PIECE), b''), framing.RECORD_MAXIMUM
         )
 
 
@@ -95,10 +95,12 @@ def fetch(
     :raises PeerMisbehaved: nothing of what it sends can be read here
     :raises DiskFull: the file would take room that the site needs
     """
-    total = audit.total(peer, peer.digest({'bootstrap': True}).get('indexes'))
+    total = anti_entropy.total(
+        peer, peer.digest({'bootstrap': True}).get('indexes')
+    )
     done = readable = size = 0
     progress('fetch', 0, total)
-    paging = Paging(peer, {}, wire.FETCH)
+    paging = Paging(peer, {}, framing.FETCH)
 
     def counted() -> Iterator[bytes]:
         nonlocal done, readable, size
@@ -112,8 +114,8 @@ def fetch(
             progress('fetch', done, max(done, total))
             yield frame
 
-    room.write(
-        wire.frames(counted(), b''),
+    free_space.write(
+        framing.frames(counted(), b''),
         file,
         f'what site {peer.site} sends is kept beside --export',
     )
@@ -168,7 +170,7 @@ def run(
     progress: Progress = silent,
     folder: str | None = None,
     check_room: Callable[[int, int], Any] = lambda count, size: None,
-) -> audit.Audited:
+) -> anti_entropy.Audited:
     """Bring in all that a peer has, and compare.
 
     May be repeated, also after it was cut off.
@@ -203,7 +205,7 @@ def run(
     try:
         # What the peer wrote meanwhile, and its readmission of this site.
         pull(log, peer, bootstrap=True, unsent=unsent)
-        found = ranges.compare(log, peer)
+        found = merkle_ranges.compare(log, peer)
     except errors.Unreachable as error:
         raise errors.Unreachable(
             f'{error}. What site {peer.site} had is here, and was not '

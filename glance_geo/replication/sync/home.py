@@ -10,8 +10,8 @@ from glance_geo.core.interfaces.records import RecordLog
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.records.site_properties import is_locked
-from glance_geo.replication.peers.client import PeerClient
-from glance_geo.replication.sync.intake import take_one
+from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.sync.ingest import take_one
 
 LOG = logging.getLogger(__name__)
 

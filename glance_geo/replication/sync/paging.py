@@ -9,7 +9,7 @@ from typing import Any, Protocol
 from glance_geo.core import errors
 from glance_geo.core.records import record, validation, vectors
 from glance_geo.core.records.record import Context
-from glance_geo.replication.peers import wire
+from glance_geo.replication.rpc import framing
 
 # A page that others follow has no fewer records than this part of a whole one:
 # who sends it piece by piece never ends.
@@ -81,14 +81,14 @@ class Paging:
                 yield frame
             last = frames.last
         theirs, through, marked, _ = validation.page_end(
-            wire.unpack(last or b''), self._through
+            framing.unpack(last or b''), self._through
         )
         if self.vector is None:
             self.vector = theirs
         self.more = through is not None
         if through is None:
             return
-        if count < max(1, wire.PAGE // _FEWER):
+        if count < max(1, framing.PAGE // _FEWER):
             raise errors.PeerMisbehaved(
                 f'site {self._source.site} sends pages of next to nothing'
             )

@@ -9,16 +9,17 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
+from glance_geo.core.failure_detector import GRACE_SECONDS, Silence
 from glance_geo.core.interfaces.records import RecordLog
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, includes, join
-from glance_geo.core.silence import GRACE_SECONDS, Silence
-from glance_geo.replication.peers.client import PeerClient
-from glance_geo.replication.sync import hints, membership
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.runtime.worker import MakeWorker, Worker
+from glance_geo.replication.sync import notifications
 from glance_geo.replication.sync.attestations import Attestations
+from glance_geo.replication.sync.peer_maintenance import Upkeep
 from glance_geo.replication.sync.pull import pull
-from glance_geo.replication.sync.upkeep import Upkeep
-from glance_geo.replication.worker import MakeWorker, Worker
 
 LOG = logging.getLogger(__name__)
 
@@ -59,7 +60,7 @@ class PeerSync:
         changed: Callable[['PeerSync'], None],
         reached: Callable[[], None] = lambda: None,
         worker: MakeWorker = Worker,
-        asked: hints.Asked | None = None,
+        asked: notifications.Asked | None = None,
         leads: Callable[[], bool] = lambda: True,
         attested: Attestations | None = None,
         grace: float = GRACE_SECONDS,
@@ -85,7 +86,7 @@ class PeerSync:
         self._incidents = logs.Incidents(LOG)
         self._pull_due = self._hint_due = True
         self._answer_due = False
-        self._asked = asked or hints.Asked()
+        self._asked = asked or notifications.Asked()
         # What the peer hinted at last; None: it did not say.
         self._news: Context | None = None
         self._due = 0.0
@@ -238,7 +239,9 @@ class PeerSync:
         return self.error is None
 
     def _lacks(self, mine: Context) -> Context | None:
-        return hints.news(mine, self.peer.vector, self.shown, self._news)
+        return notifications.news(
+            mine, self.peer.vector, self.shown, self._news
+        )
 
     def _heed(self) -> float:
         """Drop the hints that are needless by now; return for how many

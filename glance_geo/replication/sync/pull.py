@@ -14,12 +14,12 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import RecordLog
 from glance_geo.core.records import vectors
-from glance_geo.core.records.aside import REFUSED
+from glance_geo.core.records.quarantine import REFUSED
 from glance_geo.core.records.record import Context, Unreadable, join
 from glance_geo.core.topology import incarnation_site
 from glance_geo.replication.sync.attestations import Attestations
-from glance_geo.replication.sync.hearsay import Ask, Testimony
-from glance_geo.replication.sync.intake import Intake
+from glance_geo.replication.sync.claim_verification import Ask, Testimony
+from glance_geo.replication.sync.ingest import Intake
 from glance_geo.replication.sync.paging import Paging, Source
 
 # No site is behind by more writes of one.

@@ -13,17 +13,17 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from glance_geo.core import errors
 from glance_geo.core.interfaces.chunks import ChunkView, ChunkWriter
 from glance_geo.core.interfaces.sources import Candidate, Reading
-from glance_geo.core.transfer.purpose import Purpose
-from glance_geo.replication.transfer.ahead import look_ahead
-from glance_geo.replication.transfer.arrivals import Arrival, Arrivals
-from glance_geo.replication.transfer.bases import Bases, Likenesses
-from glance_geo.replication.transfer.ledgers import Ledgers
-from glance_geo.replication.transfer.movements import Movements
-from glance_geo.replication.transfer.opening import open_manifest
+from glance_geo.core.transfer.priority import Purpose
+from glance_geo.replication.transfer.delta_bases import Bases, Likenesses
+from glance_geo.replication.transfer.first_request import open_manifest
+from glance_geo.replication.transfer.manifest_index import TableCache, Tables
+from glance_geo.replication.transfer.read_ahead import look_ahead
+from glance_geo.replication.transfer.seeding_logs import Ledgers
+from glance_geo.replication.transfer.stats import Movements
 from glance_geo.replication.transfer.streams import Streams
-from glance_geo.replication.transfer.tables import TableCache, Tables
 from glance_geo.replication.transfer.transfer import Transfer
-from glance_geo.replication.transfer.waiting import Places, Waiter, Wanted
+from glance_geo.replication.transfer.waiters import Places, Waiter, Wanted
+from glance_geo.replication.transfer.writer import Arrival, Arrivals
 
 _ATTEMPTS = 3
 # Who may be asked changes while one waits.

@@ -10,13 +10,13 @@ from collections.abc import Callable, Iterator
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.transfer import parts
-from glance_geo.core.transfer.asked import Crowd, Request
-from glance_geo.core.transfer.pace import Pace
-from glance_geo.replication.transfer.causes import FAILURES
-from glance_geo.replication.transfer.passing import verified
+from glance_geo.core.transfer import bitmaps
+from glance_geo.core.transfer.concurrency import Pace
+from glance_geo.core.transfer.requests import Crowd, Request
+from glance_geo.replication.transfer.failure_causes import FAILURES
+from glance_geo.replication.transfer.pass_through import verified
 from glance_geo.replication.transfer.transfer import Transfer
-from glance_geo.replication.transfer.waiting import Waiter
+from glance_geo.replication.transfer.waiters import Waiter
 
 LOG = logging.getLogger(__name__)
 
@@ -161,7 +161,7 @@ class Streams:
         names, purpose = transfer.asked(request, told), request.purpose
         for (name, data), place in zip(
             verified(provider, wanted.image, wanted.manifest, names, purpose),
-            parts.each(request.parts),
+            bitmaps.each(request.parts),
             strict=False,
         ):
             now = time.monotonic()

@@ -8,11 +8,11 @@ from typing import Any
 from glance_geo.core.interfaces.records import SiteNotes
 from glance_geo.core.interfaces.sources import ChunkProvider
 from glance_geo.core.transfer.rates import Rates
-from glance_geo.replication.transfer.flow import NODE, Flow
-from glance_geo.replication.transfer.limited import LimitedProvider
-from glance_geo.replication.transfer.measured import MeasuredProvider
-from glance_geo.replication.transfer.movements import Movements
+from glance_geo.replication.transfer.limited_provider import LimitedProvider
+from glance_geo.replication.transfer.measured_provider import MeasuredProvider
 from glance_geo.replication.transfer.pauses import Pauses
+from glance_geo.replication.transfer.rate_limiter import NODE, Flow
+from glance_geo.replication.transfer.stats import Movements
 
 
 class Traffic:

@@ -12,17 +12,17 @@ from collections.abc import Callable, Collection, Sequence
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.transfer import parts
-from glance_geo.core.transfer.asked import Crowd, PlacedNames, Request
-from glance_geo.core.transfer.pace import Pace
-from glance_geo.core.transfer.parts import Parts
+from glance_geo.core.transfer import bitmaps
+from glance_geo.core.transfer.bitmaps import Parts
+from glance_geo.core.transfer.concurrency import Pace
+from glance_geo.core.transfer.priority import Purpose
 from glance_geo.core.transfer.provider import Standing
-from glance_geo.core.transfer.purpose import Purpose
+from glance_geo.core.transfer.requests import Crowd, PlacedNames, Request
 from glance_geo.core.transfer.schedule import Schedule
-from glance_geo.replication.transfer.bases import Bases
-from glance_geo.replication.transfer.causes import unavailable
-from glance_geo.replication.transfer.tables import Tables
-from glance_geo.replication.transfer.waiting import (
+from glance_geo.replication.transfer.delta_bases import Bases
+from glance_geo.replication.transfer.failure_causes import unavailable
+from glance_geo.replication.transfer.manifest_index import Tables
+from glance_geo.replication.transfer.waiters import (
     Place,
     Places,
     Waiter,
@@ -144,7 +144,7 @@ class Transfer:
                 continue  # what is noted is bounded by the manifest
             if other == request.provider:
                 # Some of it came there while it answered.
-                parts.remove(request.passed, part, mask)
+                bitmaps.remove(request.passed, part, mask)
                 self.schedule.providers.has(other, part, mask)
                 continue
             if other in self._candidates:
@@ -158,9 +158,9 @@ class Transfer:
             # without that one.
             if mask := mask & request.passed.get(part, 0):
                 its = self._referred.setdefault((request.provider, part), {})
-                parts.add(its, other, mask)
+                bitmaps.add(its, other, mask)
                 if other not in request.without:
-                    parts.remove(request.passed, part, mask)
+                    bitmaps.remove(request.passed, part, mask)
 
     # -- who waits for it -------------------------------------------------
     def expect(self, waiter: Waiter) -> None:
@@ -224,7 +224,7 @@ class Transfer:
         wants: Parts = {}
         for name, place in places.items():
             if name not in here:
-                parts.add(wants, *self._places.setdefault(name, place))
+                bitmaps.add(wants, *self._places.setdefault(name, place))
         return wants
 
     def brings(self, name: bytes) -> bool:
@@ -264,7 +264,7 @@ class Transfer:
         found: Parts = {}
         for name in names:
             if name in self._places:
-                parts.add(found, *self._places.pop(name))
+                bitmaps.add(found, *self._places.pop(name))
         self._settle(found)
         for waiter in self._waiters:
             waiter.came(names)
@@ -317,7 +317,7 @@ class Transfer:
         standing = self.schedule.providers[request.provider].standing
         request.without |= self._strangers
         # What an image is like is known by its segments; they are like none.
-        is_of_segments = not any(map(parts.table_of, request.parts))
+        is_of_segments = not any(map(bitmaps.table_of, request.parts))
         return PlacedNames(
             self.tables.names(request.parts),
             request.parts,

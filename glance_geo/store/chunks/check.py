@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from glance_geo.core import errors
-from glance_geo.core.images.unwanted import COPY
+from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.progress import Progress, silent
-from glance_geo.store.chunks import agreement, packs, scrub
+from glance_geo.store.chunks import consistency, packs, scrub
 from glance_geo.store.chunks.packs import PackReader, Place
 
 if TYPE_CHECKING:
@@ -80,14 +80,14 @@ def check(
             f'values of a wrong type in {", ".join(mistyped)}; {_REBUILD}',
         )
         return  # what else it says can't be gone by
-    for path in agreement.unknown_packs(store):
+    for path in consistency.unknown_packs(store):
         yield Problem(
             'pack', path.stem, f'the index does not know it; {_REBUILD}'
         )
     yield from _packs(store, progress)
     if share:
         yield from _data(store, share, random.Random(seed), progress)
-    for key, _ in agreement.lost_references(store).values():
+    for key, _ in consistency.lost_references(store).values():
         yield Problem(
             'index',
             'index.db',

@@ -15,21 +15,21 @@ from glance_geo.core import errors
 from glance_geo.core.images import chunker
 from glance_geo.core.images.chunker import Data
 from glance_geo.core.images.manifest import Keeps, name_of
-from glance_geo.core.images.unwanted import COPY
-from glance_geo.core.placement.room import UPLOAD_SHARE
+from glance_geo.core.images.unreferenced import COPY
+from glance_geo.core.placement.capacity import UPLOAD_SHARE
 from glance_geo.store.chunks import (
-    agreement,
-    collect,
     compact,
     compression,
+    consistency,
+    gc,
     locks,
 )
-from glance_geo.store.chunks.folder import disk_errors
-from glance_geo.store.chunks.needed import NOTHING
-from glance_geo.store.chunks.opened import OpenStore
+from glance_geo.store.chunks.directory import disk_errors
+from glance_geo.store.chunks.mark import NOTHING
 from glance_geo.store.chunks.references import Reference, blob
 from glance_geo.store.chunks.scrub import Scrub, Scrubbed
 from glance_geo.store.chunks.session import WriteSession
+from glance_geo.store.chunks.shared_state import OpenStore
 from glance_geo.store.chunks.view import ChunkView
 
 
@@ -52,7 +52,7 @@ class ChunkStore(OpenStore):
         super().__init__(path, owner, limit, index, upload_share)
         if index == self.folder.index.name:
             files = self.folder.pack_sizes()
-            agreement.refuse_unknown(
+            consistency.refuse_unknown(
                 self, files, set(self.index.packs().values())
             )
         self._scrub: Scrub | None = None
@@ -207,15 +207,15 @@ class ChunkStore(OpenStore):
         with locks.exclusive(self) as free:
             if not free:
                 return False
-            changed = agreement.agree(self)
-            return agreement.take_back(self) or changed
+            changed = consistency.agree(self)
+            return consistency.take_back(self) or changed
 
     def collect(
         self,
         evictable: Container[tuple[str, bytes]] = (),
         always: bool = True,
         kept: Mapping[tuple[str, bytes], Keeps] = NOTHING,
-    ) -> collect.Collected:
+    ) -> gc.Collected:
         """Remove what no reference and no writer needs.
 
         :param evictable: (image, manifest) of copies that could go, for the
@@ -224,7 +224,7 @@ class ChunkStore(OpenStore):
         :param kept: (image, manifest) of those of which only some chunks are
             needed -> which
         """
-        return collect.collect(self, evictable, always, kept)
+        return gc.collect(self, evictable, always, kept)
 
     def compact(
         self, rate: float = 0, stopped: Callable[[], bool] = lambda: False

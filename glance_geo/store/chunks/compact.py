@@ -17,13 +17,13 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from glance_geo import logs
-from glance_geo.core import errors, headway
-from glance_geo.store.chunks import agreement, compression, locks, packs
-from glance_geo.store.chunks.collect import forget_packs
-from glance_geo.store.chunks.folder import RESERVE
+from glance_geo.core import errors, progress_context
+from glance_geo.store.chunks import compression, consistency, locks, packs
+from glance_geo.store.chunks.directory import RESERVE
+from glance_geo.store.chunks.gc import forget_packs
 from glance_geo.store.chunks.locks import PATIENCE_SECONDS, exclusive
-from glance_geo.store.chunks.opened import OpenStore
 from glance_geo.store.chunks.packs import Entry, PackWriter, Place
+from glance_geo.store.chunks.shared_state import OpenStore
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
@@ -279,13 +279,13 @@ def compact(
     with exclusive(store, 0.0 if rate else PATIENCE_SECONDS) as free:
         if not free:
             return result
-        agreement.agree(store)
+        consistency.agree(store)
         rewriter = _Rewriter(store, _TokenBucket(rate), result)
         done: list[tuple[int, Path, int]] = []
         work = f'Compaction in chunk store {store.path}'
         try:
             worth = _candidates(store)
-            for pack, live, path in headway.counted('packs', worth):
+            for pack, live, path in progress_context.counted('packs', worth):
                 size = path.stat().st_size
                 if live + _ROOM > store.folder.free() + RESERVE:
                     _remove(store, rewriter, done, result)

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import IO
 
 from glance_geo.disk import ownership
-from glance_geo.store.chunks.folder import disk_errors
-from glance_geo.store.chunks.opened import OpenStore
+from glance_geo.store.chunks.directory import disk_errors
+from glance_geo.store.chunks.shared_state import OpenStore
 
 PATIENCE_SECONDS = 60.0
 _LOOK_SECONDS = 0.05

@@ -23,7 +23,7 @@ from glance_geo import green
 from glance_geo.core import errors
 from glance_geo.core.images.chunker import Data
 from glance_geo.disk import ownership
-from glance_geo.store.chunks.folder import sync_folder
+from glance_geo.store.chunks.directory import sync_folder
 
 MAGIC = b'GGPACK2\n'
 _ENTRY = b'GGCE'

@@ -13,7 +13,7 @@ import uuid
 from collections.abc import Iterable, Iterator
 
 from glance_geo.store.chunks import packs
-from glance_geo.store.chunks.opened import OpenStore
+from glance_geo.store.chunks.shared_state import OpenStore
 
 LOG = logging.getLogger(__name__)
 

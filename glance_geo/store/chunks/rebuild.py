@@ -18,11 +18,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from glance_geo.core import errors
-from glance_geo.core.images.unwanted import COPY
+from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.progress import Progress, silent
 from glance_geo.store.chunks import compression, inventory, packs, references
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from glance_geo.store.chunks.folder import sync_folder
+from glance_geo.store.chunks.directory import sync_folder
 from glance_geo.store.chunks.locks import exclusive
 from glance_geo.store.chunks.packs import Entry
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.unwanted import COPY, unwanted_references
+from glance_geo.core.images.unreferenced import COPY, unwanted_references
 from glance_geo.store.chunks.epochs import Epochs
 from glance_geo.store.chunks.index import ChunkIndex
 from glance_geo.store.chunks.packs import Entry

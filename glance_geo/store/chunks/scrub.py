@@ -21,8 +21,8 @@ from typing import Any
 from glance_geo import logs
 from glance_geo.core import errors
 from glance_geo.store.chunks import compression, packs
-from glance_geo.store.chunks.opened import OpenStore
 from glance_geo.store.chunks.packs import PackReader, Place
+from glance_geo.store.chunks.shared_state import OpenStore
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 

@@ -14,9 +14,9 @@ from contextlib import suppress
 from glance_geo.core.images import manifest
 from glance_geo.core.images.chunker import Data
 from glance_geo.store.chunks import compression, packs, references
-from glance_geo.store.chunks.folder import disk_errors
-from glance_geo.store.chunks.opened import OpenStore
+from glance_geo.store.chunks.directory import disk_errors
 from glance_geo.store.chunks.packs import Entry, PackWriter
+from glance_geo.store.chunks.shared_state import OpenStore
 
 # After so many bytes a writer looks again whether there is room.
 _LOOK_AGAIN = 2 * 1024 * 1024

@@ -13,12 +13,12 @@ from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from glance_geo.core import errors, headway
+from glance_geo.core import errors, progress_context
 from glance_geo.core.images.manifest import Keeps
 from glance_geo.store.chunks import packs
+from glance_geo.store.chunks.mark import Kept, by_manifest, mark
 from glance_geo.store.chunks.marks import Marks, ranges
-from glance_geo.store.chunks.needed import Kept, by_manifest, mark
-from glance_geo.store.chunks.opened import OpenStore
+from glance_geo.store.chunks.shared_state import OpenStore
 from glance_geo.store.chunks.view import SnapshotView
 
 _NAMES_PER_PASS = 8_000_000
@@ -140,7 +140,7 @@ def sweep(
         kept, spare = mark(store, refs, low, high, evictable, partly)
         dead: list[tuple[Any, ...]] = []
         for rows in _rows(store, low, high):
-            headway.tell('chunks', seen, total)
+            progress_context.tell('chunks', seen, total)
             seen += len(rows)
             live, only_spare = [], True
             for row in rows:

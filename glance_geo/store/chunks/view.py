@@ -23,9 +23,9 @@ from glance_geo.core.images.manifest import (
     all_of,
 )
 from glance_geo.store.chunks import compression, readers
-from glance_geo.store.chunks.opened import OpenStore
 from glance_geo.store.chunks.packs import PackReader, Place
 from glance_geo.store.chunks.schema import SHARED
+from glance_geo.store.chunks.shared_state import OpenStore
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 

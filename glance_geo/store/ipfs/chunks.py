@@ -22,7 +22,7 @@ from glance_geo.core.interfaces.pins import PinReference
 from glance_geo.core.ipfs import car, cids
 from glance_geo.core.ipfs.cids import CID
 from glance_geo.core.ipfs.unixfs import Link
-from glance_geo.core.transfer.purpose import Purpose
+from glance_geo.core.transfer.priority import Purpose
 from glance_geo.store.ipfs.node import PIN, IPFSNode
 from glance_geo.store.ipfs.pins import PinReferences
 

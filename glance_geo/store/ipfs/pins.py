@@ -26,7 +26,7 @@ from glance_geo import logs
 from glance_geo.core import errors, units
 from glance_geo.core.interfaces.pins import PinReference
 from glance_geo.core.ipfs import cids
-from glance_geo.core.placement.room import UPLOAD_SHARE, Room
+from glance_geo.core.placement.capacity import UPLOAD_SHARE, Room
 from glance_geo.store.ipfs.node import PIN, IPFSNode
 
 LOG = logging.getLogger(__name__)

@@ -8,7 +8,7 @@ import subprocess
 
 from geolab import environments, keystone, planning, processes
 
-from glance_geo.replication.keys import identity
+from glance_geo.replication.pki import identity
 from studylib.evaluation import rally
 from studylib.evaluation.clouds import Cloud
 

@@ -1,0 +1,271 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Metadata in tables of a CockroachDB, over SQLAlchemy Core.
+
+Three tables beside Glance's own. A put is one serializable transaction, made
+again when it lost against another, and certain of its commit
+(``glance_geo.db.cockroachdb``); reads are one statement each.
+"""
+
+import time
+import uuid
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+import sqlalchemy as sa
+from oslo_db.exception import DBError
+from sqlalchemy.dialects.postgresql import insert
+
+from glance_geo.core import errors
+from glance_geo.core.interfaces.backend import (
+    Entry,
+    MetadataEngine,
+    Position,
+    Range,
+    Repair,
+    Stored,
+    Term,
+    Trait,
+)
+from glance_geo.db.backends.cockroachdb import tables, writes
+from glance_geo.db.backends.cockroachdb.ranges import (
+    INDEXES,
+    by_range,
+    positions,
+)
+from glance_geo.db.backends.cockroachdb.tables import ENTRIES, NUMBERS, TERMS
+from glance_geo.db.backends.cockroachdb.transactions import Transactions
+from glance_geo.db.cockroachdb import error_translation
+
+_KEYS_PER_QUERY = 500
+_ROWS_PER_QUERY = 5000
+_POLL_SECONDS = 0.5
+
+
+class CockroachDBEngine(MetadataEngine):
+    """Three tables of a database.
+
+    :param url: SQLAlchemy's, of the ``cockroachdb`` dialect
+    """
+
+    traits = frozenset(
+        (
+            Trait.COMPARE_AND_SET,
+            Trait.DURABLE,
+            Trait.SHARED,
+            Trait.REPLICATES,
+            Trait.CHANGE_FEED,
+        )
+    )
+
+    def __init__(self, url: sa.URL, read_only: bool = False):
+        self._transactions = Transactions(url)
+        try:
+            if not read_only:
+                self._create()
+            elif not tables.exist(self._transactions.engine):
+                raise errors.ConfigurationInvalid(
+                    f'metadata_backend: {url.database} holds no records'
+                )
+        except (sa.exc.SQLAlchemyError, DBError) as error:
+            raise errors.ConfigurationInvalid(
+                f'metadata_backend: {error_translation.explain(error)}'
+            ) from error
+
+    def _create(self) -> None:
+        tables.create(self._transactions.engine)
+        self._transactions.run(
+            lambda connection: connection.execute(
+                insert(NUMBERS)
+                .values(only=1, put=0, life=uuid.uuid4().hex[:12])
+                .on_conflict_do_nothing()
+            )
+        )
+
+    # -- generations ----------------------------------------------------------
+    def generation(self) -> str:
+        return self._transactions.query(sa.select(NUMBERS.c.life))[0][0]
+
+    def renew_generation(self) -> None:
+        self._transactions.run(
+            lambda connection: connection.execute(
+                NUMBERS.update().values(life=uuid.uuid4().hex[:12])
+            )
+        )
+
+    def skip(self, number: int) -> None:
+        self._transactions.run(
+            lambda connection: connection.execute(
+                NUMBERS.update()
+                .where(NUMBERS.c.put < number)
+                .values(put=number)
+            )
+        )
+
+    # -- reading ----------------------------------------------------------
+    def get_many(self, keys: Sequence[str]) -> dict[str, Entry]:
+        found: dict[str, Entry] = {}
+        for start in range(0, len(keys), _KEYS_PER_QUERY):
+            rows = self._transactions.query(
+                sa.select(
+                    ENTRIES.c.key,
+                    ENTRIES.c.value,
+                    ENTRIES.c.stamp,
+                    ENTRIES.c.revision,
+                ).where(
+                    ENTRIES.c.key.in_(keys[start : start + _KEYS_PER_QUERY])
+                )
+            )
+            found |= {
+                row.key: Entry((row.value,), row.stamp, row.revision)
+                for row in rows
+            }
+        return found
+
+    def scan_and_get(
+        self, ranges: Sequence[Range], keys: Sequence[str] = ()
+    ) -> tuple[list[list[Position]], dict[str, Entry]]:
+        rows = (
+            self._transactions.query(positions(ranges).select())
+            if ranges
+            else ()
+        )
+        return (
+            [
+                [(row.term, row.key) for row in its]
+                for its in by_range(ranges, rows)
+            ],
+            self.get_many(keys) if keys else {},
+        )
+
+    def fetch_many(
+        self, ranges: Sequence[Range]
+    ) -> list[list[tuple[bytes, str, Entry]]]:
+        if not ranges:
+            return []
+        found = positions(ranges)
+        rows = self._transactions.query(
+            sa.select(
+                found, ENTRIES.c.value, ENTRIES.c.stamp, ENTRIES.c.revision
+            ).join(ENTRIES, ENTRIES.c.key == found.c.key)
+        )
+        return [
+            [
+                (
+                    row.term,
+                    row.key,
+                    Entry((row.value,), row.stamp, row.revision),
+                )
+                for row in its
+            ]
+            for its in by_range(ranges, rows)
+        ]
+
+    def indexes(self, prefix: str) -> list[str]:
+        return [
+            row.idx
+            for row in self._transactions.query(
+                INDEXES, {'start': prefix, 'stop': prefix + chr(0x10FFFF)}
+            )
+        ]
+
+    # -- the index and the entries, held against each other ---------------
+    def entries(self) -> Iterator[tuple[str, Entry]]:
+        query = sa.select(
+            ENTRIES.c.key, ENTRIES.c.value, ENTRIES.c.stamp, ENTRIES.c.revision
+        ).order_by(ENTRIES.c.key)
+        for row in self._paged(query, (ENTRIES.c.key,), _KEYS_PER_QUERY):
+            yield row.key, Entry((row.value,), row.stamp, row.revision)
+
+    def postings(self) -> Iterator[tuple[str, bytes, str]]:
+        columns = (TERMS.c.idx, TERMS.c.term, TERMS.c.key)
+        yield from map(
+            tuple,
+            self._paged(
+                sa.select(*columns).order_by(*columns),
+                columns,
+                _ROWS_PER_QUERY,
+            ),
+        )
+
+    def _paged(
+        self, query: Any, order: Sequence[Any], size: int
+    ) -> Iterator[Any]:
+        """Yield rows, which begin with what they are ordered by."""
+        part = query
+        while True:
+            page = self._transactions.query(part.limit(size))
+            yield from page
+            if len(page) < size:
+                return
+            part = query.where(
+                sa.tuple_(*order)
+                > sa.tuple_(
+                    *(sa.literal(value) for value in page[-1][: len(order)])
+                )
+            )
+
+    def repair(self, repair: Repair) -> bool:
+        return self._transactions.run(
+            lambda connection: writes.repair_terms(connection, repair)
+        )
+
+    def last_number(self) -> int:
+        return self._transactions.query(sa.select(NUMBERS.c.put))[0][0]
+
+    def wait(self, number: int, timeout: float) -> int:
+        # Changefeeds need a licence; one row of the nearest node does not.
+        deadline = time.monotonic() + timeout
+        while True:
+            last = self.last_number()
+            if last > number or time.monotonic() >= deadline:
+                return last
+            time.sleep(
+                min(_POLL_SECONDS, max(0.0, deadline - time.monotonic()))
+            )
+
+    # -- writing ----------------------------------------------------------
+    def put(
+        self,
+        key: str,
+        value: bytes,
+        token: Any,
+        terms: Iterable[Term],
+        numbered: bool = False,
+        generation: str | None = None,
+    ) -> Stored:
+        wanted = list(terms)
+        return self._transactions.run(
+            lambda connection: writes.put(
+                connection, key, value, token, wanted, numbered, generation
+            )
+        )
+
+    def delete(self, key: str, token: Any = None) -> None:
+        self._transactions.run(
+            lambda connection: writes.delete(connection, key, token)
+        )
+
+    def reset(self) -> None:
+        def work(connection: sa.Connection) -> None:
+            connection.execute(ENTRIES.delete())
+            connection.execute(TERMS.delete())
+
+        self._transactions.run(work)
+
+    def close(self) -> None:
+        self._transactions.close()
+
+
+def open_engine(url: str, **requirements: Any) -> CockroachDBEngine:
+    """Open ``cockroachdb://user@host:26257/database?sslrootcert=…``.
+
+    Several nodes: ``cockroachdb://user@/database?host=one:26257&host=two:…``.
+    """
+    try:
+        return CockroachDBEngine(
+            sa.make_url(url), bool(requirements.get('read_only'))
+        )
+    except sa.exc.ArgumentError as error:
+        raise errors.ConfigurationInvalid(
+            f'metadata_backend: {error}'
+        ) from error

@@ -1,0 +1,291 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Metadata in Redis: one server, Sentinel, or Cluster.
+
+All keys begin with one prefix in braces, so that one Redis serves several
+services, and so that in a Cluster an entry, its index terms and the numbers
+share a slot: each put is one Lua script there, atomic with its indexes.
+"""
+
+import functools
+import logging
+import time
+import uuid
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+import msgpack
+
+from glance_geo.core import errors
+from glance_geo.core.interfaces.backend import (
+    Entry,
+    MetadataEngine,
+    Position,
+    Posting,
+    Range,
+    Repair,
+    Stored,
+    Term,
+    Trait,
+)
+from glance_geo.db.backends.redis import durability, scripts
+from glance_geo.db.backends.redis.address import RedisAddress, parse
+from glance_geo.db.backends.redis.layout import (
+    entry_of,
+    member_of,
+    range_arguments,
+    split,
+)
+from glance_geo.db.backends.redis.runner import ScriptRunner
+
+LOG = logging.getLogger(__name__)
+
+_KEYS_PER_CALL = 500
+_MEMBERS_PER_CALL = 2000
+_BLOCK_SECONDS = 5.0
+
+
+class RedisEngine(MetadataEngine):
+    """One Redis behind an address of any of its three forms."""
+
+    def __init__(self, address: RedisAddress):
+        self._address = address
+        self.place = f'{address} {address.prefix}'
+        self._runner = ScriptRunner(address)
+        self._base = self._runner.base
+        self._generation = ''
+        traits = {Trait.COMPARE_AND_SET, Trait.CHANGE_FEED, Trait.SHARED}
+        if self._runner.is_durable():
+            traits.add(Trait.DURABLE)
+        if address.shared:
+            traits.add(Trait.REPLICATES)
+        self.traits = frozenset(traits)
+
+    # -- the interface ----------------------------------------------------
+    def generation(self) -> str:
+        generation = self._runner.run(
+            scripts.GENERATION, uuid.uuid4().hex[:12]
+        ).decode()
+        if generation != self._generation:
+            # Another server, or this one started anew.
+            self._runner.doubt()
+            if self._generation.split('.')[1:2] not in (
+                [],
+                generation.split('.')[1:2],
+            ):
+                LOG.error(
+                    'Redis at %s was emptied, or has other data than '
+                    'it had: what was here is asked of other sites',
+                    self._address,
+                )
+            self._generation = generation
+        return generation
+
+    def renew_generation(self) -> None:
+        self._runner.run(scripts.RENEW_GENERATION, wait=True)
+
+    def skip(self, number: int) -> None:
+        self._runner.run(scripts.SKIP, number, wait=True)
+
+    def get_many(self, keys: Sequence[str]) -> dict[str, Entry]:
+        found: dict[str, Entry] = {}
+        for start in range(0, len(keys), _KEYS_PER_CALL):
+            part = keys[start : start + _KEYS_PER_CALL]
+            entries = self._runner.run(scripts.GET, *part)
+            found.update(
+                (key, entry_of(key, fields))
+                for key, fields in zip(part, entries, strict=True)
+                if fields
+            )
+        return found
+
+    def put(
+        self,
+        key: str,
+        value: bytes,
+        token: Any,
+        terms: Iterable[Term],
+        numbered: bool = False,
+        generation: str | None = None,
+    ) -> Stored:
+        if '\0' in key:
+            raise ValueError(f'a key holds a zero byte: {key!r}')
+        positions = [
+            [
+                f'{self._base}:i:{term.index}',
+                *member_of(term.value, key, term.stamped),
+            ]
+            for term in terms
+        ]
+        number = self._runner.run(
+            scripts.PUT,
+            key,
+            value,
+            token or b'',
+            msgpack.packb(positions, use_bin_type=False),
+            int(numbered),
+            generation or '',
+            again=False,
+            wait=True,
+        )
+        if number < 0:
+            raise errors.StaleToken(key)
+        return Stored(number)
+
+    def delete(self, key: str, token: Any = None) -> None:
+        if self._runner.run(scripts.DELETE, key, token or b'', wait=True) < 0:
+            raise errors.StaleToken(key)
+
+    def scan_and_get(
+        self, ranges: Sequence[Range], keys: Sequence[str] = ()
+    ) -> tuple[list[list[Position]], dict[str, Entry]]:
+        ranged = [
+            argument
+            for range in ranges
+            for argument in range_arguments(self._base, range)
+        ]
+        positions, entries = self._runner.run(
+            scripts.LOOK, len(ranges), *ranged, *keys
+        )
+        return (
+            [[split(member) for member in found] for found in positions],
+            {
+                key: entry_of(key, fields)
+                for key, fields in zip(keys, entries, strict=True)
+                if fields
+            },
+        )
+
+    def fetch_many(
+        self, ranges: Sequence[Range]
+    ) -> list[list[tuple[bytes, str, Entry]]]:
+        ranged = [
+            argument
+            for range in ranges
+            for argument in range_arguments(self._base, range)
+        ]
+        return [
+            [
+                (term, key, entry_of(key, fields))
+                for member, *fields in found
+                for term, key in (split(member),)
+            ]
+            for found in self._runner.run(scripts.FETCH, *ranged)
+        ]
+
+    def indexes(self, prefix: str) -> list[str]:
+        cut = len(f'{self._base}:i:')
+        return [
+            name.decode()[cut:]
+            for name in self._runner.run(
+                scripts.INDEXES, f'{self._base}:i:{prefix}'
+            )
+        ]
+
+    # -- the index and the entries, held against each other ---------------
+    def entries(self) -> Iterator[tuple[str, Entry]]:
+        cursor, met = b'0', set()
+        while True:
+            cursor, page = self._runner.run(scripts.ENTRIES, cursor)
+            for name, *fields in page:
+                # A server may name a key twice while it makes room.
+                if name not in met:
+                    met.add(name)
+                    key = name.decode(errors='surrogateescape')
+                    yield key, entry_of(key, fields)
+            if cursor == b'0':
+                return
+
+    def postings(self) -> Iterator[tuple[str, bytes, str]]:
+        cut = len(f'{self._base}:i:')
+        for name in self._runner.run(scripts.TIDY, wait=True):
+            index = name[cut:].decode(errors='surrogateescape')
+            start, page = b'-', [b'']
+            while page:
+                page = self._runner.run(
+                    scripts.MEMBERS, name, start, _MEMBERS_PER_CALL
+                )
+                for member in page:
+                    term, key = split(member)
+                    if member_of(term, key)[0] == member:
+                        yield index, term, key
+                    else:
+                        self._runner.run(
+                            scripts.DISCARD, name, member, wait=True
+                        )
+                    start = b'(' + member
+
+    def repair(self, repair: Repair) -> bool:
+        def members(postings: Iterable[Posting]) -> bytes:
+            return msgpack.packb(
+                [
+                    [f'{self._base}:i:{index}', member_of(term, repair.key)[0]]
+                    for index, term in sorted(postings)
+                ],
+                use_bin_type=False,
+                unicode_errors='surrogateescape',
+            )
+
+        return bool(
+            self._runner.run(
+                scripts.REPAIR,
+                repair.key.encode(errors='surrogateescape'),
+                int(repair.entry is not None),
+                repair.entry and repair.entry.token or b'',
+                members(repair.postings),
+                members(repair.strays),
+                wait=True,
+            )
+        )
+
+    def last_number(self) -> int:
+        return self._runner.run(scripts.LAST)
+
+    def wait(self, number: int, timeout: float) -> int:
+        """Wait for a message of a put; ask again now and then, since Redis
+        loses messages when a connection breaks."""
+        deadline = time.monotonic() + timeout
+        last = self.last_number()
+        while last <= number and time.monotonic() < deadline:
+            left = min(deadline - time.monotonic(), _BLOCK_SECONDS)
+            self._runner.call(
+                functools.partial(self._listen, number, left), again=True
+            )
+            last = self.last_number()
+        return last
+
+    def _listen(self, number: int, timeout: float, client: Any) -> None:
+        deadline = time.monotonic() + timeout
+        with client.pubsub() as channel:
+            channel.subscribe(f'{self._base}:puts')
+            # A put between the last look and the subscription sends nothing.
+            if self.last_number() > number:
+                return
+            while (left := deadline - time.monotonic()) > 0:
+                message = channel.get_message(timeout=left)
+                if message is not None and message['type'] == 'message':
+                    return
+
+    def reset(self) -> None:
+        self._runner.run(scripts.RESET)
+
+    def close(self) -> None:
+        self._runner.close()
+
+
+def open_engine(url: str, **requirements: Any) -> RedisEngine:
+    """Open ``redis://``, ``redis+sentinel://`` or ``redis+cluster://``.
+
+    :raises ConfigurationInvalid: the URL is wrong, or the server loses
+        writes and nobody allowed that
+    """
+    address = parse(url)
+    try:
+        return RedisEngine(address)
+    except durability.NotKept as error:
+        raise errors.ConfigurationInvalid(
+            f'metadata_backend: {error}'
+        ) from error
+    except errors.EngineRefused as error:
+        raise errors.ConfigurationInvalid(
+            f'metadata_backend: {error}'
+        ) from error

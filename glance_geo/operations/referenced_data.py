@@ -1,0 +1,142 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The bits that are at a node, or may be, as metadata lists them.
+
+For checking a chunk store, and for making its index anew: what is not known to
+be given up stays.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterable, Iterator
+
+from glance_geo.core import errors, replicas
+from glance_geo.core.images.image_info import (
+    chunk_project,
+    holdings,
+    image_bits,
+)
+from glance_geo.core.images.replica_reports import is_whole
+from glance_geo.core.images.unreferenced import COPY
+from glance_geo.core.interfaces.records import RecordReader
+from glance_geo.core.records import replica_index
+from glance_geo.core.records.record import Record
+from glance_geo.core.records.replica_index import FILES
+from glance_geo.db.records.record_store import RecordStore
+from glance_geo.store.chunks.check import Expected
+from glance_geo.store.chunks.rebuild import Listed
+
+# No project can be called so: these chunks are shared with nobody.
+_UNKNOWN = '\n(of image {})'
+
+
+@dataclasses.dataclass(frozen=True)
+class Known:
+    """The bits that may be in a store, as metadata lists them.
+
+    :ivar listed: them
+    :ivar knows: says of an image whether its record was read
+    """
+
+    listed: Iterable[Listed]
+    knows: Callable[[str], bool]
+
+
+def listed(
+    records: RecordStore, site: str, node: str, site_wide: bool
+) -> Iterator[Listed]:
+    """Yield the locations of images, and what holdings say is at the node of
+    those whose records can't be read, or are not here.
+
+    :param site_wide: all projects of the site share their chunks
+    """
+    read = set()
+    held = []
+    for record in records.all_states():
+        if not isinstance(record, Record) or record.sealed:
+            continue
+        if record.kind == 'holding':
+            held += [
+                (each['image'], bytes.fromhex(each['manifest']))
+                for each in holdings([record])
+                if each['node'] == node and each['manifest']
+            ]
+            if replica_index.owner_of(record.id) == node:
+                held += records.noted_page(record.id).items()
+        if record.kind != 'image':
+            continue
+        read.add(record.id)
+        if record.is_marker:
+            continue
+        bits = image_bits(record)
+        project = chunk_project(bits, site_wide)
+        for loc in bits.locations:
+            yield Listed(
+                loc.image,
+                loc.manifest,
+                loc.nonce if bits.home == site else COPY,
+                project,
+            )
+    for image, manifest in held:
+        if image not in read:
+            yield Listed(
+                image,
+                manifest,
+                COPY,
+                '' if site_wide else _UNKNOWN.format(image),
+            )
+
+
+def expected(
+    records: RecordReader, site: str, node: str
+) -> Iterator[Expected]:
+    """Yield the images that a node holds, as metadata says.
+
+    What its holdings say, and what was uploaded at its site unless another
+    node of the site has it.
+    """
+    owners = {
+        replica_index.owner_of(each.id) for each in records.list('holding')
+    }
+    nodes = {
+        owner
+        for owner in owners
+        if replica_index.site_of(owner) == site and not owner.endswith(FILES)
+    }
+    for record in records.list('image'):
+        bits = image_bits(record)
+        if not bits.ready or not bits.manifests:
+            continue
+        told = [
+            each.holding
+            for each in replicas.of_image(records, bits, {node, *nodes})
+            if each.holding['manifest'] and each.holding['total']
+        ]
+        elsewhere = any(
+            is_whole(holding) for holding in told if holding['node'] != node
+        )
+        for manifest in bits.manifests:
+            own = [
+                holding
+                for holding in told
+                if holding['node'] == node
+                and holding['manifest'] == manifest.hex()
+            ]
+            if own or (bits.home == site and not elsewhere):
+                yield Expected(
+                    bits.image, bits.names, manifest, all(map(is_whole, own))
+                )
+
+
+def knows(records: RecordStore, image: str) -> bool:
+    """Say whether the record of an image was read here, if only that it is
+    deleted: what it does not list is given up."""
+    try:
+        if records.images_of(image):
+            return True
+    except (errors.RecordCorrupt, errors.RecordTooNew):
+        return False
+    return any(
+        isinstance(found, Record)
+        for found in records.states([f'image/{image}'])
+    )

@@ -1,0 +1,420 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Every metric of the agent. A test holds doc/source/metrics.rst to it."""
+
+from glance_geo.core.transfer.priority import Purpose
+from glance_geo.replication.monitoring import samples as read
+from glance_geo.replication.monitoring.samples import Family, at
+from glance_geo.replication.transfer.rate_limiter import FAILURES
+
+ALL = (
+    # -- the node -----------------------------------------------------------
+    Family(
+        'health{state}',
+        read.health,
+        '1 for the current health state (ready, degraded or failing), 0 for '
+        'the others.',
+    ),
+    Family(
+        'build_info{node,release}',
+        read.build,
+        'Always 1. The labels give the node name and the glance_geo release.',
+    ),
+    Family(
+        'uptime_seconds',
+        at('uptime_seconds'),
+        'Seconds since the agent started.',
+    ),
+    Family(
+        'nodes{state}',
+        read.nodes,
+        'Number of nodes at this site, by state. Reported only by sites '
+        'with several nodes.',
+    ),
+    Family(
+        'certificate_expiry_timestamp_seconds',
+        at('certificate.expiry_timestamp'),
+        'Unix time at which the certificate of this node expires.',
+    ),
+    Family(
+        'worker_last_run_age_seconds{worker}',
+        read.worker_ages,
+        'Seconds since the background worker last finished a run.',
+    ),
+    Family(
+        'worker_failing{worker}',
+        read.worker_failures,
+        '1 if a task of the background worker is failing, otherwise 0.',
+    ),
+    Family(
+        'server_connections{server}',
+        at('servers.*.connections'),
+        "Number of open connections to each of the agent's servers.",
+    ),
+    Family(
+        'server_queued_requests{server,pool}',
+        at('servers.*.thread_pools.*.waiting'),
+        'Number of requests that are waiting for a thread in the thread pool.',
+    ),
+    Family(
+        'server_rejections_total{server,client,reason}',
+        read.refused,
+        'Connections and requests that the server rejected or aborted.',
+    ),
+    # -- other sites --------------------------------------------------------
+    Family(
+        'peer_gossip{peer}',
+        read.of_peers('gossip_peer'),
+        '1 if the peer site is a gossip peer, with which this node syncs '
+        'regularly, otherwise 0.',
+    ),
+    Family(
+        'peer_reachable{peer}',
+        read.of_peers('reachable'),
+        '1 if the last request to the peer site succeeded, otherwise 0.',
+    ),
+    Family(
+        'peer_rtt_seconds{peer}',
+        read.ms_to_seconds(read.of_peers('rtt_ms')),
+        'Measured round-trip time to the peer site.',
+    ),
+    Family(
+        'peer_estimated_rtt_seconds{peer}',
+        read.ms_to_seconds(read.of_peers('estimated_rtt_ms')),
+        'Round-trip time to the peer site, estimated from network '
+        'coordinates.',
+    ),
+    Family(
+        'peer_throughput_bytes_per_second{peer}',
+        read.of_peers('bytes_per_s'),
+        'Throughput of the most recent downloads from the peer site.',
+    ),
+    Family(
+        'peer_last_sync_age_seconds{peer}',
+        read.of_peers('last_sync_seconds_ago'),
+        'Seconds since the last metadata sync with the peer site.',
+    ),
+    Family(
+        'peer_clock_offset_seconds{peer}',
+        read.of_peers('clock_ahead_seconds'),
+        'Clock of the peer site minus the local clock. Positive if the peer '
+        'is ahead.',
+    ),
+    Family(
+        'peer_certificate_expiry_timestamp_seconds{peer}',
+        read.of_peers('certificate_expiry_timestamp'),
+        "Unix time at which the peer's certificate expires. 0 if it expired "
+        'at an unknown time.',
+    ),
+    Family(
+        'peer_records_received_total{peer}',
+        read.of_peers('records_received'),
+        'Records received from the peer site that changed the local metadata.',
+    ),
+    Family(
+        'peer_received_bytes_total{peer}',
+        read.of_peers('bytes_received'),
+        'Bytes of image data and metadata received from the peer site.',
+    ),
+    Family(
+        'peer_audits_total{peer}',
+        read.of_peers('audits'),
+        'Audits (anti-entropy comparisons of the metadata) run with the '
+        'peer site.',
+    ),
+    Family(
+        'peer_audit_repaired_records_total{peer}',
+        read.of_peers('audit_repaired'),
+        'Records repaired by audits with the peer site.',
+    ),
+    # -- metadata -----------------------------------------------------------
+    Family(
+        'conflicts',
+        at('conflicts'),
+        'Number of images and metadata namespaces with unresolved conflicts.',
+    ),
+    Family(
+        'records_unreadable',
+        at('unreadable'),
+        'Number of metadata records that cannot be read, capped at 100.',
+    ),
+    Family(
+        'records_quarantined',
+        at('quarantined'),
+        'Number of metadata records in quarantine, capped at 100.',
+    ),
+    Family(
+        'metadata_free_bytes',
+        at('metadata_free_bytes'),
+        'Free space on the disk that holds the metadata (SQLite only).',
+    ),
+    Family(
+        'tombstones_waiting',
+        at('tombstones.waiting'),
+        'Number of tombstones that are old enough to collect but still wait '
+        'for a site.',
+    ),
+    Family(
+        'tombstones_blocked{blocked_by}',
+        at('tombstones.blocked_by.*'),
+        'Number of tombstones whose garbage collection waits for the site '
+        'in the label.',
+    ),
+    Family(
+        'tombstones_collected_total',
+        at('tombstones.collected'),
+        'Tombstones removed by garbage collection.',
+    ),
+    Family(
+        'sql_retries_total',
+        at('sql.retry'),
+        'SQL transactions retried after a conflict or a lost connection.',
+    ),
+    Family(
+        'sql_failures_total',
+        at('sql.failure'),
+        'SQL database calls that failed and were not retried further.',
+    ),
+    Family(
+        'sql_ambiguous_commits_total{outcome}',
+        read.lost_answers,
+        'Commits whose response was lost, by outcome: committed, aborted or '
+        'unknown.',
+    ),
+    # -- replicas and transfers ---------------------------------------------
+    Family(
+        'under_replicated_images',
+        at('under_replicated.images'),
+        'Number of images coordinated by this site that have too few '
+        'healthy replicas.',
+    ),
+    Family(
+        'under_replicated_overdue_images',
+        at('under_replicated.overdue'),
+        'Number of images that have been under-replicated for an hour or '
+        'more.',
+    ),
+    Family(
+        'unavailable_images',
+        at('under_replicated.unavailable'),
+        'Number of images under-replicated for an hour or more that have no '
+        'reachable replica.',
+    ),
+    Family(
+        'pulls{state}',
+        at('pulls.*'),
+        'Number of replicas to download, by state: pulling, waiting, failed '
+        'or does not fit.',
+    ),
+    Family(
+        'pulls_failing',
+        at('pulls_failing'),
+        'Number of images whose download has been failing for 15 minutes or '
+        'more.',
+    ),
+    Family(
+        'prefetches_late',
+        at('prefetches_late'),
+        'Number of prefetched images that are expected to miss their '
+        'deadline.',
+    ),
+    Family(
+        'transfer_bytes_total{direction,peer,priority}',
+        read.from_zero(
+            read.each_way('bytes.*.*'),
+            read.WAYS,
+            None,
+            [each.label for each in Purpose],
+        ),
+        'Bytes of image data received from or sent to the peer site.',
+    ),
+    Family(
+        'transfer_rate_limit_bytes_per_second{peer}',
+        at('transfers.received.rate_limits.*'),
+        'Current bandwidth limit in each direction. An empty peer label '
+        'means all links together.',
+    ),
+    Family(
+        'transfer_throttled_requests{direction,priority}',
+        read.each_way('waiting.*'),
+        'Number of requests that are waiting because of a bandwidth limit.',
+    ),
+    Family(
+        'transfer_throttled_seconds_total{direction,priority}',
+        read.each_way('waited_seconds.*'),
+        'Time that requests spent waiting because of a bandwidth limit.',
+    ),
+    Family(
+        'transfer_failures_total{peer,reason}',
+        read.from_zero(
+            at('transfers.received.failures.*.*'), None, [*FAILURES.values()]
+        ),
+        'Failed chunk requests to the peer site, by reason: unreachable, '
+        'refused or invalid.',
+    ),
+    Family(
+        'transfers_paused',
+        at('transfers.paused'),
+        'Number of sites and images whose transfers are paused.',
+    ),
+    Family(
+        'chunks_sent_total', at('chunks_sent'), 'Chunks sent to other nodes.'
+    ),
+    Family(
+        'chunks_received_total',
+        at('chunks_received'),
+        'Chunks received from other nodes.',
+    ),
+    Family(
+        'chunks_passed_through_total',
+        at('chunks_passed_through'),
+        'Chunks passed through to a reader because this node could not '
+        'store them.',
+    ),
+    Family(
+        'reads_waiting',
+        at('reads.waiting'),
+        'Number of image reads that are waiting for chunks from other nodes.',
+    ),
+    Family(
+        'read_waits_total{priority}',
+        at('reads.waits.*'),
+        'Times that an image read had to wait for chunks from other nodes.',
+    ),
+    Family(
+        'read_wait_seconds_total{priority}',
+        at('reads.waited_seconds.*'),
+        'Time that image reads spent waiting for chunks from other nodes.',
+    ),
+    Family(
+        'read_chunks_total{result}',
+        read.read_chunks,
+        'Chunks requested by image reads, by result: local (already stored) '
+        'or missing.',
+    ),
+    # -- stores -------------------------------------------------------------
+    Family(
+        'store_used_bytes',
+        at('store.used_bytes'),
+        'Disk space used by the pack files of the chunk store.',
+    ),
+    Family(
+        'store_limit_bytes',
+        at('store.limit_bytes'),
+        'Size limit of the chunk store, or 0 if it has no limit.',
+    ),
+    Family(
+        'store_free_bytes',
+        at('store.free_bytes'),
+        'Space available for uploads, given the size limit and the free '
+        'disk space.',
+    ),
+    Family(
+        'store_reserve_bytes',
+        at('store.reserve_bytes'),
+        'Space reserved for uploads, which replicas from other sites cannot '
+        'use.',
+    ),
+    Family(
+        'store_images',
+        at('store.images'),
+        'Number of images that have data in the chunk store.',
+    ),
+    Family(
+        'store_logical_bytes',
+        at('store.logical_bytes'),
+        'Total size of the stored images before deduplication and '
+        'compression.',
+    ),
+    Family(
+        'store_unique_bytes',
+        at('store.unique_bytes'),
+        'Total size of the stored images after zeros and duplicate chunks '
+        'are removed.',
+    ),
+    Family(
+        'store_stored_bytes',
+        at('store.stored_bytes'),
+        'Total size of the stored images after deduplication and compression.',
+    ),
+    Family(
+        'store_evictable_bytes',
+        at('store.evictable_bytes'),
+        'Space that evicting cached replicas could free.',
+    ),
+    Family(
+        'store_chunks',
+        at('store.chunks'),
+        'Number of chunks in the chunk store.',
+    ),
+    Family(
+        'store_damaged_images',
+        at('store.damaged'),
+        'Number of images with damaged data in the chunk store.',
+    ),
+    Family(
+        'scrub_read_bytes',
+        at('store.scrub.read_bytes'),
+        'Bytes verified so far in the current scrub pass.',
+    ),
+    Family(
+        'scrub_damaged_chunks',
+        at('store.scrub.damaged_chunks'),
+        'Number of damaged chunks found in the current scrub pass.',
+    ),
+    Family(
+        'evicted_replicas_total',
+        at('evicted.replicas'),
+        'Replicas evicted from the chunk store.',
+    ),
+    Family(
+        'evicted_bytes_total',
+        at('evicted.bytes'),
+        'Stored bytes of the replicas that were evicted from the chunk store.',
+    ),
+    Family(
+        'images_not_freed',
+        at('not_freed'),
+        'Number of deleted images whose data could not be removed from a '
+        'site-local store.',
+    ),
+    Family(
+        'images_not_materialized',
+        at('not_materialized'),
+        'Number of images that could not be copied into a site-local store.',
+    ),
+    Family(
+        'ipfs_reachable{store}',
+        at('ipfs.nodes.*.reachable'),
+        '1 if the IPFS node responded to the last probe, otherwise 0.',
+    ),
+    Family(
+        'ipfs_repository_bytes{store}',
+        at('ipfs.nodes.*.repository_bytes'),
+        'Size of the IPFS repository.',
+    ),
+    Family(
+        'ipfs_repository_limit_bytes{store}',
+        at('ipfs.nodes.*.repository_limit'),
+        'Size limit of the IPFS repository.',
+    ),
+    Family(
+        'ipfs_peers{store}',
+        at('ipfs.nodes.*.peers'),
+        'Number of peers connected to the IPFS node.',
+    ),
+    Family(
+        'ipfs_pins',
+        at('ipfs.pins.pinned'),
+        'Number of image files pinned in IPFS.',
+    ),
+    Family(
+        'ipfs_published_images',
+        at('ipfs.published'),
+        'Number of images in the geo store that are published to IPFS.',
+    ),
+    Family(
+        'ipfs_pending_images',
+        read.ipfs_failing,
+        'Number of images that are not yet pinned in IPFS or published to it.',
+    ),
+)

@@ -1,0 +1,64 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the planner has to know of an image, by what the records say."""
+
+import dataclasses
+from collections.abc import Collection, Iterable
+
+from glance_geo.core import decisions, replicas
+from glance_geo.core.images.image_info import ImageBits
+from glance_geo.core.images.replica_reports import is_whole
+from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.placement.planner import Image
+from glance_geo.core.placement.rules import rule_of
+from glance_geo.core.records.record import Record
+from glance_geo.replication.cluster import membership
+
+
+class Planned:
+    """An image that is planned.
+
+    :ivar before: what was decided; None: nothing
+    """
+
+    def __init__(self, bits: ImageBits, log: RecordLog):
+        self.bits = bits
+        self.before = decisions.Placement(log, bits).chosen
+        self._image: Image | None = None
+
+    def as_decided(
+        self, sites: Collection[str], unfit: frozenset[str], stays: bool
+    ) -> Image:
+        """Return it as if those sites had it that were chosen."""
+        bits = self.bits
+        # Its home has it, or will, and never gives it up.
+        home = bits.home if bits.home in sites else None
+        self._image = Image(
+            bits.image,
+            bits.size or 0,
+            bits.home,
+            rule_of(bits.properties),
+            frozenset([home] if home else []),
+            self.before.sites if self.before else (),
+            unfit,
+            home,
+            stays,
+        )
+        return self._image
+
+    def with_holdings(self, log: RecordLog, sites: Iterable[Record]) -> Image:
+        """Return it as all nodes tell that it is."""
+        assert self._image is not None
+        whole = [
+            told.holding
+            for told in replicas.of_image(
+                log, self.bits, membership.nodes_at(sites)
+            )
+            if is_whole(told.holding)
+        ]
+        return dataclasses.replace(
+            self._image,
+            # Where nobody has all of it yet, its bytes count as they are.
+            size=max((its['stored'] for its in whole), default=0)
+            or self._image.size,
+            held=self._image.held | {its['site'] for its in whole},
+        )

@@ -1,0 +1,217 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The image bits that a node keeps, for its glance-api and for other nodes."""
+
+import contextlib
+import dataclasses
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from glance_geo.core.interfaces.chunks import LocalChunks
+from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.sources import Reading
+from glance_geo.core.transfer.priority import Purpose
+from glance_geo.replication import status
+from glance_geo.replication.cluster.peer_directory import Contacts
+from glance_geo.replication.monitoring.events import Events
+from glance_geo.replication.placement.controller import Decider
+from glance_geo.replication.placement.coordinator import Coordinator
+from glance_geo.replication.placement.drain import Departure
+from glance_geo.replication.placement.health import CopyKeeper
+from glance_geo.replication.placement.orphans import StrayDecisions
+from glance_geo.replication.placement.prefetch import Stager
+from glance_geo.replication.placement.quota import Allower
+from glance_geo.replication.replicas import site_local_stores
+from glance_geo.replication.replicas.chunk_backend import (
+    ChunkHolder,
+    HoldingRules,
+)
+from glance_geo.replication.replicas.deletions import InterruptedDeletions
+from glance_geo.replication.replicas.eviction import Evictor
+from glance_geo.replication.replicas.ipfs_backend import Swarm
+from glance_geo.replication.replicas.materializer import Materializer
+from glance_geo.replication.replicas.node_files import NodeFiles
+from glance_geo.replication.replicas.progress import Underway
+from glance_geo.replication.replicas.remote_progress import Watching
+from glance_geo.replication.replicas.report_compaction import Gatherer
+from glance_geo.replication.replicas.watcher import ImageFollower
+from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.sync.service import SiteExchange
+from glance_geo.replication.transfer.pass_through import Passer
+from glance_geo.replication.transfer.read_stats import Reads
+from glance_geo.replication.transfer.service import Transfers
+
+
+class Storage:
+    """Keeps what placement wants at a node, and brings what is read there.
+
+    :param free: frees what Glance's other stores have of deleted images
+    :ivar chunks: what the chunk store holds
+    :ivar allower: has placement followed that was too much before
+    :ivar decider: chooses sites for images that ask for copies
+    :ivar materializer: fills this site's own stores
+    :ivar stager: knows which images should be here at some time
+    :ivar copies: watches whether there are as many as there should be
+    :ivar follower: shows all that changes to those who hold images
+    :ivar departure: hands all on before the site leaves
+    """
+
+    def __init__(
+        self,
+        contacts: Contacts,
+        exchange: SiteExchange,
+        transfers: Transfers,
+        log: RecordLog,
+        store: LocalChunks,
+        rules: HoldingRules,
+        swarm: Swarm,
+        free: site_local_stores.Free,
+    ):
+        self._store = store
+        self.swarm = swarm
+        site, node = contacts.site, contacts.node
+        fetcher, traffic = transfers.fetcher, transfers.traffic
+        self.evictor = Evictor(site, log, store, transfers.keepers)
+        self.chunks = ChunkHolder(
+            site,
+            node,
+            log,
+            store,
+            fetcher,
+            self.evictor,
+            rules,
+            swarm,
+            transfers.check_holders,
+        )
+        self.chunks.held.is_beside = transfers.holders.is_beside
+        self.chunks.filler.comes_beside = transfers.holders.comes_beside
+        self.chunks.puller.is_held_up = traffic.fetched.is_held_up
+        self.chunks.puller.ended = traffic.fetched.copy_ended
+        traffic.fetched.held_up = self.chunks.puller.go_on_beside
+        traffic.resumed = self.chunks.hurry
+        self.passer = Passer(
+            store,
+            fetcher.ensure,
+            transfers.sources.permit,
+            transfers.order,
+            self.chunks.held.touched,
+        )
+        self.reads = Reads()
+        self.own_stores = site_local_stores.OwnStores(
+            site, log, free, rules.trash_days
+        )
+        coordinator = Coordinator(
+            site,
+            contacts.led,
+            exchange.syncs,
+            contacts.presence.leads,
+            exchange.written,
+        )
+        self.decider = Decider(coordinator)
+        exchange.distances.is_planned = self.decider.is_needed
+        self.copies = CopyKeeper(
+            coordinator,
+            exchange.absent,
+            self.decider.absence_changed,
+            self.decider.give_up,
+        )
+        self.allower = Allower(coordinator)
+        self.stager = Stager(coordinator)
+        self.materializer = Materializer(coordinator, self.chunks.puller.wants)
+        contacts.standing.free = lambda: store.room().copies
+        self.chunks.puller.queue.first = self.stager.first
+        self.chunks.puller.is_staged = self.stager.is_staged
+        self.events = Events(exchange.syncs, lambda: self.follower.has_begun)
+        self.follower: ImageFollower = ImageFollower(
+            log,
+            [
+                InterruptedDeletions(log),
+                self.own_stores,
+                NodeFiles(rules.glance_folders, log),
+                self.chunks,
+                *swarm.holders,
+                self.materializer,
+                self.decider,
+                self.allower,
+                self.stager,
+                self.copies,
+                StrayDecisions(coordinator),
+                self.events,
+            ],
+            Gatherer(log, node),
+        )
+        self.underway = Underway(
+            site, log, self.chunks, swarm, traffic.movements
+        )
+        self.underway.first = self.stager.first
+        self.watching = Watching(
+            site, log, self.underway, exchange.syncs, contacts.nodes
+        )
+        self.watching.missing = self.copies.of
+        self.departure = Departure(
+            site,
+            log,
+            store,
+            exchange.syncs,
+            contacts.nodes,
+            self.evictor,
+            exchange.written,
+            contacts.standing.mark,
+        )
+
+    def start(self) -> None:
+        self.swarm.start()
+        self.follower.start()
+
+    def stop(self) -> None:
+        self.departure.worker.stop()
+        self.follower.stop()
+        self.swarm.stop()
+        self.evictor.stop()
+
+    def ensure(
+        self,
+        image_id: str,
+        manifest: bytes,
+        names: Sequence[bytes],
+        kept: bool = True,
+        purpose: Purpose = Purpose.READ,
+        reading: Reading | None = None,
+    ) -> Mapping[bytes, bytes]:
+        """Bring chunks for this node's glance-api; see ``ChunkSource``."""
+        # Who only tells where he reads waits for nothing.
+        with (
+            self.chunks.filler.reading(image_id, manifest, purpose),
+            self.reads.waiting(purpose) if names else contextlib.nullcontext(),
+        ):
+            return self.passer.ensure(
+                image_id, manifest, names, kept, purpose, reading
+            )
+
+    # -- telling ----------------------------------------------------------
+    @property
+    def workers(self) -> Sequence[Worker]:
+        return [
+            *self.follower.workers,
+            *self.swarm.workers,
+            self.departure.worker,
+        ]
+
+    def status(self) -> dict[str, Any]:
+        """Return what ``glance-geo status`` shows of it."""
+        return {
+            **self.underway.status(),
+            'under_replicated': self.copies.status(),
+            'drain': self.departure.status(),
+            'not_freed': dict(self.own_stores.failed),
+            'not_materialized': dict(self.materializer.failed),
+            'chunks_passed_through': self.passer.passed,
+            'reads': self.reads.state(),
+            'store': {
+                **status.of_chunks(self._store),
+                'error': self.chunks.collector.trouble,
+                'damaged': dict(self.chunks.held.damaged),
+                'scrub': self.chunks.scrubber.status(),
+            },
+            'evicted': dataclasses.asdict(self.evictor.done),
+            'ipfs': self.swarm.status(),
+        }
