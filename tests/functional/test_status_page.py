@@ -66,7 +66,8 @@ def test_hostile_words_stay_words_on_a_phone(browser, site):
             page.evaluate('document.body.innerHTML = "<b>"')
         name = "a'; rm $(b) '"
         quoted = page.evaluate(
-            'async name => (await import("./words.js")).quoted(name)', name
+            'async name => (await import("./format.js")).shellQuote(name)',
+            name,
         )
         assert shlex.split(quoted) == [name]
 
@@ -99,11 +100,11 @@ def test_old_news_does_not_pass_for_the_present(browser, site, monkeypatch):
         raise errors.EngineUnavailable('away')
 
     with browsers.opened(browser, site.url) as page:
-        health, trouble = page.locator('#health'), page.locator('#trouble')
+        health, trouble = page.locator('#health'), page.locator('#error')
         expect(health).to_have_text('ready')
         site.serving.stop()
         expect(health).to_have_text('unknown')
-        expect(trouble).to_contain_text('This is the state of')
+        expect(trouble).to_contain_text('Last updated:')
         with monkeypatch.context() as patched:
             patched.setattr(site.records, 'list', away)
             site.listen()

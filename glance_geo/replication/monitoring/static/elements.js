@@ -1,67 +1,72 @@
 // SPDX-License-Identifier: Apache-2.0
-// Elements that are updated in place, so that focus, scrolling and selected
-// text survive. Whatever the agent sends becomes text, never markup.
+// DOM helpers that update elements in place, which preserves focus, scroll
+// position and text selection. Data from the agent is always inserted as text,
+// never as markup.
 
-import {tone} from './words.js';
+import {tone} from './format.js';
 
-/** Gives each parent one child of the form "tag.class" per datum. */
-export function join(parents, form, data, key) {
-  const [tag, ...classes] = form.split('.');
-  const children = parents.selectAll(`:scope > ${form}`).data(data, key);
+/** Gives each parent one child per datum. `selector` has the form "tag.class". */
+export function join(parents, selector, data, key) {
+  const [tag, ...classes] = selector.split('.');
+  const children = parents.selectAll(`:scope > ${selector}`).data(data, key);
   children.exit().remove();
   children.enter().append(tag).attr('class', classes.join(' ') || null);
   return key ? children.order() : children;
 }
 
-/** Gives each parent one child, which shares its datum. */
-export const child = (parents, form) => join(parents, form, datum => [datum]);
+/** Gives each parent a single child that is bound to the parent's datum. */
+export const child = (parents, selector) => join(parents, selector, datum => [datum]);
 
-/** Sets the text, a value or a function of the datum, if it has changed. */
-export function write(elements, text) {
+/** Updates the text of elements if it changed. `text` is a value or a function of the datum. */
+export function setText(elements, text) {
   return elements.each(function (datum) {
     const next = String(d3.functor(text)(datum) ?? '');
     if (this.textContent !== next) this.textContent = next;
   });
 }
 
+/** Renders elements as badges whose colour depends on `state`. */
 export function badge(elements, state, text = state) {
-  return write(elements, text)
+  return setText(elements, text)
     .classed('badge', true)
     .attr('data-tone', datum => tone(d3.functor(state)(datum)));
 }
 
 /**
- * Returns a function that shows rows in a table, sorted by the column whose
- * title was pressed last; at first by the one with `isState`.
+ * Creates a sortable table and returns a function that renders rows in it.
+ * Rows are sorted by the `isState` column until the user clicks a heading.
  *
- * A column has a `title` and functions of a row: `text`, `order` and maybe `note`.
+ * Each column has a `title` and these functions of a row: `text`, `order` (the
+ * sort key) and optionally `note`.
  */
 export function sortedTable(selector, columns) {
   const table = d3.select(selector);
   const titles = join(table.append('thead').append('tr'), 'th', columns);
   const body = table.append('tbody');
-  let by = columns.find(column => column.isState);
+  let sortColumn = columns.find(column => column.isState);
   let direction = 'ascending';
   let rows = [];
 
   function show(next) {
     rows = next;
-    titles.attr('aria-sort', column => (column === by ? direction : null));
-    const sorted = rows.toSorted((a, b) => d3[direction](by.order(a) ?? -1, by.order(b) ?? -1));
+    titles.attr('aria-sort', column => (column === sortColumn ? direction : null));
+    const sorted = rows.toSorted((a, b) => (
+      d3[direction](sortColumn.order(a) ?? -1, sortColumn.order(b) ?? -1)
+    ));
     const cells = join(join(body, 'tr', sorted), 'td', row => columns.map(column => ({
       column, text: column.text(row), note: column.note?.(row),
     }))).classed('number', cell => cell.column.isNumber);
-    const texts = write(child(cells, 'span'), cell => cell.text);
+    const texts = setText(child(cells, 'span'), cell => cell.text);
     badge(texts.filter(cell => cell.column.isState), cell => cell.text);
-    write(child(cells.filter(cell => cell.column.note), 'small'), cell => cell.note);
+    setText(child(cells.filter(cell => cell.column.note), 'small'), cell => cell.note);
   }
 
   titles.classed('number', column => column.isNumber)
     .append('button')
     .text(column => column.title)
     .on('click', column => {
-      const descends = column === by ? direction === 'ascending' : column.isNumber;
-      [by, direction] = [column, descends ? 'descending' : 'ascending'];
+      const descends = column === sortColumn ? direction === 'ascending' : column.isNumber;
+      [sortColumn, direction] = [column, descends ? 'descending' : 'ascending'];
       show(rows);
     });
   return show;

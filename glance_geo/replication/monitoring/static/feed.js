@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-// The agent's events, and what the page knows from them.
+// Receives the agent's server-sent events and holds the page's current data.
 
 const RETRY_MS = 3000;
-const SILENCE_MS = 60000;
+const IDLE_TIMEOUT_MS = 60000;
 const RATE_SECONDS = 8;
 export const HISTORY = 60;
 
@@ -10,40 +10,40 @@ export class Feed {
   overview = null;
   list = null;
   rows = new Map();
-  /** Bytes a second of all links, for each of the latest overviews. */
+  /** Total throughput of all links in bytes per second, one entry per recent overview. */
   history = [];
   connection = 'connecting';
-  /** Why the agent has no overview, if so. */
+  /** The error that prevented the agent from building the overview, if any. */
   error = null;
-  heard = null;
-  #earlier = [];
+  updatedAt = null;
+  #recentOverviews = [];
   #source;
   #timer;
 
-  constructor(changed) {
-    this.changed = changed;
+  constructor(onChange) {
+    this.onChange = onChange;
   }
 
-  /** Watches a view of the images, and connects again whenever that ends. */
+  /** Subscribes to one page of an image search, and reconnects whenever the stream ends. */
   open(view) {
     this.close();
-    const lost = () => {
+    const reconnect = () => {
       this.close();
       this.connection = 'disconnected';
-      this.#after(RETRY_MS, () => this.open(view));
-      this.changed();
+      this.#schedule(RETRY_MS, () => this.open(view));
+      this.onChange();
     };
-    const on = (kind, take) => this.#source.addEventListener(kind, event => {
-      take(JSON.parse(event.data));
+    const on = (kind, handle) => this.#source.addEventListener(kind, event => {
+      handle(JSON.parse(event.data));
       this.connection = 'live';
-      this.#after(SILENCE_MS, lost);
-      this.changed();
+      this.#schedule(IDLE_TIMEOUT_MS, reconnect);
+      this.onChange();
     });
     this.#source = new EventSource(`events?${new URLSearchParams(view)}`);
-    // A browser by itself gives up after a proxy's 502, and never notices silence.
-    this.#source.onerror = lost;
-    this.#after(SILENCE_MS, lost);
-    on('overview', overview => this.#takeOverview(overview));
+    // Browsers stop retrying after an HTTP 502 from a proxy, and do not detect a stalled stream.
+    this.#source.onerror = reconnect;
+    this.#schedule(IDLE_TIMEOUT_MS, reconnect);
+    on('overview', overview => this.#updateOverview(overview));
     on('list', list => { this.list = list.error ? null : list; });
     on('row', row => this.rows.set(row.id, row));
   }
@@ -53,26 +53,28 @@ export class Feed {
     this.#source?.close();
   }
 
-  #after(milliseconds, action) {
+  #schedule(milliseconds, action) {
     clearTimeout(this.#timer);
     this.#timer = setTimeout(action, milliseconds);
   }
 
-  #takeOverview(overview) {
+  #updateOverview(overview) {
     this.error = overview.error;
     if (this.error) return;
     this.#addRates(overview);
-    // The overview before counts too: a list that takes over one of its rows may follow.
-    const needed = new Set([overview, this.overview, this.list].flatMap(its => its?.images ?? []));
+    // Keep the previous overview's rows too, because a list that needs them may arrive next.
+    const needed = new Set([overview, this.overview, this.list].flatMap(part => part?.images ?? []));
     this.rows = new Map([...this.rows].filter(([id]) => needed.has(id)));
     this.overview = overview;
-    this.heard = new Date();
+    this.updatedAt = new Date();
   }
 
-  /** Turns the links' counters into rates, over some seconds since chunks come in bursts. */
+  /** Converts byte counters to rates, averaged over RATE_SECONDS because chunks arrive in bursts. */
   #addRates(overview) {
-    while (this.#earlier[1]?.at <= overview.at - RATE_SECONDS) this.#earlier.shift();
-    const before = this.#earlier[0] ?? overview;
+    while (this.#recentOverviews[1]?.at <= overview.at - RATE_SECONDS) {
+      this.#recentOverviews.shift();
+    }
+    const before = this.#recentOverviews[0] ?? overview;
     const counters = new Map(before.links.map(link => [link.site, link]));
     const seconds = Math.max(1, overview.at - before.at);
     for (const link of overview.links) {
@@ -80,8 +82,8 @@ export class Feed {
       link.in = Math.max(0, link.received_bytes - old.received_bytes) / seconds;
       link.out = Math.max(0, link.sent_bytes - old.sent_bytes) / seconds;
     }
-    this.#earlier.push(overview);
-    const sum = way => d3.sum(overview.links, link => link[way]);
+    this.#recentOverviews.push(overview);
+    const sum = direction => d3.sum(overview.links, link => link[direction]);
     this.history = [...this.history, {in: sum('in'), out: sum('out')}].slice(-HISTORY);
   }
 }

@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-// Connects the controls and the agent's events to what is drawn.
+// Entry point: redraws the page in response to the controls and the agent's events.
 
-import {badge, write} from './elements.js';
+import {badge, setText} from './elements.js';
 import {Feed} from './feed.js';
 import {showMatrix, showTransfers} from './images.js';
 import {showNode} from './node.js';
 import {showSites, stateOf} from './sites.js';
-import {dotted} from './words.js';
+import {joinWithDots} from './format.js';
 
-const TYPING_MS = 250;
+const DEBOUNCE_MS = 250;
 const siteSearch = document.getElementById('site-search');
 const imageSearch = document.getElementById('image-search');
 const prefersDark = matchMedia('(prefers-color-scheme: dark)');
@@ -16,14 +16,14 @@ const feed = new Feed(drawSoon);
 let page = 0;
 let isFrozen = false;
 let frame;
-let typing;
+let debounceTimer;
 
 function drawSoon() {
   cancelAnimationFrame(frame);
   frame = requestAnimationFrame(draw);
 }
 
-/** Says whether a site has one of the words that the filter asks for. */
+/** Returns true if the site's name, zone or state contains any word of the filter. */
 function matches(link) {
   const words = siteSearch.value.toLowerCase().match(/[^\s,]+/g) ?? [''];
   const text = `${link.site} ${link.zone} ${stateOf(link)}`.toLowerCase();
@@ -31,38 +31,40 @@ function matches(link) {
 }
 
 function drawConnection() {
-  const isLost = feed.connection === 'disconnected';
-  const trouble = isLost ? 'The agent does not answer, or has too many watchers. Trying again.'
-    : feed.error && `No status: ${feed.error}.`;
-  const age = feed.heard ? ` This is the state of ${feed.heard.toLocaleString()}.` : '';
-  const health = (!isLost && (feed.error ? 'failing' : feed.overview?.health)) || 'unknown';
-  write(d3.select('#trouble'), trouble ? trouble + age : '');
+  const isDisconnected = feed.connection === 'disconnected';
+  const errorText = isDisconnected
+    ? 'The agent is not responding, or too many browser tabs are connected to it. Retrying.'
+    : feed.error && `The agent cannot report entry status: ${feed.error}.`;
+  const age = feed.updatedAt ? ` Last updated: ${feed.updatedAt.toLocaleString()}.` : '';
+  const health = (!isDisconnected && (feed.error ? 'failing' : feed.overview?.health)) || 'unknown';
+  setText(d3.select('#error'), errorText ? errorText + age : '');
   badge(d3.select('#health'), health);
   badge(d3.select('#connection'), isFrozen ? 'frozen' : feed.connection);
   d3.select('#freeze').attr('aria-pressed', isFrozen);
-  d3.select('body').classed({stale: Boolean(trouble), frozen: isFrozen, loading: !feed.overview});
-  document.title = dotted(feed.overview?.site, 'glance_geo status');
+  d3.select('body').classed({stale: Boolean(errorText), frozen: isFrozen, loading: !feed.overview});
+  document.title = joinWithDots(feed.overview?.site, 'glance_geo status');
 }
 
 function draw() {
   drawConnection();
   if (!feed.overview) return;
-  const {site: own, links} = feed.overview;
-  const known = new Map(links.map(link => [link.site, link]));
+  const {site: localSite, links} = feed.overview;
+  const linkBySite = new Map(links.map(link => [link.site, link]));
   const sites = feed.overview.sites
-    .map(its => known.get(its.site) ?? {...its, state: its.site === own ? 'alive' : 'unknown'})
+    .map(entry => linkBySite.get(entry.site)
+      ?? {...entry, state: entry.site === localSite ? 'alive' : 'unknown'})
     .filter(matches);
   showNode(feed);
   showSites(feed.overview, matches, site => {
     siteSearch.value = siteSearch.value === site ? '' : site;
-    remember();
+    saveFilters();
   });
   showTransfers(feed, sites);
   if (feed.list) showMatrix(feed, sites, page);
 }
 
-/** Keeps the filters in the address, so that it can be sent to a colleague. */
-function remember() {
+/** Stores the filters in the URL, so that the view can be shared. */
+function saveFilters() {
   const address = new URL(location);
   address.search = new URLSearchParams(
     [['sites', siteSearch.value], ['search', imageSearch.value]].filter(([, value]) => value),
@@ -71,7 +73,7 @@ function remember() {
   drawSoon();
 }
 
-/** A tab that nobody sees takes none of the agent's places for watchers. */
+/** Opens the feed, unless the tab is hidden or frozen: the agent limits the number of streams. */
 function connect() {
   if (isFrozen || document.hidden) {
     feed.close();
@@ -82,9 +84,9 @@ function connect() {
   drawSoon();
 }
 
-function turnTo(next) {
+function goToPage(next) {
   [page, isFrozen] = [Math.max(0, next), false];
-  remember();
+  saveFilters();
   connect();
 }
 
@@ -107,12 +109,12 @@ d3.select('#freeze').on('click', () => {
   connect();
 });
 d3.selectAll('#previous, #next').data([-1, 1]).on('click', function (step) {
-  if (this.getAttribute('aria-disabled') === 'false') turnTo(page + step);
+  if (this.getAttribute('aria-disabled') === 'false') goToPage(page + step);
 });
-siteSearch.addEventListener('input', remember);
+siteSearch.addEventListener('input', saveFilters);
 imageSearch.addEventListener('input', () => {
-  clearTimeout(typing);
-  typing = setTimeout(() => turnTo(0), TYPING_MS);
+  clearTimeout(debounceTimer);
+  debounceTimer = setTimeout(() => goToPage(0), DEBOUNCE_MS);
 });
 document.addEventListener('keydown', event => {
   if (event.key !== '/' || event.target.matches('input')) return;
@@ -123,8 +125,8 @@ document.addEventListener('visibilitychange', connect);
 prefersDark.addEventListener('change', drawTheme);
 addEventListener('resize', drawSoon);
 
-const asked = new URLSearchParams(location.search);
-siteSearch.value = asked.get('sites');
-imageSearch.value = asked.get('search');
+const query = new URLSearchParams(location.search);
+siteSearch.value = query.get('sites');
+imageSearch.value = query.get('search');
 connect();
 drawTheme();

@@ -1,57 +1,78 @@
 // SPDX-License-Identifier: Apache-2.0
-// How this node fares: its figures, alarms, conflicts and workers.
+// Renders this node's summary tiles, alarms, conflicts and workers.
 
-import {badge, child, join, sortedTable, write} from './elements.js';
+import {badge, child, join, setText, sortedTable} from './elements.js';
 import {HISTORY} from './feed.js';
-import {ago, budget, count, dotted, quoted, size, some, span} from './words.js';
+import {
+  formatAge, formatCount, formatDuration, formatRateLimit, formatShownCount, formatSize,
+  joinWithDots, shellQuote,
+} from './format.js';
 
 const showWorkers = sortedTable('#workers table', [
-  {title: 'Worker', text: its => its.name, order: its => its.name},
+  {title: 'Worker', text: worker => worker.name, order: worker => worker.name},
   {
     title: 'State',
     isState: true,
-    text: its => (its.error ? 'failing' : 'ok'),
-    order: its => !its.error,
-    note: its => its.error,
+    text: worker => (worker.error ? 'failing' : 'ok'),
+    order: worker => !worker.error,
+    note: worker => worker.error,
   },
-  {title: 'Last run', isNumber: true, text: its => ago(its.last_run_seconds_ago), order: its => its.last_run_seconds_ago},
-  {title: 'Took', isNumber: true, text: its => `${its.took_seconds.toFixed(2)} s`, order: its => its.took_seconds},
-  {title: 'Runs', isNumber: true, text: its => count(its.runs), order: its => its.runs},
+  {
+    title: 'Last run',
+    isNumber: true,
+    text: worker => formatAge(worker.last_run_seconds_ago),
+    order: worker => worker.last_run_seconds_ago,
+  },
+  {
+    title: 'Duration',
+    isNumber: true,
+    text: worker => `${worker.took_seconds.toFixed(2)} s`,
+    order: worker => worker.took_seconds,
+  },
+  {title: 'Runs', isNumber: true, text: worker => formatCount(worker.runs), order: worker => worker.runs},
 ]);
 
 function figures({overview, history}) {
-  const {links, store, under_replicated: lacking, conflict_count: conflicts} = overview;
+  const {links, store, under_replicated: underReplicated, conflict_count: conflicts} = overview;
   const states = ['down', 'suspect', 'unknown'];
   const counts = states.map(state => links.filter(link => link.state === state).length);
-  const traffic = (title, way) => ({
+  const traffic = (title, direction) => ({
     title,
-    value: `${size(history.at(-1)[way])}/s`,
-    note: overview.rate_limit == null ? 'no overall budget' : `budget ${budget(overview.rate_limit)}`,
-    series: history.map(its => its[way]),
+    value: `${formatSize(history.at(-1)[direction])}/s`,
+    note: overview.rate_limit == null
+      ? 'no total rate limit'
+      : `rate limit ${formatRateLimit(overview.rate_limit)}`,
+    series: history.map(sample => sample[direction]),
   });
   return [
     {
       title: 'Sites',
-      value: count(links.length + 1),
-      note: dotted(...states.map((state, index) => counts[index] && `${counts[index]} ${state}`)) || 'all reachable',
+      value: formatCount(links.length + 1),
+      note: joinWithDots(...states.map((state, index) => counts[index] && `${counts[index]} ${state}`))
+        || 'all reachable',
       warns: counts[0] + counts[1],
     },
-    {title: 'Images short of copies', value: count(lacking), note: 'of those placed from here', warns: lacking},
-    {title: 'Conflicts', value: count(conflicts), note: 'records to resolve', warns: conflicts},
-    traffic('Incoming', 'in'),
-    traffic('Outgoing', 'out'),
-    {title: 'Chunk store', value: size(store.used_bytes), note: `${size(store.free_bytes)} free`},
+    {
+      title: 'Under-replicated images',
+      value: formatCount(underReplicated),
+      note: 'coordinated by this site',
+      warns: underReplicated,
+    },
+    {title: 'Conflicts', value: formatCount(conflicts), note: 'records to resolve', warns: conflicts},
+    traffic('Receiving', 'in'),
+    traffic('Sending', 'out'),
+    {title: 'Chunk store', value: formatSize(store.used_bytes), note: `${formatSize(store.free_bytes)} free`},
   ];
 }
 
 function showFigures(feed) {
   const tiles = join(d3.select('#figures'), 'div', figures(feed))
-    .attr('data-tone', its => (its.warns ? 'warn' : null));
-  write(child(tiles, 'dt'), its => its.title);
-  write(child(tiles, 'dd.value'), its => its.value);
+    .attr('data-tone', tile => (tile.warns ? 'warn' : null));
+  setText(child(tiles, 'dt'), tile => tile.title);
+  setText(child(tiles, 'dd.value'), tile => tile.value);
   const notes = child(tiles, 'dd.note');
-  write(child(notes, 'span'), its => its.note);
-  const charts = child(notes.filter(its => its.series), 'svg')
+  setText(child(notes, 'span'), tile => tile.note);
+  const charts = child(notes.filter(tile => tile.series), 'svg')
     .attr({viewBox: `0 0 ${HISTORY - 1} 1`, preserveAspectRatio: 'none', 'aria-hidden': true});
   child(charts, 'path').attr('d', ({series}) => d3.svg.area()
     .x((_, index) => HISTORY - series.length + index)
@@ -61,28 +82,32 @@ function showFigures(feed) {
 
 function showAlarms({alarms, alarm_count: all}) {
   d3.select('#alarms').property('hidden', !all);
-  write(d3.select('#alarms .count'), some(alarms.length, all));
+  setText(d3.select('#alarms .count'), formatShownCount(alarms.length, all));
   const lines = join(d3.select('#alarms ul'), 'li', alarms);
-  badge(child(lines, 'span'), its => its.level);
-  write(child(lines, 'p'), its => its.text);
+  badge(child(lines, 'span'), alarm => alarm.level);
+  setText(child(lines, 'p'), alarm => alarm.text);
 }
 
 function showConflicts({conflicts, conflict_count: all}) {
-  write(d3.select('#conflicts .count'), some(conflicts.length, all));
+  setText(d3.select('#conflicts .count'), formatShownCount(conflicts.length, all));
   const lines = join(d3.select('#conflicts ul'), 'li', conflicts);
-  write(child(lines, 'b.clip'), its => its.name || its.id);
-  write(child(lines, 'small'), its => dotted(...its.fields));
-  write(child(lines, 'code'), its => (
-    `glance-geo conflicts show ${its.kind === 'image' ? '' : `--kind ${its.kind} -- `}${quoted(its.id)}`
+  setText(child(lines, 'b.clip'), record => record.name || record.id);
+  setText(child(lines, 'small'), record => joinWithDots(...record.fields));
+  setText(child(lines, 'code'), record => (
+    `glance-geo conflicts show ${record.kind === 'image' ? '' : `--kind ${record.kind} -- `}${shellQuote(record.id)}`
   ));
 }
 
 export function showNode(feed) {
   const {site, node, release, uptime_seconds: uptime, workers} = feed.overview;
-  const failing = workers.filter(its => its.error).length;
-  write(d3.select('h1'), site);
-  write(d3.select('#node'), dotted(node, `glance_geo ${release ?? ''}`, `up ${span(uptime)}`));
-  write(d3.select('#workers .count'), dotted(count(workers.length), failing && `${failing} failing`));
+  const failing = workers.filter(worker => worker.error).length;
+  setText(d3.select('h1'), site);
+  setText(d3.select('#node'), joinWithDots(
+    node, `glance_geo ${release ?? ''}`, `up ${formatDuration(uptime)}`,
+  ));
+  setText(d3.select('#workers .count'), joinWithDots(
+    formatCount(workers.length), failing && `${failing} failing`,
+  ));
   showFigures(feed);
   showAlarms(feed.overview);
   showConflicts(feed.overview);
