@@ -25,7 +25,7 @@ _sql_records: RecordStore | None = None
 
 def _records(conf: cfg.ConfigOpts, url: str) -> RecordStore:
     from glance_geo.core.records.limits import WIDEST
-    from glance_geo.db.engines import open_engine
+    from glance_geo.db.backends import open_engine
     from glance_geo.db.records.record_store import RecordStore
 
     registration.register(conf)
@@ -100,7 +100,7 @@ def present_records(conf: cfg.ConfigOpts) -> Iterator[EngineReader | None]:
 
     :raises ConfigurationInvalid: what is there can't be read
     """
-    from glance_geo.db.engines import open_engine
+    from glance_geo.db.backends import open_engine
     from glance_geo.db.migration.read_only import EngineReader
 
     group = conf[options.GROUP]
@@ -148,7 +148,7 @@ def records(conf: cfg.ConfigOpts) -> RecordStore:
                 '[database] connection = cockroachdb://…; on other databases '
                 'geo stores serve what their node holds'
             )
-        from glance_geo.db.engines import open_engine
+        from glance_geo.db.backends import open_engine
         from glance_geo.db.glance_sql.records import SQLRecords
         from glance_geo.db.glance_sql.source import SQLSource
 
@@ -162,6 +162,6 @@ def records(conf: cfg.ConfigOpts) -> RecordStore:
 
 def sql_records_tables(conf: cfg.ConfigOpts) -> None:
     """Make the tables of what agents write beside Glance's own."""
-    from glance_geo.db.engines import open_engine
+    from glance_geo.db.backends import open_engine
 
     open_engine(conf.database.connection).close()

@@ -5,7 +5,7 @@ from typing import Any
 
 from glance_geo.core.interfaces.agent import NodeAgent
 from glance_geo.core.records.limits import Limits
-from glance_geo.db.engines import open_engine
+from glance_geo.db.backends import open_engine
 from glance_geo.db.records.record_store import RecordStore
 
 

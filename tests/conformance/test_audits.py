@@ -3,8 +3,8 @@
 
 import pytest
 
+from glance_geo.db.backends import open_engine
 from glance_geo.db.backends.memory import MemoryEngine
-from glance_geo.db.engines import open_engine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync.digest_cache import OwnDigests
 from glance_geo.replication.sync.peer_maintenance import Upkeep

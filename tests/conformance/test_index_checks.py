@@ -10,7 +10,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Trait
 from glance_geo.core.records.record import REMOVED
-from glance_geo.db.engines import open_engine
+from glance_geo.db.backends import open_engine
 from glance_geo.db.records.record_store import RecordStore
 from tests.support import engines
 from tests.support.seeds import seed_of

@@ -10,7 +10,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Repair, Term, Trait
-from glance_geo.db.engines import open_engine
+from glance_geo.db.backends import open_engine
 from tests.support import engines
 
 

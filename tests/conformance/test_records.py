@@ -13,7 +13,7 @@ from glance_geo.core.interfaces.backend import Trait
 from glance_geo.core.records.quarantine import REFUSED
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.engines import open_engine
+from glance_geo.db.backends import open_engine
 from glance_geo.db.glance_sql.records import SQLRecords
 from glance_geo.db.glance_sql.source import SQLSource
 from glance_geo.db.records.record_store import RecordStore

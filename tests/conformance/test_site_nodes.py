@@ -10,7 +10,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Trait
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.engines import open_engine
+from glance_geo.db.backends import open_engine
 from glance_geo.db.records import node_registry
 from glance_geo.db.records.local_state import Notes
 from glance_geo.db.records.node_registry import AT_SITE, Heartbeat, Roster

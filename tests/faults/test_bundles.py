@@ -13,7 +13,7 @@ from geolab import uploads
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import image_bits
-from glance_geo.db.engines import open_engine
+from glance_geo.db.backends import open_engine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.disk import free_space
 from glance_geo.operations import bundle_files, site_inventory

@@ -11,8 +11,8 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.core.records.resolution import shown
+from glance_geo.db.backends import open_engine
 from glance_geo.db.backends.memory import MemoryEngine
-from glance_geo.db.engines import open_engine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync import anti_entropy, stability_rounds
 from tests.property.sync import Peer, pull

@@ -14,8 +14,8 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Term
+from glance_geo.db.backends import open_engine
 from glance_geo.db.backends.sqlite import pending_writes, puts
-from glance_geo.db.engines import open_engine
 from glance_geo.disk import sqlite
 from tests.support.servers import until
 

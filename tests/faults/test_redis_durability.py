@@ -11,8 +11,8 @@ import webob.exc
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Trait
 from glance_geo.db import api
+from glance_geo.db.backends import open_engine
 from glance_geo.db.backends.redis import durability
-from glance_geo.db.engines import open_engine
 from glance_geo.db.records.record_store import RecordStore
 from tests.support import servers
 from tests.support.callers import ADMIN

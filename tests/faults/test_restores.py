@@ -15,8 +15,8 @@ from geolab import uploads
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import shown
 from glance_geo.db import api
+from glance_geo.db.backends import open_engine
 from glance_geo.db.backends.memory import MemoryEngine
-from glance_geo.db.engines import open_engine
 from glance_geo.db.records import fence
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync import stability_rounds, tombstone_gc

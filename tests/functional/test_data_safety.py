@@ -7,7 +7,7 @@ import uuid
 
 import pytest
 
-from glance_geo.db.engines import open_engine
+from glance_geo.db.backends import open_engine
 from glance_geo.db.records.record_store import RecordStore
 from tests.support import forgery, geo_api
 from tests.support.labs import (

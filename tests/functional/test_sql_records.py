@@ -9,7 +9,7 @@ import pytest
 from glance_geo.core.images import location
 from glance_geo.core.images.image_info import image_bits
 from glance_geo.core.placement import policy
-from glance_geo.db.engines import open_engine
+from glance_geo.db.backends import open_engine
 from glance_geo.db.glance_sql.records import SQLRecords
 from glance_geo.db.glance_sql.source import SQLSource
 from tests.support import glance_database

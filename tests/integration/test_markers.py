@@ -17,8 +17,8 @@ from glance_geo.core.records import codec, collisions, deletion_markers
 from glance_geo.core.records.record import GONE, Creation, Record, write
 from glance_geo.core.records.resolution import shown
 from glance_geo.db import api
+from glance_geo.db.backends import open_engine
 from glance_geo.db.backends.memory import MemoryEngine
-from glance_geo.db.engines import open_engine
 from glance_geo.db.migration import copy
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore

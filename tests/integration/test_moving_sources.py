@@ -13,8 +13,8 @@ from glance.db.sqlalchemy import models, models_metadef
 from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.db import api
+from glance_geo.db.backends import open_engine
 from glance_geo.db.backends.riak.backend import RiakEngine
-from glance_geo.db.engines import open_engine
 from glance_geo.db.migration import copy as migration_copy
 from glance_geo.db.migration import sources
 from glance_geo.db.records.record_store import RecordStore

@@ -10,8 +10,8 @@ from glance_geo.core.records import codec
 from glance_geo.core.records.record import Creation, Record, Sibling
 from glance_geo.core.records.resolution import shown
 from glance_geo.db import api
+from glance_geo.db.backends import open_engine
 from glance_geo.db.backends.memory import MemoryEngine
-from glance_geo.db.engines import open_engine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
 from glance_geo.replication.sync import anti_entropy

@@ -17,8 +17,8 @@ from glance_geo.core.records.record import (
     includes,
 )
 from glance_geo.core.records.resolution import shown
+from glance_geo.db.backends import open_engine
 from glance_geo.db.backends.memory import MemoryEngine
-from glance_geo.db.engines import open_engine
 from glance_geo.db.migration import copy
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.rpc import framing, peer_server

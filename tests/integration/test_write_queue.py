@@ -13,7 +13,7 @@ import time
 import pytest
 
 from glance_geo.core.interfaces.backend import Term
-from glance_geo.db.engines import open_engine
+from glance_geo.db.backends import open_engine
 from glance_geo.disk.write_queue import WriteQueue, _Line
 from tests.support.servers import until
 

@@ -27,7 +27,7 @@ from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.core.records.record import NO_SITE, REMOVED
-from glance_geo.db.engines import open_engine
+from glance_geo.db.backends import open_engine
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership, retirement

@@ -8,7 +8,7 @@ import random
 import pytest
 
 from glance_geo.core.interfaces.backend import MetadataEngine
-from glance_geo.db.engines import open_engine
+from glance_geo.db.backends import open_engine
 from glance_geo.db.records.record_store import RecordStore
 from tests.support import engines
 

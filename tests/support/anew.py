@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A site that begins anew."""
 
-from glance_geo.db.engines import open_engine
+from glance_geo.db.backends import open_engine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.sync import bootstrap

@@ -7,7 +7,7 @@ import shutil
 from geolab import uploads
 
 from glance_geo.core.images.image_info import image_bits
-from glance_geo.db.engines import open_engine
+from glance_geo.db.backends import open_engine
 from glance_geo.db.migration.read_only import open_reader
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import backups, referenced_data, restore

@@ -9,7 +9,7 @@ import uuid
 
 from glance_geo.core import errors
 from glance_geo.core.records import codec
-from glance_geo.db.engines import open_engine
+from glance_geo.db.backends import open_engine
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import anti_entropy

@@ -10,7 +10,7 @@ from geolab import uploads
 
 from glance_geo.core import errors
 from glance_geo.core.topology import node_name
-from glance_geo.db.engines import open_engine
+from glance_geo.db.backends import open_engine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.pki import identity
 from glance_geo.replication.rpc.local import LocalAgent

@@ -13,8 +13,8 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records.record import includes
+from glance_geo.db.backends import open_engine
 from glance_geo.db.backends.memory import MemoryEngine
-from glance_geo.db.engines import open_engine
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster.admission import Admission

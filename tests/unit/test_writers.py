@@ -8,8 +8,8 @@ import threading
 import pytest
 
 from glance_geo.core.records.record import NO_SITE, covers
+from glance_geo.db.backends import open_engine
 from glance_geo.db.backends.memory import MemoryEngine
-from glance_geo.db.engines import open_engine
 from glance_geo.db.records import sibling_writer
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.db.records.sibling_writer import SiblingWriter

@@ -11,7 +11,7 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import MetadataEngine, Trait
 from glance_geo.core.records.record import Context
-from glance_geo.db.engines import open_engine
+from glance_geo.db.backends import open_engine
 from glance_geo.db.records.vectors import RecordVectors
 
 LOG = logging.getLogger(__name__)
