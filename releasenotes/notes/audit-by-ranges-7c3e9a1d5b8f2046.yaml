@@ -3,8 +3,7 @@ features:
   - |
     Audits of equal sites cost one small question each, and read no record: agents
     keep sums over ranges of their records, about 11 MB of memory for 100,000. One
-    difference among so many is found in three exchanges. With sites of the
-    release before, audits go on as before.
+    difference among so many is found in three exchanges.
 upgrade:
   - |
     An agent reads all records once when it starts, and again once in each

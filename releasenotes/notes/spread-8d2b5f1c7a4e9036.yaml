@@ -2,5 +2,4 @@
 features:
   - |
     ``geo_policy=spread`` has several sites keep a part of an image each, so that
-    none has to have room for all of it. Every site can read it. Upgrade all sites
-    before using it: earlier releases leave such an image at its home.
+    none has to have room for all of it. Every site can read it.
