@@ -9,7 +9,9 @@ from glance_geo.rest.schemas import HERE, IMAGE, all_of, flag, some_of, text
 
 ROUTES = Routes()
 
-_VERSION = text('An opaque token for the changes of the image so far.')
+_VERSION = text(
+    'Opaque token that identifies all changes made to the image so far.'
+)
 
 
 @ROUTES.add(
@@ -31,11 +33,19 @@ def show_version(call: Call) -> Document:
 @ROUTES.add(
     'POST /images/{id}/arrival',
     policies.GET_REPLICAS,
-    all_of(image=IMAGE, site=HERE, arrived=flag('The change is here.')),
+    all_of(
+        image=IMAGE,
+        site=HERE,
+        arrived=flag('True if the change has been replicated to this site.'),
+    ),
     request={
         **some_of(
             version=_VERSION,
-            deleted=flag('Ask about its deletion instead.', const=True),
+            deleted=flag(
+                'Check whether the deletion of the image has been replicated, '
+                'instead of a version.',
+                const=True,
+            ),
         ),
         'minProperties': 1,
         'maxProperties': 1,

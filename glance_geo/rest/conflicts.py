@@ -29,27 +29,35 @@ from glance_geo.rest.schemas import (
 ROUTES = Routes()
 
 _RECORD = {
-    'kind': word('Kind of the record.', *conflicts.KINDS),
-    'id': name('Id of the image, or name of the namespace.'),
+    'kind': word('Type of the record.', *conflicts.KINDS),
+    'id': name('ID of the image, or name of the metadata namespace.'),
 }
 _FIELD = {**_RECORD, 'field': text('The field or property in conflict.')}
 _VALUE = all_of(
-    site=text('Where it was written.'),
-    value={'description': 'What was written.'},
-    written_at=text('When.'),
-    state=word('What became of it.', 'current', 'alternative', 'displaced'),
+    site=text('Site that wrote the value.'),
+    value={'description': 'The value that the site wrote.'},
+    written_at=text('Time at which the value was written.'),
+    state=word(
+        'Whether users see the value, the value is stored as an '
+        'alternative, or the record was displaced to another ID.',
+        'current',
+        'alternative',
+        'displaced',
+    ),
 )
 _CHOICES = {
-    'keep': name('Keep the value that was written at this site.'),
-    'keep_current': flag('Keep the value that is shown.', const=True),
-    'value': {'description': 'Another value; null removes a property.'},
+    'keep': name('Name of the site whose value to keep.'),
+    'keep_current': flag(
+        'Keep the current value, which is the one that users see.', const=True
+    ),
+    'value': {'description': 'New value to set. Null removes a property.'},
 }
 _TRASHED = all_of(
     id=IMAGE,
-    name=or_null(text('Its name.')),
-    owner=or_null(text('Id of its project.')),
-    size=or_null(integer('In bytes.')),
-    expires_at=text('When it goes for good.'),
+    name=or_null(text('Name of the image.')),
+    owner=or_null(text('ID of the project that owns the image.')),
+    size=or_null(integer('Size of the image in bytes.')),
+    expires_at=text('Time at which the image is deleted permanently.'),
 )
 
 
@@ -86,7 +94,12 @@ def _grouped(values: Iterable[conflicts.Value]) -> Iterator[Document]:
     policies.GET_CONFLICTS,
     page(
         'conflicts',
-        all_of(**_FIELD, values=array('The shown one first.', _VALUE)),
+        all_of(
+            **_FIELD,
+            values=array(
+                'The conflicting values, with the current value first.', _VALUE
+            ),
+        ),
     ),
     paged(**_RECORD),
 )
@@ -158,9 +171,9 @@ def list_trash(call: Call) -> Document:
     'POST /trash/{id}/restore',
     policies.RESTORE_TRASH,
     all_of(
-        id=text('The new id.'),
-        previous_id=text('The old one.'),
-        name=or_null(text('Its name.')),
+        id=text('ID of the restored image.'),
+        previous_id=text('ID of the deleted image.'),
+        name=or_null(text('Name of the image.')),
     ),
     request=some_of(),
 )

@@ -23,10 +23,10 @@ ROUTES = Routes()
 _EVENTS = page(
     'events',
     all_of(
-        id=text('Send the last one as ``marker`` to get later events.'),
-        at=text('When this node noticed it.'),
+        id=text('ID of the event. Send it as ``marker`` to get later events.'),
+        at=text('Time at which this node observed the event.'),
         type=word(
-            'What happened.',
+            'Type of the event.',
             *('image.changed', 'image.conflict', 'image.deleted'),
             *(f'replica.{state.name.lower()}' for state in State),
             *('site.reachable', 'site.unreachable'),
@@ -34,10 +34,13 @@ _EVENTS = page(
         image=or_null(IMAGE),
         site=or_null(SITE),
     ),
-    complete=flag('False: events after the marker may have been forgotten.'),
+    complete=flag('False if events after the marker may have been discarded.'),
 )
 _QUERY = paged(
-    marker=text('Id of the last event seen.', pattern='^[0-9]{1,18}$')
+    marker=text(
+        'Return only events after the event with this ID.',
+        pattern='^[0-9]{1,18}$',
+    )
 )
 
 

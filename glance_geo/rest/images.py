@@ -43,44 +43,72 @@ _FOR_USERS = {
 }
 _IMAGE = all_of(
     id=IMAGE,
-    name=or_null(text('Its name.')),
-    size=or_null(integer('In bytes.')),
-    home=or_null(text('The site where it was created.')),
-    policy=or_null(text('Its policy; null if that property is protected.')),
-    complete_at=array('The sites that have all of it.'),
-    missing_at=array('The sites that should have it, and do not yet.'),
-    at_risk=flag('It has fewer than two copies, or than ``geo_replicas``.'),
+    name=or_null(text('Name of the image.')),
+    size=or_null(integer('Size of the image in bytes.')),
+    home=or_null(text('Home site of the image, where the image was created.')),
+    policy=or_null(
+        text(
+            'Placement policy of the image, or null if that property is '
+            'protected.'
+        )
+    ),
+    complete_at=array('Sites that hold a complete replica.'),
+    missing_at=array('Sites that must hold a replica but do not have it yet.'),
+    at_risk=flag(
+        'True if the image has fewer than two replicas, or fewer than '
+        '``geo_replicas``.'
+    ),
 )
 PROGRESS = {
-    'state': word('How far the image is there.', *State),
-    'percent': or_null(number('Share of its bytes that is there.')),
-    'present_bytes': or_null(integer('Bytes of it that are there.')),
-    'total_bytes': or_null(integer('Bytes of it in all.')),
-    'seconds_left': or_null(integer('Until it is whole, at this rate.')),
-    'since': or_null(text('When this state began.')),
-    'next_attempt': or_null(text('When it is tried again.')),
-    'error': or_null(text('Why it failed last.')),
+    'state': word('State of the replica.', *State),
+    'percent': or_null(
+        number('Percentage of the image data that is present.')
+    ),
+    'present_bytes': or_null(integer('Bytes of image data that are present.')),
+    'total_bytes': or_null(integer('Total bytes of image data.')),
+    'seconds_left': or_null(
+        integer('Estimated seconds until the replica is complete.')
+    ),
+    'since': or_null(text('Time at which the replica entered this state.')),
+    'next_attempt': or_null(text('Time of the next download attempt.')),
+    'error': or_null(text('Error of the last failed download attempt.')),
 }
 _REPLICA = all_of(
     site=SITE,
-    node=or_null(text('Name of the node. Needs ``geo:get_details``.')),
+    node=or_null(text('Name of the node. Requires ``geo:get_details``.')),
     store=or_null(text('Name of the store.')),
     placement=word(
-        'What placement says of the site.', *placement.VERDICTS, 'site-local'
+        'Whether the placement policy requires, allows or excludes a '
+        'replica at the site.',
+        *placement.VERDICTS,
+        'site-local',
     ),
-    reason=or_null(text('Its reason. Needs ``geo:explain_placement``.')),
+    reason=or_null(
+        text(
+            'Reason for the placement decision. Requires '
+            '``geo:explain_placement``.'
+        )
+    ),
     **PROGRESS,
-    bytes_per_s=or_null(integer('Bytes of the image that come in a second.')),
-    reported_at=or_null(text('When the site last wrote this down.')),
-    reachable=flag('False: the site does not answer, and this may be old.'),
+    bytes_per_s=or_null(integer('Current download rate in bytes per second.')),
+    reported_at=or_null(
+        text('Time at which the site last reported this replica.')
+    ),
+    reachable=flag(
+        'False if the site is unreachable, so that this entry may be '
+        'out of date.'
+    ),
     transferred_bytes=or_null(
-        integer('Bytes that crossed links. Needs ``geo:get_details``.')
+        integer(
+            'Bytes transferred over the network for this replica. '
+            'Requires ``geo:get_details``.'
+        )
     ),
     sources=or_null(
         {
             'type': 'object',
-            'description': 'Who sends how many bytes a second. Needs '
-            '``geo:get_details``.',
+            'description': 'Download rate from each source, in bytes per second. '
+            'Requires ``geo:get_details``.',
         }
     ),
 )
@@ -91,10 +119,13 @@ _REPLICA = all_of(
     policies.GET_REPLICAS,
     page('images', _IMAGE),
     paged(
-        missing=flag('Only those that a site should have, and lacks.'),
-        site=name('Only those whole there; with ``missing``, missing there.'),
-        policy=word('Only those with this policy.', *POLICIES),
-        at_risk=flag('Only those that are at risk.'),
+        missing=flag('List only images that lack a required replica.'),
+        site=name(
+            'List only images that are complete at this site or, with '
+            '``missing``, missing at this site.'
+        ),
+        policy=word('List only images with this placement policy.', *POLICIES),
+        at_risk=flag('List only images that are at risk.'),
         os_hidden=flag('List hidden images instead, as in Glance.'),
     ),
 )
@@ -149,9 +180,13 @@ def _summary(
         _REPLICA,
         image=IMAGE,
         converged=flag(
-            'It is whole wherever it is wanted, and nothing moves.'
+            'True if all required replicas are complete and no transfer '
+            'is in progress.'
         ),
-        live=flag('False: no agent answers, so rates are not known.'),
+        live=flag(
+            'False if the agent is not responding, so that transfer rates '
+            'are unknown.'
+        ),
     ),
     paged(),
 )

@@ -32,31 +32,50 @@ VERDICTS = ('required', 'allowed', 'excluded')
 
 _ITEM = {'type': 'string', 'pattern': '^[^,]+$'}
 _FIELDS = {
-    'policy': or_null(text(f'One of {", ".join(policy.POLICIES)}.')),
-    'sites': or_null(array('Sites that are to have the image.', _ITEM)),
+    'policy': or_null(
+        text(f'Placement policy: {", ".join(policy.POLICIES)}.')
+    ),
+    'sites': or_null(array('Sites that must hold a replica.', _ITEM)),
     'replicas': or_null(
         integer('Number of replicas.', minimum=1, maximum=policy.MOST_COPIES)
     ),
-    'zones': or_null(array('Patterns of the zones that may have it.', _ITEM)),
-    'fill': or_null(
-        text(f'When a read brings the rest: {", ".join(policy.FILLS)}.')
+    'zones': or_null(
+        array(
+            'Name patterns of the zones that may store the image data.', _ITEM
+        )
     ),
-    'materialize': or_null(name("A site's own store to copy it into.")),
+    'fill': or_null(
+        text(
+            'When to download the rest of a partially read image: '
+            f'{", ".join(policy.FILLS)}.'
+        )
+    ),
+    'materialize': or_null(
+        name('Site-local store into which the image is also copied.')
+    ),
 }
 _PLACEMENT = all_of(
     image=IMAGE,
-    home=or_null(text('The site where it was created.')),
-    placement={**all_of(**_FIELDS), 'description': 'What is set on it.'},
+    home=or_null(text('Home site of the image, where the image was created.')),
+    placement={
+        **all_of(**_FIELDS),
+        'description': 'Placement settings of the image itself.',
+    },
     effective={
         **all_of(**_FIELDS),
-        'description': "The same, with the operator's defaults.",
+        'description': "Placement settings after the operator's defaults are "
+        'applied.',
     },
-    required_at=array('The sites that should have it.'),
+    required_at=array('Sites that must hold a replica.'),
 )
 _REASON = all_of(
     site=SITE,
-    placement=word('What placement says of the site.', *VERDICTS),
-    reason=text('Its reason.'),
+    placement=word(
+        'Whether the placement policy requires, allows or excludes a '
+        'replica at the site.',
+        *VERDICTS,
+    ),
+    reason=text('Reason for the placement decision.'),
 )
 _PATH = '/images/{image_id}/placement'
 

@@ -27,8 +27,8 @@ _OWN = Routes()
     policies.GET_SITES,
     all_of(
         site=HERE,
-        version=text('The latest version that is served.'),
-        min_version=text('The earliest one.'),
+        version=text('Latest supported version of this API.'),
+        min_version=text('Earliest supported version of this API.'),
     ),
 )
 def show_api(call: Call) -> Document:
@@ -40,9 +40,20 @@ def show_api(call: Call) -> Document:
     'GET /schemas/{operation}',
     policies.GET_SITES,
     all_of(
-        query={'type': 'object', 'description': 'Schema of its query.'},
-        request=or_null({'type': 'object', 'description': 'Of its body.'}),
-        response={'type': 'object', 'description': 'Of its answer.'},
+        query={
+            'type': 'object',
+            'description': 'JSON schema of the query parameters.',
+        },
+        request=or_null(
+            {
+                'type': 'object',
+                'description': 'JSON schema of the request body.',
+            }
+        ),
+        response={
+            'type': 'object',
+            'description': 'JSON schema of the response body.',
+        },
     ),
 )
 def show_schemas(call: Call) -> Document:

@@ -66,7 +66,7 @@ def page(plural: str, item: Schema, /, **beside: Schema) -> Schema:
     return all_of(
         **beside,
         **{plural: array('One page of the list.', item)},
-        next=or_null(text('Path of the next page; null after the last.')),
+        next=or_null(text('Path of the next page, or null on the last page.')),
     )
 
 
@@ -74,15 +74,19 @@ def paged(**filters: Schema) -> Schema:
     """Return the schema of a list's query."""
     usual = {
         'limit': integer(
-            f'Most items on the page: {LIMIT} by default.',
+            f'Maximum number of items per page (default: {LIMIT}).',
             minimum=1,
             maximum=LIMIT_MAXIMUM,
         ),
-        'marker': text('Where to go on, as in ``next``.', maxLength=1024),
+        'marker': text(
+            'Pagination marker, taken from the ``next`` link of the '
+            'previous page.',
+            maxLength=1024,
+        ),
     }
     return some_of(**{**usual, **filters})
 
 
-IMAGE = text('Id of the image.')
+IMAGE = text('ID of the image.')
 SITE = text('Name of the site.')
-HERE = text('Name of the site that answers.')
+HERE = text('Name of the site that served the request.')

@@ -27,34 +27,55 @@ ROUTES = Routes()
 
 _STATES = ('alive', 'suspect', 'down', 'unknown')
 _RTT = or_null(number('Round-trip time, in milliseconds.'))
-_FROM = {'from': name('The site from which round trips count.')}
+_FROM = {'from': name('Site from which round-trip times are given.')}
 _SITE = all_of(
     name=SITE,
-    zone=or_null(text('Its zone.')),
-    local=flag('It is the site that answers.'),
-    state=word('As last seen from here.', *_STATES, 'leaving', 'retired'),
+    zone=or_null(text('Zone of the site.')),
+    local=flag('True for the site that served the request.'),
+    state=word(
+        'State of the site, as last observed by this node.',
+        *_STATES,
+        'leaving',
+        'retired',
+    ),
     rtt_ms=_RTT,
-    measured=flag('``rtt_ms`` was measured, and is no estimate.'),
+    measured=flag(
+        'True if ``rtt_ms`` was measured, false if it is an estimate.'
+    ),
 )
 _LINK = all_of(
     site=SITE,
-    state=word('As last seen from here.', *_STATES),
-    address=text('Where its agent is reached.'),
+    state=word('State of the site, as last observed by this node.', *_STATES),
+    address=text('Network address of the agent.'),
     rtt_ms=_RTT,
-    bytes_per_s=or_null(integer('Rate of the latest transfers from it.')),
-    synced_seconds_ago=or_null(number('Age of the last exchange.')),
+    bytes_per_s=or_null(
+        integer(
+            'Throughput of recent downloads from the site, in bytes per '
+            'second.'
+        )
+    ),
+    synced_seconds_ago=or_null(
+        number('Seconds since the last metadata sync with the site.')
+    ),
     writes_to_send=or_null(
-        integer('Metadata writes that it is not known to have.')
+        integer('Number of metadata writes that the site has not confirmed.')
     ),
     writes_to_receive=or_null(
-        integer('Writes that it reported, and that are not here.')
+        integer(
+            'Number of metadata writes that the site reported and this '
+            'site has not received.'
+        )
     ),
-    error=or_null(text('Why the last call failed.')),
+    error=or_null(
+        text('Error of the last request to the site, if it failed.')
+    ),
 )
 _NODE = all_of(
     node=text('Name of the node.'),
-    state=word('Of its agent.', 'leader', 'running', 'down', 'unknown'),
-    address=or_null(text('Where its agent is reached.')),
+    state=word(
+        "State of the node's agent.", 'leader', 'running', 'down', 'unknown'
+    ),
+    address=or_null(text('Network address of the agent.')),
 )
 
 

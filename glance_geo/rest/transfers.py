@@ -34,21 +34,39 @@ ROUTES = Routes()
 _DAY_US = 86_400 * 1_000_000
 _KEEP_DAYS = 7
 _TRANSFER = all_of(
-    kind=word('What the line is about.', 'all', 'site', 'image'),
-    name=or_null(text('Name of the site, or id of the image.')),
-    paused_since=or_null(text('Null: it is not paused.')),
-    rate_limit=or_null(
-        integer('Limit in bytes a second, each way; null: none.')
+    kind=word(
+        'Scope of the entry: all transfers, one site or one image.',
+        'all',
+        'site',
+        'image',
     ),
-    received_bytes=or_null(integer('Received since the agent started.')),
-    sent_bytes=or_null(integer('Sent since the agent started.')),
+    name=or_null(text('Name of the site, or ID of the image.')),
+    paused_since=or_null(
+        text(
+            'Time at which transfers were paused, or null if they are not '
+            'paused.'
+        )
+    ),
+    rate_limit=or_null(
+        integer(
+            'Bandwidth limit in bytes per second in each direction, or '
+            'null if there is no limit.'
+        )
+    ),
+    received_bytes=or_null(integer('Bytes received since the agent started.')),
+    sent_bytes=or_null(integer('Bytes sent since the agent started.')),
 )
-_PAUSED = all_of(transfers=array('All that is paused now.', _TRANSFER))
+_PAUSED = all_of(
+    transfers=array('All transfers that are now paused.', _TRANSFER)
+)
 _OF_IMAGE = text(
-    'Only of the image with this id.', pattern='^[0-9A-Za-z-]{1,36}$'
+    'Apply only to the image with this ID.', pattern='^[0-9A-Za-z-]{1,36}$'
 )
 _WHICH = {
-    **some_of(site=name('Only with this site.'), image=_OF_IMAGE),
+    **some_of(
+        site=name('Apply only to transfers to and from this site.'),
+        image=_OF_IMAGE,
+    ),
     'maxProperties': 1,
 }
 
@@ -103,7 +121,7 @@ def resume_transfers(call: Call) -> Document:
     'GET /pulls',
     policies.GET_TRANSFERS,
     page('pulls', all_of(image=IMAGE, **PROGRESS)),
-    paged(failed=flag('Only those that failed, or do not fit.')),
+    paged(failed=flag('List only pulls that failed or that lack free space.')),
 )
 def list_pulls(call: Call) -> Document:
     """List what this node has tried to fetch and still lacks."""
@@ -118,7 +136,7 @@ def list_pulls(call: Call) -> Document:
 @ROUTES.add(
     'POST /pulls/retry',
     policies.MANAGE_TRANSFERS,
-    all_of(retried=integer('How many pulls are tried again.')),
+    all_of(retried=integer('Number of pulls that are being retried.')),
     request=some_of(image=_OF_IMAGE),
 )
 def retry_pulls(call: Call) -> Document:
@@ -129,10 +147,16 @@ def retry_pulls(call: Call) -> Document:
 @ROUTES.add(
     'POST /images/{image_id}/pull',
     policies.MANAGE_REPLICAS,
-    all_of(image=IMAGE, site=HERE, kept_until=text('It stays until then.')),
+    all_of(
+        image=IMAGE,
+        site=HERE,
+        kept_until=text(
+            'Time until which the replica is protected from eviction.'
+        ),
+    ),
     request=some_of(
         keep_days=integer(
-            f'Days for which it stays: {_KEEP_DAYS} by default.',
+            f'Number of days to keep the replica (default: {_KEEP_DAYS}).',
             minimum=1,
             maximum=3650,
         )
@@ -159,7 +183,11 @@ def pull_image(call: Call) -> Document:
 @ROUTES.add(
     'DELETE /images/{image_id}/pull',
     policies.MANAGE_REPLICAS,
-    all_of(image=IMAGE, site=HERE, cancelled=flag('There was a request.')),
+    all_of(
+        image=IMAGE,
+        site=HERE,
+        cancelled=flag('True if a pull request existed and was cancelled.'),
+    ),
 )
 def cancel_pull(call: Call) -> Document:
     """Take back the request to have an image at this site.
@@ -177,7 +205,10 @@ def cancel_pull(call: Call) -> Document:
     all_of(
         image=IMAGE,
         site=HERE,
-        stored_bytes=integer('What the copy took; 0: there was none.'),
+        stored_bytes=integer(
+            'Stored size of the evicted replica in bytes, or 0 if the '
+            'node had no replica.'
+        ),
     ),
     request=some_of(),
 )

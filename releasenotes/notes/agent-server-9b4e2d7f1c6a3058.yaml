@@ -2,7 +2,7 @@
 features:
   - |
     The agent counts whom it refuses or cuts off, by site or address and by
-    reason: ``glance-geo status`` (``serving``), the metrics
+    reason: ``glance-geo status`` (``servers``), the metrics
     ``glance_geo_server_connections`` and ``glance_geo_server_rejections_total``,
     and one line in the log when it begins and one when it ends.
 upgrade:

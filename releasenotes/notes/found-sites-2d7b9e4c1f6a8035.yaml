@@ -11,7 +11,7 @@ features:
     it may be switched off; ``glance-geo site leave`` also has another site release
     it.
   - |
-    ``glance-geo site list`` says which sites are ``alive``, ``suspected`` (another
+    ``glance-geo site list`` says which sites are ``alive``, ``suspect`` (another
     one reaches them, or nobody could be asked) or ``down``, and their releases.
   - |
     ``glance-geo check`` warns of a site whose clock differs by more than a minute.
@@ -24,7 +24,7 @@ features:
 upgrade:
   - |
     The states ``reachable``, ``unreachable`` and ``not tried yet`` of ``glance-geo
-    site list`` are ``alive``, ``suspected`` or ``down`` now.
+    site list`` are ``alive``, ``suspect`` or ``down`` now.
   - |
     Sites now call all others that are let in, not only those in their own
     ``peers``. The address is that of the site's own entry in ``peers``, or else the

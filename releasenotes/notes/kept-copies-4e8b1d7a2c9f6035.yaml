@@ -3,7 +3,7 @@ features:
   - |
     Copies are kept. With ``geo_policy=replicas`` other sites are chosen where one
     stays silent for ``site_dead_after_hours`` hours (24), or brings nothing of what it should
-    have. ``glance-geo image show``, ``status`` (``missing_copies``), ``check`` and the
+    have. ``glance-geo image show``, ``status`` (``under_replicated``), ``check`` and the
     metrics ``glance_geo_under_replicated_…`` say which images lack copies, since when,
     and why.
   - |

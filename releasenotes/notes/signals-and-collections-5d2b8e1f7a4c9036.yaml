@@ -17,4 +17,4 @@ fixes:
 other:
   - |
     The worker ``keeper`` in ``glance-geo status`` and in metrics is called
-    ``follower``; its work is divided among those that hold images.
+    ``watcher``; its work is divided among those that hold images.

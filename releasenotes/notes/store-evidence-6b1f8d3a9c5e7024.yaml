@@ -4,7 +4,7 @@ features:
     ``glance-geo store check`` compares the chunk store with what metadata says
     is held at the node, and names what is missing (exit code 2);
     ``--repair`` fetches it. ``glance-geo status`` shows what is damaged
-    (``store``: ``damaged``) and what stops collections (``trouble``).
+    (``store``: ``damaged``) and what stops collections (``error``).
 fixes:
   - |
     An index that lost its log, was emptied, or was replaced by an older one is

@@ -14,4 +14,4 @@ security:
 fixes:
   - |
     ``glance-geo status`` names the sites whose calls were malformed
-    (``refused_calls``).
+    (``rejected_requests``).

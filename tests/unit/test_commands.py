@@ -262,7 +262,7 @@ def test_the_sites_are_listed_with_who_let_them_in(agent, monkeypatch):
     agent.update(
         status(
             sites=['lille', 'lyon', 'metz', 'nantes', 'paris', 'rennes'],
-            let_in={'nantes': 'rennes'},
+            trusted_sites={'nantes': 'rennes'},
             retired=['lyon'],
             leaving=[],
             releases={'rennes': '1.2'},
