@@ -10,7 +10,7 @@ from oslo_config import cfg
 from glance_geo.conf import options, store_options
 from glance_geo.core import errors
 from glance_geo.core.interfaces.chunks import LocalChunks
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.operations.ipfs import StoreNode
 from glance_geo.replication.replicas.ipfs_backend import Probe, Swarm
 from glance_geo.replication.replicas.pins import PinHolder
@@ -56,7 +56,7 @@ def stores(conf: cfg.ConfigOpts) -> list[StoreNode]:
 
 
 def assemble(
-    conf: cfg.ConfigOpts, log: RecordLog, chunks: LocalChunks
+    conf: cfg.ConfigOpts, log: SiteRecords, chunks: LocalChunks
 ) -> Swarm:
     """Return the part of a node's agent that works with IPFS.
 
@@ -74,7 +74,10 @@ def assemble(
 
 
 def _pinner(
-    conf: cfg.ConfigOpts, log: RecordLog, store: str, probes: dict[str, Probe]
+    conf: cfg.ConfigOpts,
+    log: SiteRecords,
+    store: str,
+    probes: dict[str, Probe],
 ) -> PinHolder:
     made = node(conf, store)
     from glance_geo.store.ipfs.pins import PinReferences
@@ -93,7 +96,7 @@ def _pinner(
 
 def _for_chunks(
     conf: cfg.ConfigOpts,
-    log: RecordLog,
+    log: SiteRecords,
     chunks: LocalChunks,
     store: str,
     probes: dict[str, Probe],

@@ -106,7 +106,7 @@ def opened(conf: cfg.ConfigOpts) -> Iterator[Any]:
     except (exception.DBError, ArgumentError) as error:
         from glance_geo.db.cockroachdb import error_translation
 
-        raise errors.EngineUnavailable(
+        raise errors.BackendUnavailable(
             f'[database] connection: {error_translation.explain(error)}'
         ) from error
     finally:

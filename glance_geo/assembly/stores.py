@@ -17,7 +17,7 @@ from glance_geo.core import errors, user_messages
 
 if TYPE_CHECKING:
     from glance_geo.core.decisions import Placement
-    from glance_geo.core.images.image_info import ImageBits
+    from glance_geo.core.images.image_info import ImageInfo
     from glance_geo.core.interfaces.chunks import LocalChunks
     from glance_geo.core.records.record import Record
     from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -58,7 +58,10 @@ def dedup_project(
 
     :param context: says whose an image is that metadata does not know
     """
-    from glance_geo.core.images.image_info import chunk_project, image_bits
+    from glance_geo.core.images.image_info import (
+        chunk_project,
+        read_image_info,
+    )
 
     site_wide = conf[store].geo_dedup_scope == 'site'
     data_api = glance.PROCESS.opened()
@@ -69,7 +72,7 @@ def dedup_project(
     ):
         record = data_api.records.get('image', image)
         if record is not None:
-            return chunk_project(image_bits(record), site_wide)
+            return chunk_project(read_image_info(record), site_wide)
     return '' if site_wide else getattr(context, 'project_id', None) or ''
 
 
@@ -86,7 +89,7 @@ def local_chunks(conf: cfg.ConfigOpts) -> LocalChunks:
 
 def _known_images(
     conf: cfg.ConfigOpts, image: str
-) -> Iterator[tuple[ImageBits, Placement]]:
+) -> Iterator[tuple[ImageInfo, Placement]]:
     """Yield the images whose locations may name an id, with their placement.
 
     The image with that id is first. Finding the others takes an index query,
@@ -95,7 +98,7 @@ def _known_images(
     Yields nothing if the site has no records (Glance's SQL without an agent).
     """
     from glance_geo.core.decisions import Placement
-    from glance_geo.core.images.image_info import image_bits
+    from glance_geo.core.images.image_info import read_image_info
 
     try:
         known = records(conf)
@@ -109,7 +112,7 @@ def _known_images(
             each for each in known.images_of(image) if each.id != image
         )
 
-    for bits in map(image_bits, candidates()):
+    for bits in map(read_image_info, candidates()):
         yield bits, Placement(known, bits, staged=False)
 
 
@@ -154,7 +157,7 @@ def check_upload_zone(conf: cfg.ConfigOpts, image: str) -> None:
             return
 
 
-def is_local(conf: cfg.ConfigOpts, bits: ImageBits) -> bool:
+def is_local(conf: cfg.ConfigOpts, bits: ImageInfo) -> bool:
     """Return True if this node has all data of an image in one store."""
     if bits.manifests and store_options.geo_store(conf) is not None:
         with contextlib.closing(chunk_store(conf)) as chunks:

@@ -34,7 +34,7 @@ def printable(text: str, multiline: bool = False) -> str:
 
 def sentence(error: Exception) -> str:
     """Return what to tell of the error that ended a command."""
-    if isinstance(error, errors.AgentAbsent):
+    if isinstance(error, errors.AgentUnavailable):
         return (
             f'{error}: see that the agent runs ("systemctl status '
             f'glance-geo-agent"), and {_AS_OWNER}'

@@ -12,7 +12,7 @@ from glance_geo.cmd.progress_bars import Bars
 from glance_geo.conf import options
 from glance_geo.core import errors, units
 from glance_geo.core.images.replica_reports import few_words
-from glance_geo.core.placement.prefetch import Request
+from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.operations import prefetch, prefetch_status
 
 _FOR_PROGRAMS = (
@@ -224,7 +224,9 @@ class Stage(_OnImages):
             self._records,
             images,
             sites,
-            Request(since + parsed_args.keep * _DAY_SECONDS * _SECOND, by),
+            PrefetchRequest(
+                since + parsed_args.keep * _DAY_SECONDS * _SECOND, by
+            ),
         )
         if skipped:
             self.exit_code = 1

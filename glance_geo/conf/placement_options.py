@@ -10,8 +10,8 @@ from oslo_config import cfg, types
 from glance_geo.conf.options import GROUP, SQL
 from glance_geo.core import errors
 from glance_geo.core.placement import defaults
-from glance_geo.core.placement.defaults import Default
-from glance_geo.core.placement.quota import Allowances
+from glance_geo.core.placement.defaults import DefaultPlacement
+from glance_geo.core.placement.quota import ReplicaQuotas
 
 _GIB = 1 << 30
 
@@ -52,7 +52,7 @@ placement_opts = [
 ]
 
 
-def default_placement(conf: cfg.ConfigOpts) -> Sequence[Default]:
+def default_placement(conf: cfg.ConfigOpts) -> Sequence[DefaultPlacement]:
     """Return the placement of images that do not say it.
 
     :raises ConfigurationInvalid: a line of the option can't be meant
@@ -69,10 +69,10 @@ def default_placement(conf: cfg.ConfigOpts) -> Sequence[Default]:
         ) from error
 
 
-def allowances(conf: cfg.ConfigOpts) -> Allowances:
+def allowances(conf: cfg.ConfigOpts) -> ReplicaQuotas:
     """Return how much projects may ask of other sites, in bytes."""
     group = conf[GROUP]
-    return Allowances(
+    return ReplicaQuotas(
         group.project_replica_quota * _GIB,
         {
             project: limit * _GIB

@@ -10,7 +10,7 @@ from oslo_config import cfg
 from glance_geo.conf.options import GROUP
 from glance_geo.core import errors
 from glance_geo.core.transfer import rates
-from glance_geo.core.transfer.rates import Rates
+from glance_geo.core.transfer.rates import RateSchedule
 
 _UNITS = (
     'K, M and G are thousands, millions and billions of bytes: a link of '
@@ -40,7 +40,9 @@ transfer_opts = [
 ]
 
 
-def transfer_rates(conf: cfg.ConfigOpts) -> tuple[Rates, Mapping[str, Rates]]:
+def transfer_rates(
+    conf: cfg.ConfigOpts,
+) -> tuple[RateSchedule, Mapping[str, RateSchedule]]:
     """Return the rates of the node, and those of links by site.
 
     :raises ConfigurationInvalid: an option does not say rates

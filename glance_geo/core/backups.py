@@ -28,7 +28,7 @@ _PACK = re.compile(r'(?P<file>[0-9a-f]{32})-(?P<size>[0-9]{1,15})\.pack')
 
 
 @dataclasses.dataclass(frozen=True, order=True)
-class SavedFile:
+class BackupFile:
     """A file of a backup.
 
     :ivar digest: BLAKE3 of its bytes, in hex
@@ -56,10 +56,10 @@ class Backup:
     site: str
     node: str
     made: str
-    metadata: SavedFile | None
+    metadata: BackupFile | None
     records: int
     vector: Context
-    packs: Sequence[SavedFile] | None
+    packs: Sequence[BackupFile] | None
     store: str = ''
 
     @property
@@ -103,7 +103,7 @@ def has_lost_metadata(before: Backup, vector: Context) -> bool:
 
 
 def has_lost_packs(
-    before: Backup, packs: Collection[SavedFile], store: str
+    before: Backup, packs: Collection[BackupFile], store: str
 ) -> bool:
     """Say whether a chunk store is another one than an earlier backup's.
 
@@ -185,8 +185,8 @@ def _backup(body: dict[str, Any]) -> Backup:
     )
 
 
-def _file(found: Mapping[str, Any], names: re.Pattern[str]) -> SavedFile:
+def _file(found: Mapping[str, Any], names: re.Pattern[str]) -> BackupFile:
     # A name becomes a path.
     if not names.fullmatch(found['name']):
         raise ValueError(f'there is no file {found["name"]!r} in a backup')
-    return SavedFile(found['name'], int(found['size']), str(found['digest']))
+    return BackupFile(found['name'], int(found['size']), str(found['digest']))

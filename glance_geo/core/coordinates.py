@@ -41,7 +41,7 @@ class Position(NamedTuple):
     height: float
 
 
-class Measured(NamedTuple):
+class RTTSample(NamedTuple):
     """Another site.
 
     :ivar rtt: seconds of a round trip to it: more than 0
@@ -84,7 +84,7 @@ def distance(one: Position, other: Position) -> float:
 
 
 def better(
-    present: Position | None, measured: Sequence[Measured], seed: str
+    present: Position | None, measured: Sequence[RTTSample], seed: str
 ) -> Position | None:
     """Return the position that a site should tell; None: the present one does.
 
@@ -102,7 +102,7 @@ def better(
     return found
 
 
-def _error(here: Position, measured: Sequence[Measured]) -> float:
+def _error(here: Position, measured: Sequence[RTTSample]) -> float:
     """Return the mean relative error of what a position says of others. None
     counts for more than 1, or one that lies would count for all."""
     return statistics.fmean(
@@ -112,7 +112,7 @@ def _error(here: Position, measured: Sequence[Measured]) -> float:
 
 
 def _found(
-    here: Position, measured: Sequence[Measured], chance: random.Random
+    here: Position, measured: Sequence[RTTSample], chance: random.Random
 ) -> Position:
     order = list(measured)
     for left in range(_PASSES, 0, -1):
@@ -124,7 +124,7 @@ def _found(
 
 
 def _moved(
-    here: Position, its: Measured, ease: float, chance: random.Random
+    here: Position, its: RTTSample, ease: float, chance: random.Random
 ) -> Position:
     """Return a position that is less wrong about one other site.
 

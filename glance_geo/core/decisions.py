@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import ImageBits
+from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import (
     defaults,
@@ -23,9 +23,9 @@ from glance_geo.core.placement import (
     replica_set,
 )
 from glance_geo.core.placement.policy import Decision
-from glance_geo.core.placement.prefetch import Request
-from glance_geo.core.placement.quota import Asked
-from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.core.placement.prefetch import PrefetchRequest
+from glance_geo.core.placement.quota import ReplicaDemand
+from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records.families import PROPERTIES, STAGED
 from glance_geo.core.records.image_fields import present_properties
 from glance_geo.core.records.record import Record
@@ -38,14 +38,14 @@ def zone_of(record: Record | None) -> str:
     return said.get('zone') or ''
 
 
-def chosen_by(record: Record | None) -> Chosen | None:
+def chosen_by(record: Record | None) -> ReplicaSet | None:
     """Return the decision that a placement's record tells."""
     return replica_set.of_document(
         None if record is None else shown(record).get(replica_set.FIELD)
     )
 
 
-def asked(values: Mapping[str, Any]) -> Asked | None:
+def asked(values: Mapping[str, Any]) -> ReplicaDemand | None:
     """Return what an image asks of other sites, by its record's shown values;
     None: nothing, or nothing that is followed."""
     default = values.get(defaults.FIELD)
@@ -61,7 +61,7 @@ def asked(values: Mapping[str, Any]) -> Asked | None:
     )
 
 
-def requests_in(record: Record | None) -> dict[str, Request]:
+def requests_in(record: Record | None) -> dict[str, PrefetchRequest]:
     """Return site -> the request that it has an image early, which a
     placement's record tells."""
     values = {} if record is None else shown(record)
@@ -88,7 +88,7 @@ class Placement:
     """
 
     def __init__(
-        self, log: RecordReader, bits: ImageBits, staged: bool = True
+        self, log: RecordReader, bits: ImageInfo, staged: bool = True
     ):
         self._log = log
         self._bits = bits
@@ -122,13 +122,13 @@ class Placement:
         return prefetch.applied(found, self.requests.get(site))
 
     @functools.cached_property
-    def chosen(self) -> Chosen | None:
+    def chosen(self) -> ReplicaSet | None:
         """Which sites were chosen to hold the image; None: none have to be, or
         it is not decided yet."""
         return chosen_by(self._record) if self._bits.asks_for_copies else None
 
     @property
-    def spread(self) -> Chosen | None:
+    def spread(self) -> ReplicaSet | None:
         """Which sites keep a share of the image each; None: it is not
         spread."""
         found = self.chosen
@@ -142,7 +142,7 @@ class Placement:
         return found
 
     @functools.cached_property
-    def requests(self) -> Mapping[str, Request]:
+    def requests(self) -> Mapping[str, PrefetchRequest]:
         """The sites that are to have the image early, and until when."""
         return requests_in(self._record) if self._staged else {}
 
@@ -176,7 +176,7 @@ class Placement:
         :raises BitsElsewhere: the site is outside the image's ``geo_zones``
         """
         if not self.is_in_zones(site):
-            raise errors.BitsElsewhere.to_all(
+            raise errors.PlacementForbidden.to_all(
                 f'the data of image {self._bits.image} may not be stored at '
                 f'site {site}, which is outside geo_zones='
                 f'{",".join(self._zones)}. Use a site in those zones, or '
@@ -214,7 +214,7 @@ class Placement:
 
 
 def decide(
-    log: RecordReader, bits: ImageBits, site: str, staged: bool = True
+    log: RecordReader, bits: ImageInfo, site: str, staged: bool = True
 ) -> Decision:
     """Say whether a site should, and may, hold an image's bits now.
 

@@ -49,11 +49,11 @@ class StaleToken(GeoError):
     """The record changed since it was read; read again and retry."""
 
 
-class EngineUnavailable(GeoError):
+class BackendUnavailable(GeoError):
     """The metadata engine does not answer."""
 
 
-class SiteBehind(EngineUnavailable):
+class SiteStale(BackendUnavailable):
     """The site's data is an older copy: it syncs in before it writes."""
 
 
@@ -61,7 +61,7 @@ class IdTaken(GeoError):
     """An image or a task had this id once; it is not given again."""
 
 
-class EngineRefused(GeoError):
+class BackendRefused(GeoError):
     """The metadata engine answered that it will not: rights, or a bug."""
 
 
@@ -85,7 +85,7 @@ class RecordTooLarge(GeoError):
     """A write would make a record larger than may be stored."""
 
 
-class ProjectFull(RecordTooLarge):
+class MetadataQuotaExceeded(RecordTooLarge):
     """A project would have more metadata than it may."""
 
 
@@ -102,7 +102,7 @@ class BundleInvalid(GeoError):
     not as they were made."""
 
 
-class ReviewMissing(GeoError):
+class QuarantineEntryNotFound(GeoError):
     """Nothing is kept for review under that id."""
 
 
@@ -110,7 +110,7 @@ class ChunkMissing(GeoError):
     """A chunk is not in this store."""
 
 
-class BaseMissing(GeoError):
+class DeltaBaseMissing(GeoError):
     """A chunk by which others are told is not here, or not any more."""
 
 
@@ -134,7 +134,7 @@ class StoreFull(GeoError):
     """The disk under the chunk store has no room left."""
 
 
-class DoesNotFit(StoreFull):
+class InsufficientSpace(StoreFull):
     """An image has no room here, and nothing was fetched; the text has the
     figures."""
 
@@ -151,7 +151,7 @@ class PeerBusy(Unreachable):
     """A node has too much to do; it may be asked later, or for less."""
 
 
-class AgentAbsent(Unreachable):
+class AgentUnavailable(Unreachable):
     """No agent answers at this node."""
 
 
@@ -176,7 +176,7 @@ class UnknownToPeer(PeerRefused):
     release, the call itself."""
 
 
-class VectorForgotten(PeerRefused):
+class VectorNotCached(PeerRefused):
     """A node does not remember the vector on which a request builds."""
 
 
@@ -184,23 +184,23 @@ class SiteRetired(PeerRefused):
     """The site was released; it must bootstrap before it takes part again."""
 
 
-class BitsElsewhere(GeoError):
+class PlacementForbidden(GeoError):
     """Placement keeps an image's bits at sites that this is not."""
 
 
-class CopyNeeded(GeoError):
+class ReplicaRequired(GeoError):
     """A copy of an image may not be evicted; the text says why."""
 
 
-class BitsUnavailable(GeoError):
+class ImageDataUnavailable(GeoError):
     """No reachable node has the bytes that a read needs."""
 
 
-class ComesBeside(BitsUnavailable):
+class FetchedByOtherNode(ImageDataUnavailable):
     """Another node of this site fetches the image first."""
 
 
-class ComesLater(BitsUnavailable):
+class FetchDeferred(ImageDataUnavailable):
     """Another image comes first, by the same link."""
 
 

@@ -25,7 +25,7 @@ _CHANCE = 1e6
 _WATCHED_SECONDS = 900.0
 
 
-class Silence:
+class FailureDetector:
     """Whether one peer is silent for longer than its link explains.
 
     :param grace: seconds of silence that mean nothing yet
@@ -79,7 +79,7 @@ class Silence:
         )
 
 
-class Absences:
+class DowntimeTracker:
     """For how long other sites have been silent, as far as this one watched.
 
     Neither a clock that jumps nor an agent that was off makes a site absent.

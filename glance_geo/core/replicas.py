@@ -12,30 +12,34 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from glance_geo.core.decisions import Placement
-from glance_geo.core.images.image_info import ImageBits, holding_id
-from glance_geo.core.images.replica_reports import Holding, is_whole
+from glance_geo.core.images.image_info import ImageInfo, holding_id
+from glance_geo.core.images.replica_reports import ReplicaReport, is_whole
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import shards
 from glance_geo.core.records import clock, replica_index
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.replica_index import FILES, Page, Whole
+from glance_geo.core.records.replica_index import (
+    FILES,
+    CompleteReplica,
+    IndexPage,
+)
 from glance_geo.core.records.resolution import shown
 
 
 @dataclasses.dataclass(frozen=True)
-class Told:
+class TimedReport:
     """What a node told of an image.
 
     :ivar at: when, in microseconds since 1970
     """
 
-    holding: Holding
+    holding: ReplicaReport
     at: int
 
 
 def of_image(
-    log: RecordReader, bits: ImageBits, nodes: Iterable[str]
-) -> Iterator[Told]:
+    log: RecordReader, bits: ImageInfo, nodes: Iterable[str]
+) -> Iterator[TimedReport]:
     """Yield what some nodes told of the bits that an image lists, also that
     nothing is there any more. One read of the records.
 
@@ -56,7 +60,7 @@ def of_image(
 
 
 def have_parts(
-    log: RecordReader, bits: ImageBits, held: Iterable[Holding]
+    log: RecordReader, bits: ImageInfo, held: Iterable[ReplicaReport]
 ) -> bool:
     """Say whether some nodes have all of an image that is spread, between
     them: fewer sites lack their shares than keep each chunk.
@@ -84,7 +88,7 @@ def have_parts(
 
 
 def is_complete(
-    log: RecordReader, bits: ImageBits, reports: Iterable[Holding]
+    log: RecordReader, bits: ImageInfo, reports: Iterable[ReplicaReport]
 ) -> bool:
     """Return True if replica reports show that all data of an image exists:
     as one complete replica, or as enough shards of a spread image."""
@@ -94,7 +98,7 @@ def is_complete(
 
 def _read(
     log: RecordReader, image: str, owners: Iterable[str]
-) -> Iterator[tuple[str, Record | None, Page | None]]:
+) -> Iterator[tuple[str, Record | None, IndexPage | None]]:
     """Yield (owner, its single holding of an image if that counts, the page
     that may tell of it)."""
     keys = {
@@ -121,10 +125,10 @@ def _read(
         yield owner, single, page
 
 
-def _singly(single: Record) -> Told | None:
+def _singly(single: Record) -> TimedReport | None:
     holding = shown(single).get('holding')
     return (
-        Told(
+        TimedReport(
             holding,
             1000
             * max(
@@ -137,23 +141,23 @@ def _singly(single: Record) -> Told | None:
     )
 
 
-def _in_page(bits: ImageBits, page: Page) -> Iterator[Told]:
+def _in_page(bits: ImageInfo, page: IndexPage) -> Iterator[TimedReport]:
     for its in _files(bits) if page.owner.endswith(FILES) else _chunks(bits):
         whole = page.find(bits.image, replica_index.bits_of(its))
         if whole is not None:
-            yield Told(
+            yield TimedReport(
                 holding_of(page.owner, bits.image, whole, its),
                 whole.since * 1_000_000,
             )
 
 
-def _chunks(bits: ImageBits) -> list[dict[str, str]]:
+def _chunks(bits: ImageInfo) -> list[dict[str, str]]:
     """Return what holdings say of the bits in geo stores that an image
     lists."""
     return [{'manifest': manifest.hex()} for manifest in bits.manifests]
 
 
-def _files(bits: ImageBits) -> list[dict[str, str]]:
+def _files(bits: ImageInfo) -> list[dict[str, str]]:
     """Return the same for ipfs stores."""
     return [
         {'manifest': '', 'cid': each.cid, 'store': each.store}
@@ -162,7 +166,7 @@ def _files(bits: ImageBits) -> list[dict[str, str]]:
 
 
 def holding_of(
-    owner: str, image: str, whole: Whole, its: Mapping[str, str]
+    owner: str, image: str, whole: CompleteReplica, its: Mapping[str, str]
 ) -> dict[str, Any]:
     """Return what a page tells of an image as a holding.
 
@@ -182,7 +186,7 @@ def holding_of(
     }
 
 
-def page_of(log: RecordReader, image: str, owner: str) -> Page | None:
+def page_of(log: RecordReader, image: str, owner: str) -> IndexPage | None:
     """Return the page in which a node may tell of an image.
 
     :param owner: the node, with ``FILES`` for its ipfs store
@@ -196,7 +200,7 @@ def page_of(log: RecordReader, image: str, owner: str) -> Page | None:
 
 def by_owner(
     log: RecordReader, image: str, owner: str
-) -> tuple[Holding | None, Page | None]:
+) -> tuple[ReplicaReport | None, IndexPage | None]:
     """Return what a node told of an image singly, None if that does not count;
     and the page that may tell of it.
 
@@ -208,7 +212,7 @@ def by_owner(
     return shown(single).get('holding') or {}, page
 
 
-class Copies:
+class ReplicaMap:
     """The sites that hold each of many images, by all that was told.
 
     With hundreds of sites and 100,000 images that is a lot: an image takes a
@@ -223,9 +227,9 @@ class Copies:
     def __init__(
         self,
         log: RecordReader,
-        images: Iterable[ImageBits],
+        images: Iterable[ImageInfo],
         records: Iterable[Record],
-        counts: Callable[[Holding], bool] | None = None,
+        counts: Callable[[ReplicaReport], bool] | None = None,
     ):
         listed = {bits.image: bits for bits in images}
         self._counts = counts or (
@@ -260,7 +264,7 @@ class Copies:
         key = site or replica_index.site_of(owner), owner
         return 1 << self._places.setdefault(key, len(self._places))
 
-    def _add_page(self, page: Page, marks: Mapping[bytes, str]) -> None:
+    def _add_page(self, page: IndexPage, marks: Mapping[bytes, str]) -> None:
         bit = self._bit(page.owner)
         for mark in page.marks():
             image = marks.get(mark)

@@ -13,11 +13,11 @@ _AGAIN = 'Try again later.'
 # {image} and {site} are nouns, such as "image 1-2-3" and "site paris"; {why}
 # is what was written for users, in brackets.
 _TEXTS: dict[type[BaseException], str] = {
-    errors.BitsUnavailable: (
+    errors.ImageDataUnavailable: (
         f'The bits of {{image}} are not at {{site}}, and can not be had from '
         f'other sites now{{why}}. {_AGAIN}'
     ),
-    errors.BitsElsewhere: (
+    errors.PlacementForbidden: (
         'The bits of {image} are kept at other sites than {site}. Read it '
         'there.'
     ),
@@ -33,10 +33,10 @@ _TEXTS: dict[type[BaseException], str] = {
         'This location was not issued for {image} by a store of {site}. '
         'Upload or import the data instead.'
     ),
-    errors.EngineUnavailable: (
+    errors.BackendUnavailable: (
         f'Image metadata is unavailable at {{site}} now{{why}}. {_AGAIN}'
     ),
-    errors.SiteBehind: (
+    errors.SiteStale: (
         f'Nothing can be changed at {{site}} until it has taken in what '
         f'other sites have. {_AGAIN}'
     ),
@@ -64,7 +64,7 @@ _TEXTS: dict[type[BaseException], str] = {
 # What to do, after a text for users that says only what is wrong.
 _ADVICE: dict[type[BaseException], str] = {
     errors.RecordTooLarge: 'Use fewer or shorter values.',
-    errors.ProjectFull: (
+    errors.MetadataQuotaExceeded: (
         'Delete what is not needed, or ask the operator for a higher limit.'
     ),
 }
@@ -96,9 +96,9 @@ def told(
     )
 
 
-def not_readable(image: str, site: str, why: str) -> errors.BitsElsewhere:
+def not_readable(image: str, site: str, why: str) -> errors.PlacementForbidden:
     """Return the error for a read at a site that placement refuses."""
-    return errors.BitsElsewhere.to_all(
+    return errors.PlacementForbidden.to_all(
         f'image {image} can not be read at site {site}: {why}. Read it at a '
         f'site that may have it, or ask its owner to change its placement'
     )

@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from glance_geo.core import backups, replicas
-from glance_geo.core.backups import SavedFile
+from glance_geo.core.backups import BackupFile
 from glance_geo.core.decisions import Placement
-from glance_geo.core.images.image_info import ImageBits, image_bits
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.images.replica_reports import is_whole
 from glance_geo.core.images.unreferenced import COPY
-from glance_geo.core.interfaces.progress import Progress
+from glance_geo.core.interfaces.progress import ProgressReporter
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.replication.cluster import membership
 from glance_geo.store.chunks import pack_backup
@@ -51,7 +51,7 @@ class Coverage:
     :ivar damaged: ids of the images of which the node has lost data
     """
 
-    retained: Sequence[SavedFile]
+    retained: Sequence[BackupFile]
     covered: frozenset[str]
     damaged: Sequence[str]
 
@@ -107,7 +107,7 @@ def needs(
 class _Replicas(NamedTuple):
     """The reported replicas of one manifest of an active image."""
 
-    bits: ImageBits
+    bits: ImageInfo
     manifest: bytes
     is_complete_here: bool
     is_elsewhere: bool
@@ -120,7 +120,7 @@ def _active(records: RecordReader | None, node: str) -> Iterator[_Replicas]:
     nodes = membership.nodes_at(
         site for site in records.list('site') if not membership.retired(site)
     )
-    for bits in map(image_bits, records.list('image')):
+    for bits in map(read_image_info, records.list('image')):
         if not bits.ready or not bits.manifests:
             continue
         told = list(replicas.of_image(records, bits, {node, *nodes}))
@@ -153,9 +153,9 @@ def _is_readable(path: Path) -> bool:
 
 def check(
     folder: Path,
-    current: Sequence[SavedFile],
+    current: Sequence[BackupFile],
     required: Sequence[Need],
-    progress: Progress,
+    progress: ProgressReporter,
 ) -> Coverage:
     """Verify every chunk of a backup, and look for each image in it.
 
@@ -193,7 +193,7 @@ def check(
                 and sources.files - paths
             ):
                 damaged.add(need.image)
-    retained: list[SavedFile] = []
+    retained: list[BackupFile] = []
     for path in sorted(old):
         retained.append(pack_backup.retain(path, [*current, *retained]))
     return Coverage(retained, frozenset(covered), sorted(damaged))

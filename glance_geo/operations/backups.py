@@ -16,9 +16,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from glance_geo.core import backups, errors, units
-from glance_geo.core.backups import MANIFEST, Backup, SavedFile
-from glance_geo.core.images.image_info import image_bits
-from glance_geo.core.interfaces.progress import Progress, silent
+from glance_geo.core.backups import MANIFEST, Backup, BackupFile
+from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.interfaces.progress import ProgressReporter, silent
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.db.migration.read_only import EngineReader
 from glance_geo.disk import exclusive_directory, ownership
@@ -84,8 +84,8 @@ def create(
     node: str,
     records: EngineReader | None,
     store: ChunkStore | None,
-    progress: Progress = silent,
-    in_bytes: Progress = silent,
+    progress: ProgressReporter = silent,
+    in_bytes: ProgressReporter = silent,
     catalogue: RecordReader | None = None,
 ) -> Created:
     """Back up a node, which may run meanwhile. May be repeated: intact packs
@@ -156,7 +156,7 @@ def create(
 
 def _active_images(records: RecordReader | None) -> set[str]:
     images = () if records is None else records.list('image')
-    return {bits.image for bits in map(image_bits, images) if bits.ready}
+    return {bits.image for bits in map(read_image_info, images) if bits.ready}
 
 
 def _still_stored(
@@ -177,7 +177,10 @@ def _still_stored(
 
 
 def _save_packs(
-    folder: Path, store: ChunkStore, before: Backup | None, progress: Progress
+    folder: Path,
+    store: ChunkStore,
+    before: Backup | None,
+    progress: ProgressReporter,
 ) -> pack_backup.Saved:
     """Copy the store's packs into the backup.
 
@@ -237,7 +240,7 @@ def _with_metadata(
     backup: Backup,
     before: Backup | None,
     records: EngineReader,
-    progress: Progress,
+    progress: ProgressReporter,
 ) -> Backup:
     """Write the records to a new file; return the backup with it."""
     # Read before the records: what is written meanwhile is in the file or
@@ -257,7 +260,7 @@ def _with_metadata(
         ) from error
     return dataclasses.replace(
         backup,
-        metadata=SavedFile(
+        metadata=BackupFile(
             path.name, path.stat().st_size, pack_backup.digest(path)
         ),
         records=count,
@@ -282,14 +285,16 @@ def _remove_stale(folder: Path, backup: Backup) -> None:
         (folder / name).unlink()
 
 
-def path_of(folder: Path, file: SavedFile, backup: Backup) -> Path:
+def path_of(folder: Path, file: BackupFile, backup: Backup) -> Path:
     """Return where a file of a backup is."""
     return (folder if file == backup.metadata else packs_folder(folder)) / (
         file.name
     )
 
 
-def verify(folder: Path, backup: Backup, progress: Progress = silent) -> None:
+def verify(
+    folder: Path, backup: Backup, progress: ProgressReporter = silent
+) -> None:
     """Read all files of a backup, and compare them with its manifest.
 
     :raises BackupInvalid: some are missing or damaged; it names them

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from glance_geo.core import errors, units
-from glance_geo.core.interfaces.progress import Progress
+from glance_geo.core.interfaces.progress import ProgressReporter
 from glance_geo.operations import bundle_files
 from glance_geo.operations.bundle_files import Bundle, Carried, ChunkFile
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -69,7 +69,7 @@ class Bits:
         folder: Path,
         bundle: Bundle,
         store: ChunkStore,
-        progress: Progress,
+        progress: ProgressReporter,
     ):
         self._folder = folder
         self._bundle = bundle

@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import IO, Any
 
 from glance_geo.core import decisions, errors, units
-from glance_geo.core.images.image_info import chunk_project, image_bits
+from glance_geo.core.images.image_info import chunk_project, read_image_info
 from glance_geo.core.interfaces.agent import AgentCalls
-from glance_geo.core.interfaces.progress import Progress, silent
+from glance_geo.core.interfaces.progress import ProgressReporter, silent
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Context, Record, includes
 from glance_geo.core.records.vectors import Vector
@@ -116,7 +116,7 @@ def opened(
         )
     if node.records.behind:
         # Another site has to tell what was deleted since, and forgotten.
-        raise errors.SiteBehind(
+        raise errors.SiteStale(
             f'the metadata of site {node.site} is an older copy '
             f'({node.records.behind}): take the bundle when it has synced in, '
             f'or after "glance-geo site resume", if no other site answers'
@@ -235,7 +235,7 @@ def _choose(
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
             refused[each.image] = str(error)
             continue
-        bits = None if record is None else image_bits(record)
+        bits = None if record is None else read_image_info(record)
         if bits is None or each.manifest not in bits.manifests:
             refused[each.image] = 'it was deleted, or has other data now'
             continue
@@ -288,8 +288,8 @@ def take(
     found: Opened,
     node: Node,
     agent: AgentCalls | None = None,
-    progress: Progress = silent,
-    in_bytes: Progress = silent,
+    progress: ProgressReporter = silent,
+    in_bytes: ProgressReporter = silent,
 ) -> Taken:
     """Take a bundle in. May run beside everything else, and be repeated: it
     goes on where it was.
@@ -336,7 +336,7 @@ def _pull(
     records: RecordStore,
     source: _Records,
     agent: AgentCalls | None,
-    progress: Progress,
+    progress: ProgressReporter,
 ) -> int:
     """Take the records in; return how many changed here."""
     done = 0
@@ -390,7 +390,7 @@ def _tell(agent: AgentCalls, images: Sequence[Image]) -> None:
 def _is_listed(records: RecordStore, image: Image) -> bool:
     try:
         return any(
-            image.carried.manifest in image_bits(record).manifests
+            image.carried.manifest in read_image_info(record).manifests
             for record in records.images_of(image.read_as)
         )
     except (errors.RecordCorrupt, errors.RecordTooNew):

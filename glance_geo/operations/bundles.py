@@ -14,8 +14,8 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 
 from glance_geo.core import errors, units
-from glance_geo.core.images.image_info import image_bits
-from glance_geo.core.interfaces.progress import Progress, silent
+from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.interfaces.progress import ProgressReporter, silent
 from glance_geo.core.interfaces.sources import ChunkSource
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context
@@ -106,7 +106,10 @@ class Maker:
         return found
 
     def fetch(
-        self, found: Lacking, source: ChunkSource, progress: Progress = silent
+        self,
+        found: Lacking,
+        source: ChunkSource,
+        progress: ProgressReporter = silent,
     ) -> dict[str, str]:
         """Bring what is not whole at this node, to be carried on; ``plan`` has
         it then. May be repeated.
@@ -116,7 +119,7 @@ class Maker:
         failed = {}
         for image in found.not_here:
             record = self._records.get('image', image)
-            bits = None if record is None else image_bits(record)
+            bits = None if record is None else read_image_info(record)
             for manifest in bits.manifests if bits else ():
                 assert bits is not None
                 try:
@@ -134,7 +137,7 @@ class Maker:
         """Return the sites that take part; raises unless one is among them
         that can be given something."""
         if self._records.behind:
-            raise errors.SiteBehind(
+            raise errors.SiteStale(
                 f'the metadata of site {self._site} is an older copy '
                 f'({self._records.behind}): make the bundle at another site'
             )
@@ -171,8 +174,8 @@ class Maker:
         found: Lacking,
         signer: Signer,
         listed: SiteChunks | None = None,
-        progress: Progress = silent,
-        in_bytes: Progress = silent,
+        progress: ProgressReporter = silent,
+        in_bytes: ProgressReporter = silent,
     ) -> Made:
         """Write a bundle. May be repeated: what is in the folder already, and
         is still lacking, is not written again.
@@ -231,7 +234,7 @@ class Maker:
         folder: Path,
         site: str,
         listed: SiteChunks | None,
-        progress: Progress,
+        progress: ProgressReporter,
     ) -> tuple[Context, Context, bytes, int]:
         """Write the records that the site lacks; return what it is taken to
         have, up to where all is in them, their digest, and how many."""
@@ -267,7 +270,7 @@ class Maker:
 
 
 def _keep(
-    folder: Path, found: Lacking, progress: Progress, total: int
+    folder: Path, found: Lacking, progress: ProgressReporter, total: int
 ) -> dict[str, int]:
     """Return the files of earlier runs that are whole and lacking still, with
     their sizes; remove the others."""
@@ -323,7 +326,7 @@ def _write(
     folder: Path,
     found: Lacking,
     total: int,
-    progress: Progress,
+    progress: ProgressReporter,
     lost: set[bytes],
 ) -> Iterator[tuple[str, int]]:
     """Write what is lacking; yield the name and size of each file.

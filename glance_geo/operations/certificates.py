@@ -8,7 +8,7 @@ from pathlib import Path
 
 from glance_geo.conf import options
 from glance_geo.core import errors
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.pki import certificates, identity, issued
 from glance_geo.replication.pki.certificates import Certificate
@@ -162,7 +162,7 @@ def renew(
     return done
 
 
-def revoke(records: RecordLog, current: Certificate) -> str:
+def revoke(records: SiteRecords, current: Certificate) -> str:
     """Make every site refuse the keys that a site had before its present
     ones. May be repeated.
 

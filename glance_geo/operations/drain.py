@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import AgentCalls
-from glance_geo.core.interfaces.progress import Progress
+from glance_geo.core.interfaces.progress import ProgressReporter
 
 _LOOK_SECONDS = 0.5
 # Other sites may have to hear first of what was handed on just now.
@@ -45,7 +45,7 @@ class Drained:
 
 def drain(
     agent: AgentCalls,
-    progress: Progress,
+    progress: ProgressReporter,
     waits: bool,
     report: Callable[[str], None] = lambda reason: None,
 ) -> Drained:
@@ -99,7 +99,7 @@ def stay(agent: AgentCalls) -> None:
 
 def leave(
     agent: AgentCalls,
-    progress: Progress,
+    progress: ProgressReporter,
     report: Callable[[str], None] = lambda reason: None,
 ) -> tuple[Drained, str | None]:
     """Have a site hand on what it has, and another one release it.

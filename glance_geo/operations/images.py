@@ -12,9 +12,13 @@ from collections.abc import (
 )
 
 from glance_geo.core import decisions, errors, replicas
-from glance_geo.core.images.image_info import ImageBits, image_bits
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.images.progress import PULLS, Progress, State
-from glance_geo.core.images.replica_reports import Holding, is_good, is_whole
+from glance_geo.core.images.replica_reports import (
+    ReplicaReport,
+    is_good,
+    is_whole,
+)
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
@@ -52,12 +56,13 @@ def find(records: RecordReader, wanted: str, site: str) -> Record:
     :raises ConfigurationInvalid: none has, or several
     """
     record = records.get('image', wanted)
-    if record is not None and not image_bits(record).deleted:
+    if record is not None and not read_image_info(record).deleted:
         return record
     named = [
         each
         for each in records.list('image')
-        if not image_bits(each).deleted and image_bits(each).name == wanted
+        if not read_image_info(each).deleted
+        and read_image_info(each).name == wanted
     ]
     if len(named) == 1:
         return named[0]
@@ -80,7 +85,7 @@ def places_of(
     :param known: sites that may have no record yet
     :param live: holdings as they are at this moment, if somebody told
     """
-    bits = image_bits(image)
+    bits = read_image_info(image)
     nodes = replica_status.members(
         records, {*known, *filter(None, [bits.home])}
     )
@@ -240,7 +245,7 @@ class Summarizer:
 
     def one(self, image: Record) -> ImageSummary | None:
         """Return one image, and read no other; None: it has no bits."""
-        bits = image_bits(image)
+        bits = read_image_info(image)
         if not _has_bits(bits):
             return None
         return self._summary(bits, self._holders(bits, is_whole), True)
@@ -254,13 +259,13 @@ class Summarizer:
             for record in self._records.list('placement')
             if decisions.requests_in(record)
         }
-        for bits in map(image_bits, self._records.list('image')):
+        for bits in map(read_image_info, self._records.list('image')):
             if _has_bits(bits):
                 here = whole.get(bits.image, frozenset[str]()) - self._gone
                 yield self._summary(bits, here, bits.image in staged)
 
     def _holders(
-        self, bits: ImageBits, counts: Callable[[Holding], bool]
+        self, bits: ImageInfo, counts: Callable[[ReplicaReport], bool]
     ) -> set[str]:
         nodes = [node for its in self.sites.values() for node in its]
         return {
@@ -270,7 +275,7 @@ class Summarizer:
         }
 
     def _summary(
-        self, bits: ImageBits, here: Set[str], staged: bool
+        self, bits: ImageInfo, here: Set[str], staged: bool
     ) -> ImageSummary:
         whole = {*here, *(each.site for each in bits.own)} - self._gone
         count, name = len(whole), bits.properties.get('geo_policy')
@@ -295,11 +300,11 @@ class Summarizer:
         )
 
 
-def _has_bits(bits: ImageBits) -> bool:
+def _has_bits(bits: ImageInfo) -> bool:
     return not bits.deleted and bool(bits.manifests or bits.files or bits.own)
 
 
-def _safe_copies(bits: ImageBits) -> int:
+def _safe_copies(bits: ImageInfo) -> int:
     asked = (
         bits.properties.get('geo_replicas') if bits.asks_for_copies else None
     )

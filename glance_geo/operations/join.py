@@ -11,7 +11,7 @@ from pathlib import Path
 from glance_geo.conf import options
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import AgentCalls
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.replication.cluster import admission, invitations
 from glance_geo.replication.pki import certificates, identity, tokens
 from glance_geo.replication.pki.certificates import Certificate
@@ -41,7 +41,7 @@ class Invitation:
 
 def invite(
     agent: AgentCalls,
-    records: RecordLog,
+    records: SiteRecords,
     by: str,
     authority: Path,
     site: str,

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import (
-    Progress,
+    ProgressReporter,
     counted,
     silent,
     stepping,
@@ -32,7 +32,7 @@ class Taken:
 
 
 def export(
-    records: RecordEntries, path: str, progress: Progress = silent
+    records: RecordEntries, path: str, progress: ProgressReporter = silent
 ) -> int:
     """Write all metadata to a file; return how many records it has.
 
@@ -62,7 +62,7 @@ def export(
 
 
 def take_in(
-    records: RecordStore, path: str, progress: Progress = silent
+    records: RecordStore, path: str, progress: ProgressReporter = silent
 ) -> Taken:
     """Merge the metadata of a file into a site; may be repeated.
 
@@ -74,7 +74,7 @@ def take_in(
 
 
 def merge_file(
-    records: RecordStore, path: str, progress: Progress = silent
+    records: RecordStore, path: str, progress: ProgressReporter = silent
 ) -> tuple[Taken, dict[str, str]]:
     """Merge the valid records of a file into a site; safe to run again.
 
@@ -94,7 +94,9 @@ def merge_file(
 
 
 def migrate(
-    source: copy.Source, target: RecordStore, progress: Progress = silent
+    source: copy.Source,
+    target: RecordStore,
+    progress: ProgressReporter = silent,
 ) -> Taken:
     """Copy metadata, and compare both. May be cut off and repeated.
 
@@ -108,7 +110,9 @@ def migrate(
 
 
 def compare(
-    source: copy.Source, target: RecordEntries, progress: Progress = silent
+    source: copy.Source,
+    target: RecordEntries,
+    progress: ProgressReporter = silent,
 ) -> Taken:
     """Make sure that all that a source has is at another place.
 

@@ -6,7 +6,11 @@ from pathlib import Path
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.progress import Progress, silent, stepping
+from glance_geo.core.interfaces.progress import (
+    ProgressReporter,
+    silent,
+    stepping,
+)
 from glance_geo.db.migration import metadef_files
 
 
@@ -37,7 +41,9 @@ def read(folder: Path) -> list[dict[str, Any]]:
 
 
 def load(
-    data_api: Any, documents: list[dict[str, Any]], progress: Progress = silent
+    data_api: Any,
+    documents: list[dict[str, Any]],
+    progress: ProgressReporter = silent,
 ) -> Loaded:
     """Create the namespaces that do not exist yet; may be repeated."""
     step = stepping('namespaces', len(documents), progress)

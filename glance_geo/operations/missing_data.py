@@ -9,9 +9,9 @@ from collections.abc import Collection, Iterable, Iterator, Set
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
-    ImageBits,
+    ImageInfo,
     chunk_project,
-    image_bits,
+    read_image_info,
 )
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.operations.bundle_files import Carried
@@ -29,7 +29,7 @@ def find_images(
     site: str,
     others: Collection[str] = (),
     has_list: bool = False,
-) -> tuple[list[ImageBits], list[ImageBits]]:
+) -> tuple[list[ImageInfo], list[ImageInfo]]:
     """Return the images that a site should have and has not, and those that
     it is known to have whole.
 
@@ -41,7 +41,7 @@ def find_images(
     whole = {} if has_list else replica_status.complete_at(records)
     lacking, held, left = [], [], {*others}
     for record in records.list('image'):
-        bits = image_bits(record)
+        bits = read_image_info(record)
         if not (bits.ready and bits.manifests):
             continue
         left.discard(bits.image)
@@ -80,7 +80,7 @@ class Lacking:
         nor at this node
     """
 
-    def __init__(self, store: ChunkStore, images: Iterable[ImageBits]):
+    def __init__(self, store: ChunkStore, images: Iterable[ImageInfo]):
         self._store = store
         self._listed: list[_Listed] = []
         # Project -> name -> stored bytes. What all projects share is under ''.
@@ -93,7 +93,7 @@ class Lacking:
             for manifest in bits.manifests:
                 self._add(bits, manifest)
 
-    def _add(self, bits: ImageBits, manifest: bytes) -> None:
+    def _add(self, bits: ImageInfo, manifest: bytes) -> None:
         project = chunk_project(bits, site_wide=False)
         its = self._by_project.setdefault(project, {})
         view = self._store.view(bits.names, manifest)
@@ -113,7 +113,7 @@ class Lacking:
             )
 
     # -- what the site has ------------------------------------------------
-    def leave_out_images(self, held: Iterable[ImageBits]) -> None:
+    def leave_out_images(self, held: Iterable[ImageInfo]) -> None:
         """Leave out what images have that are whole at the site; of those of
         which nothing is here, it is not known."""
         for bits in held if self._by_project else ():

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.replicas import is_complete, of_image
@@ -98,7 +98,7 @@ def _only_there(
         site for site in read('site') if not membership.retired(site)
     )
     at_risk = []
-    for bits in map(image_bits, read('image')):
+    for bits in map(read_image_info, read('image')):
         if not bits.ready or not (bits.locations or bits.files):
             continue
         reports = [told.holding for told in of_image(records, bits, nodes)]

@@ -4,7 +4,7 @@
 from collections.abc import Iterable
 
 from glance_geo.core.decisions import Placement
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement.policy import Decision
 from glance_geo.core.records.record import Record
@@ -20,5 +20,5 @@ def explain(
     :param known: sites that may have no record yet
     """
     sites = replica_status.members(records, known)
-    placement = Placement(records, image_bits(image))
+    placement = Placement(records, read_image_info(image))
     return {site: placement.at(site, sites) for site in sorted(sites)}

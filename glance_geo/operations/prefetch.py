@@ -6,10 +6,10 @@ from typing import Any, NamedTuple
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.decisions import Placement
-from glance_geo.core.images.image_info import ImageBits, image_bits
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.records import RecordReader, RecordWriter
 from glance_geo.core.placement import policy, prefetch
-from glance_geo.core.placement.prefetch import Request
+from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.records.families import STAGED
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.operations.images import find
@@ -42,7 +42,7 @@ def find_images(
     some = {
         record.id: record
         for record in records.list('image')
-        if _is_among(image_bits(record), project, wanted)
+        if _is_among(read_image_info(record), project, wanted)
     }
     if not some:
         said = [
@@ -56,7 +56,7 @@ def find_images(
 
 
 def _is_among(
-    bits: ImageBits, project: str | None, wanted: Set[tuple[str, str]]
+    bits: ImageInfo, project: str | None, wanted: Set[tuple[str, str]]
 ) -> bool:
     return (
         not bits.deleted
@@ -113,7 +113,7 @@ def stage(
     records: RecordWriter,
     images: Iterable[Record],
     sites: Collection[str],
-    request: Request,
+    request: PrefetchRequest,
 ) -> list[Skipped]:
     """Request images at sites. Safe to run again, also to change the time.
 
@@ -124,7 +124,7 @@ def stage(
     """
     skipped: list[Skipped] = []
     requested_any = False
-    for bits in map(image_bits, images):
+    for bits in map(read_image_info, images):
         refused = list(_forbidden(records, bits, sites))
         skipped += refused
         allowed = {*sites} - {each.site for each in refused}
@@ -142,7 +142,7 @@ def stage(
 
 
 def _forbidden(
-    records: RecordReader, bits: ImageBits, sites: Iterable[str]
+    records: RecordReader, bits: ImageInfo, sites: Iterable[str]
 ) -> Iterator[Skipped]:
     placement = Placement(records, bits)
     for site in sites:
@@ -160,7 +160,10 @@ def _forbidden(
 
 
 def _ask(
-    records: RecordWriter, image: str, sites: Iterable[str], request: Request
+    records: RecordWriter,
+    image: str,
+    sites: Iterable[str],
+    request: PrefetchRequest,
 ) -> None:
     def change(present: Record | None) -> dict[str, Any] | None:
         before = decisions.requests_in(present)
@@ -204,7 +207,7 @@ def cancel(
 
 def requested(
     records: RecordReader, images: Iterable[str] | None
-) -> Iterator[tuple[str, Mapping[str, Request]]]:
+) -> Iterator[tuple[str, Mapping[str, PrefetchRequest]]]:
     """Yield the images for which something is asked, and what.
 
     :param images: only of these; None: of all

@@ -17,13 +17,13 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.images import progress as image_progress
-from glance_geo.core.images.image_info import ImageBits, image_bits
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.images.progress import State
 from glance_geo.core.interfaces.agent import AgentCalls
-from glance_geo.core.interfaces.progress import Progress
+from glance_geo.core.interfaces.progress import ProgressReporter
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import prefetch
-from glance_geo.core.placement.prefetch import Request
+from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.records.record import Record
 from glance_geo.operations.prefetch import requested
 from glance_geo.replication.replicas import replica_status
@@ -55,7 +55,7 @@ class Staged:
     image: str
     name: str | None
     site: str
-    request: Request
+    request: PrefetchRequest
     progress: image_progress.Progress
     refused: str | None = None
     expected: int | None = None
@@ -130,19 +130,19 @@ def look(
     ], silent
 
 
-def _bits(records: RecordReader, image: str) -> ImageBits | None:
+def _bits(records: RecordReader, image: str) -> ImageInfo | None:
     """Return an image as it is here; None: it is deleted, or not known."""
     for record in records.states([f'image/{image}']):
         if isinstance(record, Record) and not record.is_marker:
-            bits = image_bits(record)
+            bits = read_image_info(record)
             return None if bits.deleted else bits
     return None
 
 
 def _of_image(
     records: RecordReader,
-    bits: ImageBits,
-    requests: Mapping[str, Request],
+    bits: ImageInfo,
+    requests: Mapping[str, PrefetchRequest],
     nodes: Mapping[str, Collection[Any]],
     live: Iterable[Mapping[str, Any]] = (),
 ) -> Iterator[Staged]:
@@ -219,7 +219,7 @@ def _expected(found: Iterable[Staged]) -> list[Staged]:
 
 def wait(
     look: Callable[[], Sequence[Staged]],
-    progress: Progress,
+    progress: ProgressReporter,
     report: Callable[[str], None] = lambda reason: None,
 ) -> Sequence[Staged]:
     """Return once all that is asked for is there, may not come any more, or

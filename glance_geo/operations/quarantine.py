@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records import (
     codec,
     collisions,
@@ -16,7 +16,12 @@ from glance_geo.core.records import (
     fields,
     validation,
 )
-from glance_geo.core.records.quarantine import DAMAGED, REFUSED, TAKEN, Aside
+from glance_geo.core.records.quarantine import (
+    DAMAGED,
+    REFUSED,
+    TAKEN,
+    QuarantineEntry,
+)
 from glance_geo.core.records.record import Record, Unreadable
 from glance_geo.core.records.resolution import outcome, shown
 from glance_geo.db.records import index_terms
@@ -27,14 +32,14 @@ UNREADABLE = 'unreadable'
 copy yet."""
 
 
-def found(records: RecordStore) -> Iterator[Aside]:
+def found(records: RecordStore) -> Iterator[QuarantineEntry]:
     """Yield all that waits for somebody's decision. Reads every record."""
     yield from records.aside()
     for record in records.all_states():
         if isinstance(record, Unreadable):
             entry = records.engine.get(record.key)
             if entry is not None:
-                yield Aside(
+                yield QuarantineEntry(
                     _id(record.key),
                     UNREADABLE,
                     None,
@@ -51,7 +56,7 @@ def _id(key: str) -> str:
     ).hexdigest()
 
 
-def find(records: RecordStore, id: str) -> Aside:
+def find(records: RecordStore, id: str) -> QuarantineEntry:
     """Return the entry that is listed under an id.
 
     :raises ReviewMissing: nothing is
@@ -59,13 +64,13 @@ def find(records: RecordStore, id: str) -> Aside:
     for one in found(records):
         if one.id == id:
             return one
-    raise errors.ReviewMissing(
+    raise errors.QuarantineEntryNotFound(
         f'nothing is kept for review under {id}: "glance-geo quarantine list" '
         f'shows what is'
     )
 
 
-def record_of(one: Aside) -> Record | None:
+def record_of(one: QuarantineEntry) -> Record | None:
     """Return the record that was set aside, as far as it can be read."""
     try:
         return None if one.value is None else codec.decode(one.value)
@@ -73,7 +78,7 @@ def record_of(one: Aside) -> Record | None:
         return None
 
 
-def values_of(one: Aside) -> dict[str, Any] | None:
+def values_of(one: QuarantineEntry) -> dict[str, Any] | None:
     """Return field -> shown value of what was set aside; None if it can't be
     read."""
     record = record_of(one)
@@ -89,7 +94,7 @@ class Details:
         be read
     """
 
-    one: Aside
+    one: QuarantineEntry
     advice: str
     values: Mapping[str, Any] | None
 
@@ -172,13 +177,13 @@ def _target(
     if record.kind != 'image':
         return target, {}
     # Nodes keep the data under the id for which the locations were issued.
-    bits = image_bits(record)
+    bits = read_image_info(record)
     issued_for = (each.image for each in (*bits.locations, *bits.files))
     earlier = record.extra.get(collisions.MOVED_FROM, record.id)
     return target, {collisions.MOVED_FROM: min(issued_for, default=earlier)}
 
 
-def discard(records: RecordStore, id: str) -> Aside:
+def discard(records: RecordStore, id: str) -> QuarantineEntry:
     """Forget what was set aside, and the row of what can't be read.
 
     What a peer sent is passed over from then on, should it come again.
@@ -211,7 +216,7 @@ def begin_anew(records: RecordStore) -> None:
         )
 
 
-def advice(one: Aside) -> str:
+def advice(one: QuarantineEntry) -> str:
     """Say in a few words what can be done."""
     if one.what == UNREADABLE:
         return 'audit, or discard'

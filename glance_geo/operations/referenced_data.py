@@ -14,7 +14,7 @@ from glance_geo.core import errors, replicas
 from glance_geo.core.images.image_info import (
     chunk_project,
     holdings,
-    image_bits,
+    read_image_info,
 )
 from glance_geo.core.images.replica_reports import is_whole
 from glance_geo.core.images.unreferenced import COPY
@@ -68,7 +68,7 @@ def listed(
         read.add(record.id)
         if record.is_marker:
             continue
-        bits = image_bits(record)
+        bits = read_image_info(record)
         project = chunk_project(bits, site_wide)
         for loc in bits.locations:
             yield Listed(
@@ -104,7 +104,7 @@ def expected(
         if replica_index.site_of(owner) == site and not owner.endswith(FILES)
     }
     for record in records.list('image'):
-        bits = image_bits(record)
+        bits = read_image_info(record)
         if not bits.ready or not bits.manifests:
             continue
         told = [

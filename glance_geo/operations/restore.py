@@ -14,7 +14,7 @@ from pathlib import Path
 
 from glance_geo.core import errors
 from glance_geo.core.backups import MANIFEST, Backup
-from glance_geo.core.interfaces.progress import Progress, silent
+from glance_geo.core.interfaces.progress import ProgressReporter, silent
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, includes, join
 from glance_geo.db.migration.read_only import EngineReader
@@ -145,8 +145,8 @@ def restore(
     folder: Path,
     backup: Backup,
     node: Node,
-    progress: Progress = silent,
-    in_bytes: Progress = silent,
+    progress: ProgressReporter = silent,
+    in_bytes: ProgressReporter = silent,
 ) -> Restored:
     """Make a node anew from a backup that was verified, and that nothing is in
     the way of. May be repeated, also after it was cut off.
@@ -176,8 +176,8 @@ def _bits(
     folder: Path,
     backup: Backup,
     node: Node,
-    progress: Progress,
-    in_bytes: Progress,
+    progress: ProgressReporter,
+    in_bytes: ProgressReporter,
 ) -> tuple[int, int]:
     """Bring the chunk store back; return how many bytes were copied, and how
     many images it holds."""

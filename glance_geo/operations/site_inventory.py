@@ -13,7 +13,11 @@ from pathlib import Path
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import NAME_BYTES
-from glance_geo.core.interfaces.progress import Progress, counted, silent
+from glance_geo.core.interfaces.progress import (
+    ProgressReporter,
+    counted,
+    silent,
+)
 from glance_geo.core.records import fields, validation
 from glance_geo.core.records.record import Context
 from glance_geo.db.records.record_store import RecordStore
@@ -64,7 +68,7 @@ def write(
     site: str,
     records: RecordStore,
     store: ChunkStore,
-    progress: Progress = silent,
+    progress: ProgressReporter = silent,
 ) -> tuple[int, int]:
     """Write what this site has; return how many images, and chunks.
 
@@ -72,7 +76,7 @@ def write(
     :raises DiskFull: there is no room for the file
     """
     if records.behind:
-        raise errors.SiteBehind(
+        raise errors.SiteStale(
             f'the metadata of site {site} is an older copy ({records.behind})'
         )
     # Before the bits are looked at: what comes meanwhile comes again.

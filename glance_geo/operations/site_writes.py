@@ -5,11 +5,15 @@ from collections.abc import Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.progress import Progress, counted, silent
+from glance_geo.core.interfaces.progress import (
+    ProgressReporter,
+    counted,
+    silent,
+)
 from glance_geo.core.records import revert
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
-from glance_geo.core.records.revert import Written
+from glance_geo.core.records.revert import SiteWrite
 from glance_geo.core.topology import incarnation_site
 from glance_geo.db.records.local_state import wall_ms
 from glance_geo.db.records.record_store import RecordStore
@@ -20,8 +24,8 @@ def find(
     site: str,
     since_ms: int = 0,
     keys: Sequence[str] = (),
-    progress: Progress = silent,
-) -> list[Written]:
+    progress: ProgressReporter = silent,
+) -> list[SiteWrite]:
     """Return the values of a site that are still there.
 
     :param since_ms: only from then on, as its clock said, since 1970
@@ -50,10 +54,10 @@ def find(
 def drop(
     records: RecordStore,
     site: str,
-    found: Sequence[Written],
+    found: Sequence[SiteWrite],
     since_ms: int = 0,
-    progress: Progress = silent,
-) -> list[Written]:
+    progress: ProgressReporter = silent,
+) -> list[SiteWrite]:
     """Take what a site wrote out of the records where something was found, at
     every site. It can't be undone; may be repeated.
 
@@ -92,7 +96,7 @@ def check_site(records: RecordStore, site: str, ends: bool) -> None:
         )
 
 
-def in_record(record: Record, site: str, since_ms: int = 0) -> list[Written]:
+def in_record(record: Record, site: str, since_ms: int = 0) -> list[SiteWrite]:
     """Return a site's values in a record, each with its fate once the site's
     writes are dropped."""
     if record.key == f'site/{site}':
@@ -107,13 +111,13 @@ def in_record(record: Record, site: str, since_ms: int = 0) -> list[Written]:
 
 def drop_from(
     records: RecordStore, key: str, site: str, since_ms: int = 0
-) -> list[Written]:
+) -> list[SiteWrite]:
     """Take what a site wrote out of a record, at every site; may be repeated.
 
     :returns: what it had written, and what became of it
     :raises RecordCorrupt, RecordTooNew: the record can't be read
     """
-    told: list[Written] = []
+    told: list[SiteWrite] = []
 
     def change(present: Record | None) -> dict[str, Any] | None:
         changes = (

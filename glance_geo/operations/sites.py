@@ -10,8 +10,8 @@ from typing import Any
 from glance_geo.conf import options
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import AgentCalls
-from glance_geo.core.interfaces.progress import Progress
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.progress import ProgressReporter
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import validation
 from glance_geo.core.records.record import Record
 from glance_geo.db.records import limits
@@ -96,7 +96,7 @@ def _standing(
 
 
 def retire(
-    records: RecordLog,
+    records: SiteRecords,
     site: str,
     by: str,
     peer: Callable[[], PeerClient] | None,
@@ -143,7 +143,7 @@ class Admitted:
 
 
 def admit(
-    records: RecordLog,
+    records: SiteRecords,
     site: str,
     by: str,
     configured: Collection[str] = (),
@@ -180,7 +180,10 @@ def admit(
 
 
 def join(
-    records: RecordStore, peer: PeerClient, export: str, progress: Progress
+    records: RecordStore,
+    peer: PeerClient,
+    export: str,
+    progress: ProgressReporter,
 ) -> int | None:
     """Begin a new site's metadata from the site that invited it. May be
     repeated.
@@ -206,7 +209,7 @@ def resume(records: RecordStore) -> str | None:
     return behind or None
 
 
-def way_back(records: RecordLog, site: str) -> str:
+def way_back(records: SiteRecords, site: str) -> str:
     """Return the steps by which a retired site comes back."""
     since = membership.retired(records.get('site', site))
     return f'{membership.way_back(records, site, since or {})}.'
@@ -231,7 +234,10 @@ class BegunAnew:
 
 
 def begin_anew(
-    records: RecordStore, peer: PeerClient, export: str, progress: Progress
+    records: RecordStore,
+    peer: PeerClient,
+    export: str,
+    progress: ProgressReporter,
 ) -> BegunAnew:
     """Begin a site's metadata anew from another site's.
 

@@ -8,9 +8,9 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import AgentCalls
-from glance_geo.core.interfaces.progress import Progress, silent
+from glance_geo.core.interfaces.progress import ProgressReporter, silent
 from glance_geo.core.interfaces.sources import ChunkSource
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.operations.referenced_data import Known
 from glance_geo.store.chunks import check, rebuild
 from glance_geo.store.chunks.check import Expected, Problem
@@ -91,7 +91,7 @@ def repair(
     store: ChunkStore,
     source: ChunkSource,
     problem: Problem,
-    progress: Progress = silent,
+    progress: ProgressReporter = silent,
 ) -> None:
     """Fetch what an image lacks. May be repeated.
 
@@ -113,7 +113,7 @@ def repair(
                     problem.what,
                     problem.manifest,
                     batch,
-                    purpose=Purpose.REPAIR,
+                    purpose=Priority.REPAIR,
                 )
                 place += len(batch)
                 progress(f'image {problem.what}', place, place + 1)
@@ -156,7 +156,7 @@ def check_and_repair(
     seed: int | None,
     expected: Iterable[Expected],
     source: ChunkSource | None,
-    progress: Progress = silent,
+    progress: ProgressReporter = silent,
 ) -> Checked:
     """Check a store, and fetch what images lack. May be repeated, and may run
     beside everything else.
@@ -193,7 +193,7 @@ def _repair(
     store: ChunkStore,
     source: ChunkSource | None,
     problem: Problem,
-    progress: Progress,
+    progress: ProgressReporter,
 ) -> str:
     """Fetch what an image lacks, if that is the problem; say how it went."""
     if source is None or not problem.manifest:
@@ -206,7 +206,7 @@ def _repair(
 
 
 def rebuild_index(
-    folder: str, owner: str, known: Known, progress: Progress = silent
+    folder: str, owner: str, known: Known, progress: ProgressReporter = silent
 ) -> Rebuilt:
     """Make a store's index anew, from its packs and metadata. The old one is
     kept beside.

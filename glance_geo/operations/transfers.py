@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from glance_geo.core import errors, units
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.records.record import Record
 
@@ -56,7 +56,7 @@ def pause(
     :raises ConfigurationInvalid: there is no such site
     """
     if image is not None:
-        names = sorted(image_bits(image).names)
+        names = sorted(read_image_info(image).names)
         asked = {'kind': 'image', 'name': image.id, 'names': names}
     else:
         if site is not None:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from glance_geo.core import errors, replicas
-from glance_geo.core.images.image_info import ImageBits, image_bits
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.images.replica_reports import is_whole
 from glance_geo.core.placement import defaults, policy
 from glance_geo.core.records import clock, image_fields, resolution
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 _DELETION_MS = 60_000
 _DAY_SECONDS = 86_400
 
-IsLocal = Callable[[ImageBits], bool]
+IsLocal = Callable[[ImageInfo], bool]
 """Returns True if this node has all data of an image."""
 
 
@@ -96,7 +96,7 @@ def restore(
             f'no image {image} is in the trash; "trash list" shows those that '
             f'are'
         )
-    bits = image_bits(record, (resolution.overtaken(record) or 0) - 1)
+    bits = read_image_info(record, (resolution.overtaken(record) or 0) - 1)
     if not bits.manifests and not bits.files:
         raise errors.ConfigurationInvalid(
             f'image {image} has no bits in a store of ours'
@@ -115,8 +115,8 @@ def restore(
 
 
 def _choose_source(
-    records: RecordStore, bits: ImageBits, is_local: IsLocal
-) -> tuple[str, ImageBits, str]:
+    records: RecordStore, bits: ImageInfo, is_local: IsLocal
+) -> tuple[str, ImageInfo, str]:
     """Choose the locations to restore, and the home of the new image.
 
     A record can name only one earlier id, so all chosen locations were issued
@@ -147,7 +147,7 @@ def _choose_source(
     )
 
 
-def _holder(records: RecordStore, bits: ImageBits) -> str | None:
+def _holder(records: RecordStore, bits: ImageInfo) -> str | None:
     """Return a site that reports an image's data; this site if it does."""
     # A drained site may have been switched off since its last report.
     sites = [
@@ -185,7 +185,7 @@ def _fresh_id(records: RecordStore, record: Record) -> str:
 
 
 def _restored_fields(
-    records: RecordStore, deleted: Record, bits: ImageBits, home: str
+    records: RecordStore, deleted: Record, bits: ImageInfo, home: str
 ) -> dict[str, Any]:
     """Return the fields of the image that replaces a deleted one."""
     values, now_us = shown(deleted), time.time_ns() // 1000

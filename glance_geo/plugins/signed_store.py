@@ -24,7 +24,7 @@ from glance_geo import logs
 from glance_geo.conf import location_keys, options, registration, startup
 from glance_geo.core import errors, user_messages
 from glance_geo.core.images import location
-from glance_geo.core.images.location import Elsewhere, Location
+from glance_geo.core.images.location import Location, RemoteLocation
 from glance_geo.store.body import SizeMismatch
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
@@ -40,11 +40,11 @@ Answers = Mapping[type[Exception], Callable[[str], Exception]]
 # it changes what there is of one. All others become "503, with this text", for
 # which glance_store has an error in downloads only.
 _READING: Answers = {
-    errors.BitsElsewhere: glance_exception.Forbidden,
+    errors.PlacementForbidden: glance_exception.Forbidden,
     Exception: exceptions.RemoteServiceUnavailable,
 }
 _CHANGING: Answers = {
-    errors.BitsElsewhere: glance_exception.Forbidden,
+    errors.PlacementForbidden: glance_exception.Forbidden,
     errors.StoreFull: exceptions.StorageFull,
     SizeMismatch: glance_store.Invalid,
     errors.LocationInvalid: exceptions.BadStoreUri,
@@ -56,13 +56,13 @@ _CHANGING: Answers = {
 _UNFORESEEN = (ValueError, RuntimeError, sqlite3.Error)
 
 
-def _elsewhere_error(parsed: Elsewhere) -> errors.BitsElsewhere:
+def _elsewhere_error(parsed: RemoteLocation) -> errors.PlacementForbidden:
     places = ', '.join(
         'site {} (store {})'.format(*place.partition('/')[::2])
         for place in parsed.places
     )
     site = parsed.places[0].partition('/')[0] if parsed.places else ''
-    return errors.BitsElsewhere.to_all(
+    return errors.PlacementForbidden.to_all(
         f'image {parsed.image} is in a store that other sites can not read, '
         f'at {places}. Read it there; or copy it into a store that all sites '
         f'share, at site {site}: "glance image-import {parsed.image} '
@@ -206,10 +206,10 @@ class SignedStore(driver.Store):
         :raises BitsUnavailable: it is not for this store
         """
         parsed = loc.store_location.parsed
-        if isinstance(parsed, Elsewhere):
+        if isinstance(parsed, RemoteLocation):
             raise _elsewhere_error(parsed)
         if parsed is None or parsed.store != self.backend_group:
-            raise errors.BitsUnavailable(
+            raise errors.ImageDataUnavailable(
                 f'image {loc.store_location.image} is in no store that site '
                 f'{self.conf[options.GROUP].site_name} has'
             )

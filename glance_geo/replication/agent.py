@@ -11,7 +11,7 @@ from typing import Any
 from glance_geo.core import health
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.nodes import SiteNodes
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
 from glance_geo.core.topology import Address
 from glance_geo.replication import status
@@ -66,7 +66,7 @@ class Agent:
         self,
         site: str,
         node: str,
-        log: RecordLog,
+        log: SiteRecords,
         store: LocalChunks,
         peers: Sequence[PeerClient],
         intervals: Intervals,

@@ -7,7 +7,7 @@ from typing import Any
 from glance_geo.core import decisions
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.nodes import Node
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.topology import NodeName
@@ -18,7 +18,7 @@ _TOLD = 100
 _STATES = {True: 'running', False: 'down', None: 'unknown'}
 
 
-def of_records(log: RecordLog) -> dict[str, Any]:
+def of_records(log: SiteRecords) -> dict[str, Any]:
     """Return how the site's records are."""
     sites = list(log.list('site'))
     return {

@@ -18,7 +18,7 @@ _RETRY_AFTER_SECONDS = '5'
 # Parts of a message are what the caller sent.
 _MESSAGE_MAXIMUM = 2000
 _STATUSES = {
-    errors.EngineUnavailable: 503,
+    errors.BackendUnavailable: 503,
     errors.Unreachable: 503,
     errors.DiskFull: 503,
     errors.RecordTooLarge: 413,
@@ -61,7 +61,7 @@ class Refused(Exception):
 def of_failure(error: Exception, site: str | None) -> Refused:
     """Log a failure; return what is said of it, without its own text."""
     INCIDENTS.failed('Request to /v2/geo', error)
-    if isinstance(error, errors.AgentAbsent):
+    if isinstance(error, errors.AgentUnavailable):
         return Refused(
             503,
             f'The agent of site {site} does not answer. Try again later; if '
@@ -81,7 +81,7 @@ def as_conflict(with_details: bool) -> Iterator[None]:
     """
     try:
         yield
-    except (errors.ConfigurationInvalid, errors.CopyNeeded) as error:
+    except (errors.ConfigurationInvalid, errors.ReplicaRequired) as error:
         raise Refused(
             409,
             str(error)

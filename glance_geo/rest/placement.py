@@ -4,7 +4,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import policy
 from glance_geo.core.records.image_fields import present_properties
 from glance_geo.core.records.resolution import shown
@@ -100,7 +100,7 @@ def _typed(properties: Mapping[str, Any]) -> Document:
 
 
 def _document(call: Call, image: Image) -> Document:
-    bits = image_bits(image.record)
+    bits = read_image_info(image.record)
     found = placement.explain(call.site.records, image.record, call.site.known)
     effective = {
         'geo_policy': policy.DEFAULT_POLICY,

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import asdict
 
 from glance_geo.core import units
-from glance_geo.core.placement.prefetch import Request
+from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.operations import prefetch, pulls, transfers
 from glance_geo.rest import policies
 from glance_geo.rest.calls import Call, Document, Routes
@@ -172,7 +172,9 @@ def pull_image(call: Call) -> Document:
     until = time.time_ns() // 1000 + days * _DAY_US
     with as_conflict(call.sees_details):
         here = prefetch.find_sites(site.records, site.name, [site.name])
-        prefetch.stage(site.records, [call.image.record], here, Request(until))
+        prefetch.stage(
+            site.records, [call.image.record], here, PrefetchRequest(until)
+        )
     return {
         'image': call.image.id,
         'site': site.name,

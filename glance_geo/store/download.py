@@ -24,8 +24,8 @@ from typing import Any, NamedTuple
 from glance_geo.core import errors
 from glance_geo.core.images import manifest
 from glance_geo.core.images.manifest import Extent, Manifest, SegmentRef
-from glance_geo.core.interfaces.sources import ChunkSource, Reading
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.interfaces.sources import ChunkSource, ReadPosition
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.shared_state import LRUCache
 
@@ -69,10 +69,10 @@ class NoSource:
         manifest: bytes,
         names: Sequence[bytes],
         kept: bool = True,
-        purpose: Purpose = Purpose.READ,
-        reading: Reading | None = None,
+        purpose: Priority = Priority.READ,
+        reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
-        raise errors.BitsUnavailable(
+        raise errors.ImageDataUnavailable(
             f'image {image_id}: {len(names)} chunks are not at this node '
             f'and no agent is configured to fetch them'
         )
@@ -149,14 +149,14 @@ class ImageReader:
                 missing = self._not_passed(missing, found)
                 if not missing:
                     return found
-        raise errors.BitsUnavailable(
+        raise errors.ImageDataUnavailable(
             f'image {self._image}: chunk {missing[0].hex()} keeps failing '
             f'verification on this node'
         )
 
-    def _reading(self, start: int, needed: int) -> Reading:
+    def _reading(self, start: int, needed: int) -> ReadPosition:
         # Only of what comes first a failure can still become a status.
-        return Reading(
+        return ReadPosition(
             self._reader, start, self._stop, needed, start > self._start
         )
 
@@ -325,7 +325,7 @@ class ImageReader:
             from the iterator, which never ends early as if whole
         """
         # So reads a guest that boots; nobody else waits for each range.
-        self._reads = {} if length is None else {'purpose': Purpose.BOOT}
+        self._reads = {} if length is None else {'purpose': Priority.BOOT}
         self._start = start
         # No image is as long as what stands for its end.
         self._stop = _END if length is None else start + length

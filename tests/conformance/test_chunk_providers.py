@@ -8,7 +8,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of
-from glance_geo.core.transfer.rates import Rates
+from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.replication.pki import identity
 from glance_geo.store.ipfs.chunks import SwarmChunks, SwarmPublisher
 from glance_geo.store.ipfs.pins import PinReferences
@@ -59,7 +59,7 @@ def case(request, tmp_path):
         if request.param == 'limited':
             traffic = rennes.agent.transfers.traffic
             # Less than the image at once: it comes by several requests.
-            traffic.fetched.limit({'paris': Rates(2_500_000)})
+            traffic.fetched.limit({'paris': RateSchedule(2_500_000)})
             provider = traffic.limited(provider, 'paris')
         yield Case(provider, paris, manifest, paris.serving.stop)
     else:

@@ -123,7 +123,7 @@ def test_a_call_that_hangs_holds_up_a_fork_only_so_long(tmp_path, monkeypatch):
         if pid == 0:
             try:
                 engine.get('a')
-            except errors.EngineUnavailable:
+            except errors.BackendUnavailable:
                 os._exit(7)
             finally:
                 os._exit(9)

@@ -12,7 +12,7 @@ import uuid
 from geolab import uploads
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.manifest import all_of
 from glance_geo.core.placement import policy
 from glance_geo.store.download import ImageReader, NoSource
@@ -319,7 +319,7 @@ class Round:
         if not image.is_certain:
             # It may have gone with its site; but for all alike.
             there = {
-                record is not None and not image_bits(record).deleted
+                record is not None and not read_image_info(record).deleted
                 for record in known.values()
             }
             if len(there) > 1:
@@ -331,7 +331,7 @@ class Round:
                 if not image.is_deleted:
                     yield f'{where}: unknown'  # P4
                 continue
-            bits = image_bits(record)
+            bits = read_image_info(record)
             if bits.deleted is not image.is_deleted:
                 yield f'{where}: {"live" if image.is_deleted else "deleted"}'
             elif not bits.deleted:
@@ -379,7 +379,7 @@ class Round:
         for image in self.images:
             record = node.records.get('image', image.id)
             # One that is not certain may have come back.
-            if record is not None and not image_bits(record).deleted:
+            if record is not None and not read_image_info(record).deleted:
                 delete(node, image.id)
             image.is_deleted = True
         self.settle()

@@ -12,7 +12,7 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.db.backends import open_engine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.disk import free_space
@@ -286,7 +286,7 @@ def test_p1_commands_that_are_killed_are_repeated(tmp_path, authority):
         )
     assert (done['images'], done['records']) == ([IMAGE], 1)
     records, store = open_site('rennes', tmp_path / 'rennes')
-    (manifest,) = image_bits(records.get('image', IMAGE)).manifests
+    (manifest,) = read_image_info(records.get('image', IMAGE)).manifests
     stream, _ = ImageReader(store, IMAGE, manifest, NoSource()).read()
     assert b''.join(stream) == data
     store.close()

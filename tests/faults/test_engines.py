@@ -101,7 +101,7 @@ def test_p7_tls_with_certificates_of_both_sides(tmp_path):
         )
         data_api = api.load(f'rediss://127.0.0.1:{port}?{options}')
         data_api.image_create(ADMIN, image(1))
-        with pytest.raises(errors.EngineUnavailable):
+        with pytest.raises(errors.BackendUnavailable):
             open_engine(f'rediss://127.0.0.1:{port}')  # an unknown authority
         data_api.close()
     finally:
@@ -183,7 +183,7 @@ def test_p1_with_wait_every_acknowledged_write_survives_a_failover():
         def opened():
             try:
                 return api.load(f'{group.url}?timeout=1&wait_replicas=0')
-            except errors.EngineUnavailable:
+            except errors.BackendUnavailable:
                 return None
 
         reader = until(opened, 60, 'failover')
@@ -281,7 +281,7 @@ def test_p7_an_acl_user_with_the_rights_of_the_guide_is_enough(tmp_path):
         store.update('image', 'i', lambda present: {'name': 'x'})
         assert shown(store.get('image', 'i'))['name'] == 'x'
         assert store.engine.wait(0, 5) == 1
-        with pytest.raises(errors.EngineRefused):
+        with pytest.raises(errors.BackendRefused):
             RecordStore(open_engine(f'{address}?prefix=nova'), 'paris')
         with pytest.raises(errors.GeoError) as caught:
             open_engine(address.replace('secret', 'wrong'))

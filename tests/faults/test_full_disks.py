@@ -48,13 +48,13 @@ def test_p3_on_a_full_disk_metadata_can_still_be_deleted(disk):
 
     image(store, 'first')
     fill(folder, limits.RESERVE + MB)
-    with pytest.raises(errors.EngineUnavailable, match='for deletions'):
+    with pytest.raises(errors.BackendUnavailable, match='for deletions'):
         for number in itertools.count():
             image(store, f'i{number}', 'y' * 5000)
     last = number
     assert last > 10
     # What other sites send comes in a little longer, deletions always.
-    with pytest.raises(errors.EngineUnavailable, match='for deletions'):
+    with pytest.raises(errors.BackendUnavailable, match='for deletions'):
         for number in itertools.count():
             store.absorb(image(other, f'r{number}', 'y' * 5000))
     assert number > 50

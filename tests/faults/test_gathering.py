@@ -27,7 +27,7 @@ class Filling(MemoryEngine):
 
     def put(self, *arguments, **options):
         if self.left == 0:
-            raise errors.EngineUnavailable('the disk is full')
+            raise errors.BackendUnavailable('the disk is full')
         if self.left is not None:
             self.left -= 1
         return super().put(*arguments, **options)
@@ -103,7 +103,7 @@ def test_p9_a_disk_that_is_full_at_any_write_loses_no_holding(
         for _ in range(2):
             try:
                 node.gather()
-            except errors.EngineUnavailable:
+            except errors.BackendUnavailable:
                 full = True
             assert node.told() == {*IMAGES}, room
         node.engine.left = None

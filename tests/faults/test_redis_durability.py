@@ -160,7 +160,7 @@ def test_p1_a_server_started_again_with_other_settings_gets_no_write(
         server.kill()
         server._options += ['--maxmemory-policy', 'allkeys-lfu']
         server.start()  # the client connects anew without a word
-        with pytest.raises(errors.EngineUnavailable, match='allkeys-lfu'):
+        with pytest.raises(errors.BackendUnavailable, match='allkeys-lfu'):
             store.update('image', 'i', lambda present: {'name': 'y'})
         assert store.get('image', 'i')
         store.engine.close()

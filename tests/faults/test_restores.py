@@ -200,7 +200,7 @@ def test_p4_two_processes_agree_on_what_was_found(tmp_path):
     third = opened(tmp_path)
     assert third.behind
     for each in (store, other, third):
-        with pytest.raises(errors.SiteBehind, match='site resume'):
+        with pytest.raises(errors.SiteStale, match='site resume'):
             write(each)
     assert len({each.incarnation for each in (store, other, third)}) == 1
     other.caught_up()
@@ -237,7 +237,7 @@ def test_p4_a_redis_that_was_put_back(tmp_path, while_open):
     if not while_open:
         store.engine.close()
         store = RecordStore(open_engine(url), 'paris')
-        with pytest.raises(errors.SiteBehind):
+        with pytest.raises(errors.SiteStale):
             write(store, 'new')
         store.insist()
     write(store, 'new')
@@ -401,7 +401,7 @@ def test_p4_a_peer_that_only_asks_is_evidence_enough():
         made['rennes'], Wire(made['rennes'], made['paris'])
     )
     assert made['paris'].behind and made['paris'].incarnation != first
-    with pytest.raises(errors.SiteBehind):
+    with pytest.raises(errors.SiteStale):
         write(made['paris'])
     pull(made['paris'], Wire(made['paris'], made['rennes']))
     assert not made['paris'].behind
@@ -496,7 +496,7 @@ def test_p3_an_operator_lets_a_site_write_that_reaches_nobody(tmp_path):
     with sqlite3.connect(tmp_path / 'm.db') as raw:
         raw.execute('UPDATE numbers SET put = 0')
     again = opened(tmp_path)
-    with pytest.raises(errors.SiteBehind):
+    with pytest.raises(errors.SiteStale):
         write(again)
     store.insist()  # another process: the command
     write(again)

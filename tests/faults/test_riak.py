@@ -52,7 +52,7 @@ def answers(made):
     for number in range(COUNT):
         try:
             entry = made.get(f'image/{number}')
-        except errors.EngineUnavailable:
+        except errors.BackendUnavailable:
             found['not known'] += 1
         else:
             found['there' if entry else 'not there'] += 1
@@ -81,7 +81,7 @@ def test_p4_a_node_that_is_cut_off_denies_nothing(riak):
 def test_p1_a_node_that_is_cut_off_takes_no_write_alone(riak):
     alone = engine(riak, 4)
     riak.ring.apart = {4}
-    with pytest.raises(errors.EngineUnavailable, match='pw_val_unsatisfied'):
+    with pytest.raises(errors.BackendUnavailable, match='pw_val_unsatisfied'):
         alone.put('image/1', b'x', None, ())
     riak.ring.apart = set()
     riak.ring.hand_off()
@@ -139,7 +139,7 @@ def test_p4_lists_have_what_was_written_in_a_cut_before_it_is_handed_off(
     follower = RecordStore(engine(riak, 1), 'paris')
     list(follower.newer({}))
     for number in range(COUNT):
-        with contextlib.suppress(errors.EngineUnavailable):
+        with contextlib.suppress(errors.BackendUnavailable):
             store.update('image', str(number), lambda present: {'name': 'x'})
     cursor = {'changed': 0}
     written = {record.id for record in follower.newer(cursor)}
@@ -186,11 +186,11 @@ def test_one_hung_node_ends_lists_at_once_and_other_calls_not(riak):
     fill(riak)
     made = engine(riak, 0, 1, 3, 4)
     riak.ring.hung = {2}
-    with pytest.raises(errors.EngineUnavailable, match='does not answer'):
+    with pytest.raises(errors.BackendUnavailable, match='does not answer'):
         while True:  # an index asks one of three, so some do without it
             made.scan_and_get(ALL)
     asked = len(riak.calls)
-    with pytest.raises(errors.EngineUnavailable, match='does not answer'):
+    with pytest.raises(errors.BackendUnavailable, match='does not answer'):
         made.scan_and_get(ALL)
     assert len(riak.calls) == asked  # nobody waits for what is known
     assert made.get('image/1')

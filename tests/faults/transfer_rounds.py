@@ -290,7 +290,9 @@ class Round:
         """P7: nobody gets an image whose bits may not be there."""
         assert refused.error and not refused.got, refused
         if refused.site.name not in self.killed:
-            assert isinstance(refused.error, errors.BitsElsewhere), refused
+            assert isinstance(refused.error, errors.PlacementForbidden), (
+                refused
+            )
         peer = self.sites.helper.agent.peers[ORIGIN]
         with pytest.raises(errors.PeerRefused):
             self._ask(peer, self.kept, self.kept.names)

@@ -105,7 +105,9 @@ def test_a_large_image_has_nodes_between_and_memory_stays(lossy):
     assert any(link.cid.codec == cids.DAG_PB for link in root.links)
     # A node between the root and the leaves is missed like a leaf.
     remove(node, root.links[1].cid, added.cid)
-    with pytest.raises(errors.BitsUnavailable, match=str(root.links[1].cid)):
+    with pytest.raises(
+        errors.ImageDataUnavailable, match=str(root.links[1].cid)
+    ):
         read(node, added.cid)
     assert read(node, added.cid, 5, 10) == block[5:15]
 
@@ -121,7 +123,7 @@ def test_p2_each_removed_block_is_detected(lossy):
         remove(node, leaf.cid, cid)
         stream, size = iter(()), 0
         got = b''
-        with pytest.raises(errors.BitsUnavailable) as caught:
+        with pytest.raises(errors.ImageDataUnavailable) as caught:
             stream, size = reader(node, cid).read()
             for piece in stream:
                 got += piece
@@ -144,14 +146,14 @@ def test_p2_every_leaf_in_turn(lossy):
     cid = store(node, data).cid
     for leaf in list(reader(node, cid).leaves()):
         remove(node, leaf.cid, cid)
-        with pytest.raises(errors.BitsUnavailable, match=str(leaf.cid)):
+        with pytest.raises(errors.ImageDataUnavailable, match=str(leaf.cid)):
             read(node, cid)
-        with pytest.raises(errors.BitsUnavailable, match=str(leaf.cid)):
+        with pytest.raises(errors.ImageDataUnavailable, match=str(leaf.cid)):
             read(node, cid, leaf.offset + 5, 10)
         store(node, data)
     assert read(node, cid) == data
     remove(node, cids.parse(cid), cid)
-    with pytest.raises(errors.BitsUnavailable, match=cid):
+    with pytest.raises(errors.ImageDataUnavailable, match=cid):
         reader(node, cid).size()
 
 
@@ -227,7 +229,7 @@ def test_p2_wrong_bytes_everywhere_are_an_error(here):
 
     with (
         Proxy(here, change).running() as proxy,
-        pytest.raises(errors.BitsUnavailable, match='others than'),
+        pytest.raises(errors.ImageDataUnavailable, match='others than'),
     ):
         read(here.node(address=proxy.address), cid)
 
@@ -243,6 +245,6 @@ def test_p7_a_node_that_sends_without_end_is_cut_off(here):
 
     with (
         Proxy(here, change).running() as proxy,
-        pytest.raises(errors.BitsUnavailable, match='too much'),
+        pytest.raises(errors.ImageDataUnavailable, match='too much'),
     ):
         read(here.node(address=proxy.address), cid)

@@ -42,7 +42,7 @@ def test_a_cid_that_is_no_file_is_refused(here):
 def test_a_miss_fails_within_the_time_limit(nodes, rng):
     node = nodes[0].node(timeout=1.0)
     began = time.monotonic()
-    with pytest.raises(errors.BitsUnavailable, match='within 1 s'):
+    with pytest.raises(errors.ImageDataUnavailable, match='within 1 s'):
         read(node, str(cids.of_leaf(rng.randbytes(20))))
     # Twice, with a look for nodes that came back between; no more.
     assert time.monotonic() - began < 30
@@ -218,7 +218,7 @@ def test_p8_storing_and_giving_up_one_file_at_once(here, times, rng):
             try:
                 for each in reversed(done):
                     each.result()
-            except (errors.ChunkMissing, errors.BitsUnavailable):
+            except (errors.ChunkMissing, errors.ImageDataUnavailable):
                 # Collected before it was referred to: that is not
                 # acknowledged, and nothing is left of it.
                 assert number % 8 == 0 and new not in keeping.all()

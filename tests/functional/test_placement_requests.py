@@ -7,9 +7,9 @@ import json
 import pytest
 from glance.tests import functional
 
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import defaults
-from glance_geo.core.placement.quota import Allowances
+from glance_geo.core.placement.quota import ReplicaQuotas
 from glance_geo.core.records.resolution import COMPUTED
 from glance_geo.db.calls.placement import Placing
 from tests.support.agents import wait
@@ -33,7 +33,7 @@ class Placed(OnGeo, functional.SynchronousAPIBase):
     metadata_engine = 'memory'
     placing = Placing(
         [defaults.parse('image_type=snapshot geo_policy=everywhere')],
-        Allowances(10),
+        ReplicaQuotas(10),
     )
     case = staticmethod(lambda it: None)
 
@@ -73,7 +73,7 @@ class Placed(OnGeo, functional.SynchronousAPIBase):
         return self.api_get(f'/v2/images/{image}', headers=MEMBER).json
 
     def bits(self, image):
-        return image_bits(self.records.get('image', image))
+        return read_image_info(self.records.get('image', image))
 
 
 def too_much_is_403(it):

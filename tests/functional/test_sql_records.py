@@ -7,7 +7,7 @@ import uuid
 import pytest
 
 from glance_geo.core.images import location
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import policy
 from glance_geo.db.backends import open_engine
 from glance_geo.db.glance_sql.records import SQLRecords
@@ -49,7 +49,7 @@ def stored(api, **values):
 
 
 def bits(log, image):
-    return image_bits(log.get('image', image))
+    return read_image_info(log.get('image', image))
 
 
 def test_an_image_has_its_home_its_bits_and_its_policy(api, log):

@@ -97,7 +97,7 @@ def test_the_keyboard_searches_pages_sorts_and_darkens(browser, site):
 
 def test_old_news_does_not_pass_for_the_present(browser, site, monkeypatch):
     def away(kind):
-        raise errors.EngineUnavailable('away')
+        raise errors.BackendUnavailable('away')
 
     with browsers.opened(browser, site.url) as page:
         health, trouble = page.locator('#health'), page.locator('#error')

@@ -223,11 +223,14 @@ def test_p7_users_are_told_nothing_of_an_errors_own_text(
         (text,) = {
             its[4]
             for its in failed
-            if its[:3] == (errors.BitsUnavailable, 'GET', 'file')
+            if its[:3] == (errors.ImageDataUnavailable, 'GET', 'file')
         }
         assert 'are not at site test' in text and 'Try again later' in text
 
 
 def test_each_error_is_told_with_what_to_do():
-    for error in (*poisoned(), errors.ProjectFull.to_all('too much')):
+    for error in (
+        *poisoned(),
+        errors.MetadataQuotaExceeded.to_all('too much'),
+    ):
         assert ADVICE.search(user_messages.told(error)), type(error)

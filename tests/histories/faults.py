@@ -77,7 +77,7 @@ def retire(world: World, step: Step, site: str) -> None:
         for name in world.names
     ):
         # One that must sync in first refuses.
-        with contextlib.suppress(errors.EngineUnavailable):
+        with contextlib.suppress(errors.BackendUnavailable):
             world.retire(step.at, site)
 
 

@@ -15,7 +15,7 @@ from glance_geo.core.records import (
     stability_rounds,
     vectors,
 )
-from glance_geo.core.records.stability_rounds import Entry
+from glance_geo.core.records.stability_rounds import RoundEntry
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records import sibling_writer
 from glance_geo.db.records.record_store import RecordStore
@@ -139,7 +139,7 @@ def close_early(monkeypatch):
 
     def hasty(self, *arguments, **options):
         names = self._ended_with_gaps(
-            Entry(self.site, self.vector(), self._beyond())
+            RoundEntry(self.site, self.vector(), self._beyond())
         )
         self.advance(dict.fromkeys(names, vectors.CLOSED))
         return meet(self, *arguments, **options)

@@ -285,7 +285,7 @@ class World:
             at, site.records, lambda url, store: None, _ANY_AGE_DAYS
         )
         # One that must sync in first frees it later.
-        with contextlib.suppress(errors.EngineUnavailable):
+        with contextlib.suppress(errors.BackendUnavailable):
             for record, _ in list(site.records.tombstones(_ANY_TIME_US)):
                 own.free(record)
 

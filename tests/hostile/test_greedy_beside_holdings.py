@@ -9,7 +9,7 @@ import pytest
 
 from glance_geo.core.images.image_info import holding_id
 from glance_geo.core.records import replica_index, report_compaction
-from glance_geo.core.records.replica_index import Whole
+from glance_geo.core.records.replica_index import CompleteReplica
 from tests.hostile import greedy, members
 from tests.support.agents import wait
 from tests.support.callers import caller
@@ -43,7 +43,9 @@ def hold(site):
         told = [i for i in HELD if replica_index.part_of(i).startswith(digit)]
         value = report_compaction.value_of(
             {
-                replica_index.mark(image, 'ab' * 32): Whole(1, 1, None)
+                replica_index.mark(image, 'ab' * 32): CompleteReplica(
+                    1, 1, None
+                )
                 for image in told[100:]
             },
             {site.records.incarnation: 1},

@@ -4,9 +4,9 @@ others tell is shown, and the node that reads them goes on (P4, P7, P9)."""
 
 import itertools
 
-from glance_geo.core.images.image_info import holding_id, image_bits
+from glance_geo.core.images.image_info import holding_id, read_image_info
 from glance_geo.core.records import replica_index, report_compaction
-from glance_geo.core.records.replica_index import Whole
+from glance_geo.core.records.replica_index import CompleteReplica
 from glance_geo.replication.replicas import replica_status
 from tests.hostile import ordinary
 from tests.hostile.members import OWN, exchange, is_well
@@ -19,7 +19,9 @@ def page(liar, part, told, taken, owner='nantes/nantes'):
     """A page of the liar's that any site takes."""
     value = report_compaction.value_of(
         {
-            replica_index.mark(image, '7' * 64): Whole(1, 1 << 30, 'paris')
+            replica_index.mark(image, '7' * 64): CompleteReplica(
+                1, 1 << 30, 'paris'
+            )
             for image in told
         },
         {liar.records.incarnation: 1 << 50},
@@ -71,7 +73,7 @@ def test_p9_pages_that_overlap_are_read(met):
     # All images are followed, whatever was told beside them.
     paris.agent.storage.follower.once()
     assert paris.agent.storage.follower.once() == 0
-    bits = image_bits(paris.records.get('image', OWN))
+    bits = read_image_info(paris.records.get('image', OWN))
     nodes = replica_status.members(
         paris.records, {'paris', 'rennes', 'nantes'}
     )

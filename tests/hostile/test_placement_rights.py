@@ -7,7 +7,7 @@ from glance.api import policy
 from glance.context import RequestContext
 from oslo_policy import policy as oslo_policy
 
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import defaults
 from glance_geo.core.placement.policy import PROPERTIES, decide
 from glance_geo.core.placement.rules import rule_of
@@ -126,7 +126,7 @@ def test_whom_the_rule_refuses_has_images_placed_by_default(ruled):
     for wanted in ('everywhere', 'local'):
         with pytest.raises(webob.exc.HTTPForbidden):
             update(data_api, refused, image_type='snapshot', geo_policy=wanted)
-    found = image_bits(data_api.records.get('image', ID))
+    found = read_image_info(data_api.records.get('image', ID))
     assert found.properties['geo_policy'] == 'local'
 
 

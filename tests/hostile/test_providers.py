@@ -9,8 +9,8 @@ import threading
 import pytest
 
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.transfer.provider import Standing
-from glance_geo.core.transfer.requests import Crowd, PlacedNames
+from glance_geo.core.transfer.provider import SourceRank
+from glance_geo.core.transfer.requests import PositionedNames, SwarmInfo
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
 
@@ -71,9 +71,9 @@ class Blames(Provider):
 
     def frames(self, names):
         yield from (b'' for _ in names)
-        if isinstance(names, PlacedNames):
+        if isinstance(names, PositionedNames):
             names.told(
-                Crowd(
+                SwarmInfo(
                     [
                         (node, *place)
                         for node in ('paris/paris', 'nantes/nantes', 'x/y')
@@ -104,7 +104,7 @@ def test_p2_who_gives_no_chunks_or_false_ones_is_done_without(
         rennes.agent.transfers.fetcher,
         '_find',
         lambda *image: [
-            Candidate('mallory/mallory', bad, Standing.WHOLE),
+            Candidate('mallory/mallory', bad, SourceRank.WHOLE),
             *find(*image),
         ],
     )

@@ -15,8 +15,8 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images import progress
-from glance_geo.core.images.image_info import image_bits
-from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import codec
 from glance_geo.core.records.resolution import shown
 from glance_geo.operations import images
@@ -130,9 +130,9 @@ def test_p7_no_answer_of_a_member_does_harm(met, share, rng):
                 [Copy(IMAGE, manifest, frozenset('n'))], {'n': sync.peer}
             ),
             lambda: paris.agent.storage.evictor.shares.promised(
-                image_bits(paris.records.get('image', IMAGE)),
+                read_image_info(paris.records.get('image', IMAGE)),
                 manifest,
-                Chosen(('nantes',), 'so it is', 1, 0, 1),
+                ReplicaSet(('nantes',), 'so it is', 1, 0, 1),
             ),
             lambda: membership.learn(paris.records, sync.peer.standing()),
             lambda: paris.agent.exchange.reach._confirm(['metz']),

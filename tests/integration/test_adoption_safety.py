@@ -12,7 +12,7 @@ from geolab.uploads import KEY
 from glance.db.sqlalchemy import models
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import defaults
 from glance_geo.db import api
 from glance_geo.db.calls.placement import ANYWHERE, ImagePlacement, Placing
@@ -66,7 +66,7 @@ class Site:
         return self.api.image_get(ADMIN, image)['locations']
 
     def bits(self, image):
-        return image_bits(self.records.get('image', image))
+        return read_image_info(self.records.get('image', image))
 
     def serves(self, image):
         (manifest,) = self.bits(image).manifests

@@ -107,7 +107,7 @@ def test_placement_sites_reach_only_the_named(sites):
     )
     wait(lambda: whole(rennes, manifest))
     wait(lambda: nantes.records.get('image', IMAGE))
-    with pytest.raises(errors.BitsElsewhere, match='rennes'):
+    with pytest.raises(errors.PlacementForbidden, match='rennes'):
         read(nantes, manifest)
 
 
@@ -116,7 +116,7 @@ def test_p7_bits_that_must_stay_are_refused_by_their_holder_too(sites, policy):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(100_000), geo_policy=policy)
     wait(lambda: rennes.records.get('image', IMAGE))
-    with pytest.raises(errors.BitsElsewhere, match='paris'):
+    with pytest.raises(errors.PlacementForbidden, match='paris'):
         read(rennes, manifest)
     # A site that does not keep to the rules asks all the same.
     peer = rennes.agent.peers['paris']
@@ -235,7 +235,7 @@ def test_p2_wrong_bytes_from_a_peer_are_never_stored(sites, monkeypatch):
 
     # The reader's own view of an empty store has nothing to lie about.
     monkeypatch.setattr(ChunkView, 'load', lying)
-    with pytest.raises(errors.BitsUnavailable, match='wrong bytes'):
+    with pytest.raises(errors.ImageDataUnavailable, match='wrong bytes'):
         read(rennes, manifest)
     assert rennes.store.index.totals()[0] == 0
 

@@ -9,7 +9,7 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.listeners import serve_local
 from glance_geo.replication.rpc.local import LocalAgent
@@ -167,7 +167,7 @@ for group in ('glance_store.drivers', 'oslo.config.opts', 'glance_geo.cli'):
 def test_p9_a_node_that_refuses_is_no_surprise(sites, said):
     rennes = sites[1]
     for _ in range(3):
-        with pytest.raises(errors.BitsUnavailable):
+        with pytest.raises(errors.ImageDataUnavailable):
             rennes.agent.storage.ensure(IMAGE, bytes(32), [bytes(32)])
     assert len(said(IMAGE)) <= 1
 
@@ -177,7 +177,7 @@ def test_p9_a_guest_that_reads_now_and_then_has_few_lines(caplog):
     now = [0.0]
     movements = Movements(lambda: now[0])
     for _ in range(24 * 60):
-        with movements.asking(IMAGE, b'', 'paris', Purpose.BOOT) as came:
+        with movements.asking(IMAGE, b'', 'paris', Priority.BOOT) as came:
             came(1000, 2000)
         now[0] += 60
         movements.log_ended()
@@ -189,7 +189,7 @@ def test_p9_a_fetch_is_said_when_it_begins_and_when_it_ends(caplog):
     now = [0.0]
     movements = Movements(lambda: now[0])
     for _ in range(10):
-        with movements.asking(IMAGE, b'', 'paris', Purpose.READ) as came:
+        with movements.asking(IMAGE, b'', 'paris', Priority.READ) as came:
             assert len(caplog.messages) <= 1
             for _ in range(100):
                 came(1000, 2000)

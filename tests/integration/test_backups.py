@@ -324,7 +324,7 @@ def test_p1_the_site_writes_nothing_before_all_records_are_here(
         paris.restore()
     monkeypatch.undo()
     paris.records = paris.open_records()
-    with pytest.raises(errors.SiteBehind, match='repeat it'):
+    with pytest.raises(errors.SiteStale, match='repeat it'):
         paris.records.create('image', OTHER, lambda present: {'name': 'x'})
     paris.records.engine.close()
     paris.restore()

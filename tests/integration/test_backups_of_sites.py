@@ -52,7 +52,7 @@ def test_p4_what_was_deleted_since_stays_deleted(
     if forgotten:
         sites.forget()
     assert lose_and_restore(sites, 'paris', tmp_path / 'backup').waits
-    with pytest.raises(errors.SiteBehind):
+    with pytest.raises(errors.SiteStale):
         sites['paris'].create('image', 'x', lambda present: {'name': 'x'})
     sites.compare()
     assert not sites.live(kind)

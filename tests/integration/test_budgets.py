@@ -9,9 +9,9 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.transfer.priority import Purpose
-from glance_geo.core.transfer.provider import Standing
-from glance_geo.core.transfer.rates import Rates
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.provider import SourceRank
+from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.core.transfer.token_bucket import BURST_SECONDS
 from glance_geo.operations import transfers
 from glance_geo.replication.replicas import puller
@@ -45,9 +45,13 @@ def test_p6_an_image_comes_no_faster_than_its_link_may_carry(sites, seen, end):
     paris, rennes, _ = sites
     manifest, data = seen
     if end == 'where it is fetched':
-        rennes.agent.transfers.traffic.fetched.limit({'paris': Rates(RATE)})
+        rennes.agent.transfers.traffic.fetched.limit(
+            {'paris': RateSchedule(RATE)}
+        )
     else:
-        paris.agent.transfers.traffic.given.limit({'rennes': Rates(RATE)})
+        paris.agent.transfers.traffic.given.limit(
+            {'rennes': RateSchedule(RATE)}
+        )
     began = time.monotonic()
     assert read(rennes, manifest) == data
     took = time.monotonic() - began
@@ -81,7 +85,7 @@ def test_p6_a_tiny_limit_holds_no_worker_that_others_need(sites, seen):
     ever."""
     paris, rennes, nantes = sites
     manifest, data = seen
-    paris.agent.transfers.traffic.given.limit({'rennes': Rates(1000)})
+    paris.agent.transfers.traffic.given.limit({'rennes': RateSchedule(1000)})
     names = [
         extent.name
         for ref in paris.store.view([IMAGE], manifest).manifest().segments
@@ -121,14 +125,18 @@ def test_p6_a_narrow_link_holds_up_no_read_that_another_one_can_serve(
     assert read(nantes, manifest) == data
     wait(
         lambda: all(
-            each.standing is Standing.WHOLE
+            each.standing is SourceRank.WHOLE
             for each in rennes.agent.transfers.fetcher._find(IMAGE, manifest)
         )
     )
     if end == 'where it is fetched':
-        rennes.agent.transfers.traffic.fetched.limit({'paris': Rates(50_000)})
+        rennes.agent.transfers.traffic.fetched.limit(
+            {'paris': RateSchedule(50_000)}
+        )
     else:
-        paris.agent.transfers.traffic.given.limit({'rennes': Rates(50_000)})
+        paris.agent.transfers.traffic.given.limit(
+            {'rennes': RateSchedule(50_000)}
+        )
     began = time.monotonic()
     assert read(rennes, manifest) == data
     # By the narrow link alone, 180 seconds.
@@ -150,14 +158,16 @@ def test_what_is_paused_stops_under_way_and_goes_on(sites, seen, end, kind):
         'image': {'kind': 'image', 'name': IMAGE, 'names': [IMAGE]},
         'all': {'kind': 'site', 'name': ALL, 'names': []},
     }[kind]
-    rennes.agent.transfers.traffic.fetched.limit({'paris': Rates(1_000_000)})
+    rennes.agent.transfers.traffic.fetched.limit(
+        {'paris': RateSchedule(1_000_000)}
+    )
     rennes.agent.storage.passer.patience = 1.0
     failed = []
 
     def begin():
         try:
             read(rennes, manifest)
-        except errors.BitsUnavailable as error:
+        except errors.ImageDataUnavailable as error:
             failed.append(str(error))
 
     reader = threading.Thread(target=begin)
@@ -168,7 +178,7 @@ def test_what_is_paused_stops_under_way_and_goes_on(sites, seen, end, kind):
     assert 'paused' in failed[0]
     assert not whole(rennes, manifest)
     own.agent.transfers.traffic.resume(asked if kind == 'site' else {})
-    rennes.agent.transfers.traffic.limit(Rates(), {})
+    rennes.agent.transfers.traffic.limit(RateSchedule(), {})
     assert read(rennes, manifest) == data
 
 
@@ -190,8 +200,8 @@ def test_a_pause_outlives_the_agent(sites, seen):
 def test_who_waits_for_his_turn_ends_with_the_agent(sites, seen):
     _, rennes, _ = sites
     flow = rennes.agent.transfers.traffic.fetched
-    flow.limit({'paris': Rates(1000)})
-    claim = flow.claim('paris', Purpose.READ)
+    flow.limit({'paris': RateSchedule(1000)})
+    claim = flow.claim('paris', Priority.READ)
     while flow.ask(claim, 100_000)[0]:
         pass
     threading.Timer(0.2, rennes.agent.transfers.traffic.stop).start()
@@ -226,7 +236,9 @@ def test_p6_a_tiny_limit_holds_up_no_copy_that_comes_by_another_link(
     """Each large image waits for the one before, and a few come at a time."""
     monkeypatch.setattr(puller, '_LARGE_BYTES', 1000)
     paris, rennes, nantes = sites
-    rennes.agent.transfers.traffic.limit(Rates(), {'paris': Rates(1000)})
+    rennes.agent.transfers.traffic.limit(
+        RateSchedule(), {'paris': RateSchedule(1000)}
+    )
 
     def create(site, image, size):
         manifest = uploads.create(
@@ -260,7 +272,7 @@ def test_p6_a_tiny_limit_holds_up_no_copy_that_comes_by_another_link(
         rennes.agent.transfers.traffic.fetched.copy_by('paris')
     )
     assert len(rennes.agent.chunks.puller.queue.workers) < 12
-    rennes.agent.transfers.traffic.limit(Rates(), {})
+    rennes.agent.transfers.traffic.limit(RateSchedule(), {})
     wait(
         lambda: (
             not rennes.agent.chunks.puller.attempts.states()

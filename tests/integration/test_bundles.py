@@ -4,7 +4,7 @@
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.operations import bundle_files, bundle_import, site_inventory
 from glance_geo.operations.bundles import Maker
 from glance_geo.replication.replicas import replica_status
@@ -187,7 +187,7 @@ def names_in(folder):
 
 def parts_of(site, image):
     """Return (the project of an image, all chunks of it that are here)."""
-    bits = image_bits(site.records.get('image', image))
+    bits = read_image_info(site.records.get('image', image))
     view = site.store.view([image], bits.manifests[0])
     return bits.owner or '', {
         name for names, _ in view.walk() for name in view.places(names)
@@ -306,9 +306,9 @@ def test_p4_a_site_that_went_backwards_takes_no_bundle(
     paris, rennes = sites
     make(paris, rennes, tmp_path / 'usb')
     monkeypatch.setattr(type(rennes.records), 'behind', 'it was put back')
-    with pytest.raises(errors.SiteBehind, match='site resume'):
+    with pytest.raises(errors.SiteStale, match='site resume'):
         opened(rennes, tmp_path / 'usb', 'paris')
-    with pytest.raises(errors.SiteBehind, match='at another site'):
+    with pytest.raises(errors.SiteStale, match='at another site'):
         maker(paris, 'rennes').plan('rennes')
 
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records.resolution import conflicts, overtaken, shown
 from glance_geo.db import api
 from glance_geo.db.calls import rows
@@ -161,10 +161,10 @@ def test_a_deletion_that_met_a_change_leaves_the_bits_in_the_trash(sites):
         assert shown(record)['deletion']['deleted']  # deletion wins
         at = overtaken(record)
         assert at is not None
-        assert image_bits(record, at - 1).manifests
-        assert not image_bits(record, at - 1).deleted
-        assert image_bits(record, at + 1).deleted
-        assert image_bits(record).deleted
+        assert read_image_info(record, at - 1).manifests
+        assert not read_image_info(record, at - 1).deleted
+        assert read_image_info(record, at + 1).deleted
+        assert read_image_info(record).deleted
 
 
 def test_p4_an_image_copied_at_both_sides_of_a_cut_has_no_conflict(
@@ -234,7 +234,7 @@ def test_p8_what_a_scrubber_removed_is_not_in_the_trash(stored):
     delayed_deletion(paris)
     meet(paris, rennes)
     for data_api in stored:
-        assert not image_bits(data_api.records.get('image', ID)).deleted
+        assert not read_image_info(data_api.records.get('image', ID)).deleted
     # Each site's scrubber finds it, and neither knows of the other.
     scrub(paris)
     scrub(rennes)

@@ -5,7 +5,7 @@ everybody can see why (P9)."""
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records.resolution import shown
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas import replica_status
@@ -47,7 +47,7 @@ def test_p9_as_many_sites_hold_it_as_were_asked_for(start):
         place.site: (place.placement, place.why)
         for place in replica_status.of_image(
             other.records,
-            image_bits(other.records.get('image', IMAGE)),
+            read_image_info(other.records.get('image', IMAGE)),
             replica_status.members(other.records, ()),
         )
     }
@@ -102,7 +102,7 @@ def test_p9_another_site_is_chosen_if_one_has_no_room_after_all(start):
 
     def check(bits, manifest, part):
         full.lacking[bits.image] = 1 << 60
-        raise errors.DoesNotFit('it takes more than there is')
+        raise errors.InsufficientSpace('it takes more than there is')
 
     full.check = check
     manifest = sites[0].create(

@@ -52,7 +52,7 @@ def test_p8_a_pulled_copy_goes_only_when_nobody_wants_it(sites, run):
     rennes.agent.exchange.written()
     wait(lambda: whole(rennes, manifest) and not run(PullList, rennes))
     for site, why in ((paris, 'its home'), (rennes, 'prefetch cancel')):
-        with pytest.raises(errors.CopyNeeded, match=why):
+        with pytest.raises(errors.ReplicaRequired, match=why):
             run(ImageEvict, site, IMAGE)
     run(StageCancel, rennes, '--image', IMAGE)
     assert run(ImageEvict, rennes, IMAGE)['stored_bytes'] >= len(DATA)
@@ -75,7 +75,7 @@ def test_p8_of_the_last_two_copies_one_stays_whoever_asks_at_once(sites):
             for site in others * 3
         ]
     assert {type(its.exception()) for its in asked if its.exception()} == {
-        errors.CopyNeeded
+        errors.ReplicaRequired
     }
     assert any(
         site.store.kept_copies() and whole(site, manifest) for site in others

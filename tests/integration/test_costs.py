@@ -15,7 +15,7 @@ from geolab import uploads
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.transfer import concurrency
-from glance_geo.core.transfer.provider import Standing
+from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.db.backends.sqlite import backend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
@@ -612,7 +612,7 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
         '_find',
         lambda *_: [
             Candidate(
-                'a', Pulled(origin.store, image_id(1), given), Standing.WHOLE
+                'a', Pulled(origin.store, image_id(1), given), SourceRank.WHOLE
             )
         ],
     )

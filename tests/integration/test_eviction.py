@@ -68,7 +68,7 @@ def test_p8_cut_off_nothing_is_evicted(sites):
     for site in (paris, nantes):
         site.serving.stop()
         site.serving = None
-    with pytest.raises(errors.BitsUnavailable, match='promises'):
+    with pytest.raises(errors.ImageDataUnavailable, match='promises'):
         evict(rennes)
     assert whole(rennes, manifest)
 
@@ -85,7 +85,8 @@ def test_p8_a_copy_stays_while_fewer_are_elsewhere_than_asked_for(sites):
     )
     kept.serving.stop()
     with pytest.raises(
-        errors.BitsUnavailable, match='2 other sites .* only paris promises'
+        errors.ImageDataUnavailable,
+        match='2 other sites .* only paris promises',
     ):
         evict(more)
     kept.serve(kept.port)
@@ -126,7 +127,7 @@ def test_p8_two_that_try_at_once_do_not_both_succeed_on_each_other(sites):
             try:
                 evict(site)
                 gone.append(site)
-            except errors.BitsUnavailable:
+            except errors.ImageDataUnavailable:
                 pass
 
         threads = [
@@ -146,7 +147,7 @@ def test_p8_two_that_try_at_once_do_not_both_succeed_on_each_other(sites):
         for site in gone:
             # The other one is bound by its promise now.
             (other,) = left
-            with pytest.raises(errors.BitsUnavailable):
+            with pytest.raises(errors.ImageDataUnavailable):
                 evict(other)
             read(site, manifest)
             site.agent.transfers.fetcher.close_idle_sessions(force=True)

@@ -15,7 +15,7 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.progress import silent
 from glance_geo.db.api import DataAPI, NoAgent
 from glance_geo.db.backends.memory import MemoryEngine
@@ -62,7 +62,7 @@ class Node(Site):
 
     def bits(self, image):
         record = self.records.get('image', image)
-        return None if record is None else image_bits(record)
+        return None if record is None else read_image_info(record)
 
     def has(self, bits):
         here, total, _ = self.store.view(bits.names, *bits.manifests).held()
@@ -137,7 +137,7 @@ class Cloud:
     def can_read(self, node, image):
         try:
             data = read(node.store, node.bits(image), node.agent.storage)
-        except errors.BitsUnavailable:
+        except errors.ImageDataUnavailable:
             return False
         assert data == self.images[image]
         return True
@@ -206,7 +206,7 @@ class Cloud:
             nodes or self.nodes, len(nodes or self.nodes)
         ):
             for image in self.images:
-                with contextlib.suppress(errors.CopyNeeded):
+                with contextlib.suppress(errors.ReplicaRequired):
                     node.call('/evict', of=image)
             node.call('/collect')
 

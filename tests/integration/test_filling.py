@@ -4,10 +4,10 @@ says so, and nobody pays for it who reads or keeps something (P5, P6, P8)."""
 
 import pytest
 
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.progress import State
 from glance_geo.core.transfer import schedule
-from glance_geo.core.transfer.rates import Rates
+from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.replication.replicas import fill, replica_status, watcher
 from glance_geo.store.download import ImageReader
 from tests.support import agents
@@ -65,7 +65,7 @@ def decided(site):
 
 
 def slow(site, rate=500_000):
-    site.agent.transfers.traffic.fetched.limit({'paris': Rates(rate)})
+    site.agent.transfers.traffic.fetched.limit({'paris': RateSchedule(rate)})
 
 
 def moved(site):
@@ -75,7 +75,7 @@ def moved(site):
 
 def place(site):
     """Return how the image is at a site, as its own records have it."""
-    bits = image_bits(site.records.get('image', IMAGE))
+    bits = read_image_info(site.records.get('image', IMAGE))
     (found,) = replica_status.of_image(
         site.records,
         bits,

@@ -92,7 +92,7 @@ def test_a_node_that_takes_no_writes_is_failing(site, trouble):
 
 def test_without_its_engine_an_agent_is_failing_and_not_restarted():
     def status():
-        raise errors.EngineUnavailable('redis://secret')
+        raise errors.BackendUnavailable('redis://secret')
 
     probe = Probe(status, patience=120)
     code, _, (reason,) = checked(probe.status)

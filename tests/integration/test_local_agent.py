@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.sources import Reading
+from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.replication.rpc.listeners import serve_local
 from glance_geo.replication.rpc.local import LocalAgent, LocalServer
 
@@ -91,17 +91,17 @@ def test_p2_only_a_read_that_has_begun_waits_for_an_agent_to_start(
         0.5, lambda: serving.append(serve_local(local, path))
     )
     starts.start()
-    reading = Reading('reader', 5, 9, 1, has_begun)
+    reading = ReadPosition('reader', 5, 9, 1, has_begun)
     try:
         if has_begun:
             found = agent.ensure('i', b'm', [b'c'], reading=reading)
             assert found == {b'c': b'bytes'}
         else:
-            with pytest.raises(errors.BitsUnavailable, match='agent'):
+            with pytest.raises(errors.ImageDataUnavailable, match='agent'):
                 agent.ensure('i', b'm', [b'c'], reading=reading)
         # Nobody waits only to tell where he reads.
         reading = reading._replace(has_begun=True)
-        with pytest.raises(errors.BitsUnavailable):
+        with pytest.raises(errors.ImageDataUnavailable):
             LocalAgent(f'{path}.none').ensure('i', b'm', [], reading=reading)
     finally:
         starts.join()
@@ -116,10 +116,10 @@ def test_p2_patience_begins_when_the_agent_ends(tmp_path, monkeypatch):
     def call(path, document):
         if not clock.now:
             clock.now = 600
-            raise errors.AgentAbsent('it was killed')
+            raise errors.AgentUnavailable('it was killed')
         return {'chunks': {b'c': b'bytes'}}
 
     agent = LocalAgent(str(tmp_path / 'agent.sock'))
     monkeypatch.setattr(agent, 'call', call)
-    reading = Reading('reader', 5, 9, 1, True)
+    reading = ReadPosition('reader', 5, 9, 1, True)
     assert agent.ensure('i', b'm', [b'c'], reading=reading)

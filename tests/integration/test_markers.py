@@ -396,7 +396,7 @@ def test_p7_a_503_and_not_a_409_where_the_marker_can_not_be_read():
     class Away(MemoryEngine):
         def put(self, *arguments, **options):
             if options.get('numbered'):
-                raise errors.EngineUnavailable('away')
+                raise errors.BackendUnavailable('away')
             return super().put(*arguments, **options)
 
     calls = api.DataAPI(RecordStore(Away(), 'paris'), api.NoAgent())

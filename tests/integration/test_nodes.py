@@ -110,7 +110,7 @@ def test_p3_the_loss_of_a_node_is_not_that_of_its_site(make, redis):
     def is_read():
         try:
             return rennes.read(manifest) == data
-        except errors.BitsUnavailable:  # its agent has not looked yet
+        except errors.ImageDataUnavailable:  # its agent has not looked yet
             return False
 
     until(is_read, 60)
@@ -196,7 +196,7 @@ def test_p8_no_node_of_a_drained_site_grants_a_lease(make, redis):
         60,
     )
     command(first.configure(), 'site', 'drain')
-    with pytest.raises(errors.CopyNeeded, match='about to leave'):
+    with pytest.raises(errors.ReplicaRequired, match='about to leave'):
         rennes.agent.call('/evict', {'of': IMAGE})
     # A drain that one node started is cancelled at the other.
     second.agent.call('/stay', {})

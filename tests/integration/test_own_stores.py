@@ -10,7 +10,7 @@ from glance_store import exceptions
 
 from glance_geo.core import errors, replicas
 from glance_geo.core.images import location as geo_location
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.replica_reports import is_whole
 from glance_geo.core.images.site_local_stores import owing
 from glance_geo.core.records import families
@@ -328,7 +328,7 @@ def test_what_placement_wants_here_is_copied_once_it_is_whole(sites_of_agents):
         told
         for told in replicas.of_image(
             rennes.records,
-            image_bits(rennes.records.get('image', agents.IMAGE)),
+            read_image_info(rennes.records.get('image', agents.IMAGE)),
             ['rennes/rennes'],
         )
     ]

@@ -8,7 +8,7 @@ import threading
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.sources import Reading
+from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.replication.rpc.listeners import serve_local
 from glance_geo.replication.rpc.local import LocalAgent
 from glance_geo.store.chunks import packs
@@ -150,7 +150,7 @@ def test_p7_what_must_stay_elsewhere_is_not_passed_either(pair, monkeypatch):
     wait(
         lambda: 'prop:geo_policy' in rennes.records.get('image', IMAGE).fields
     )
-    with pytest.raises(errors.BitsElsewhere):
+    with pytest.raises(errors.PlacementForbidden):
         read(rennes, manifest)
 
 
@@ -169,7 +169,7 @@ def test_p2_wrong_bytes_are_not_passed(pair, monkeypatch):
         return found, missing
 
     monkeypatch.setattr('glance_geo.store.chunks.view.ChunkView.load', flipped)
-    with pytest.raises(errors.BitsUnavailable, match='wrong bytes'):
+    with pytest.raises(errors.ImageDataUnavailable, match='wrong bytes'):
         read(rennes, manifest)
 
 
@@ -200,7 +200,8 @@ def test_nobody_has_it(pair, monkeypatch):
     paris.serving.stop()
     paris.serving = None
     with pytest.raises(
-        errors.BitsUnavailable, match='site paris.*not kept here: .*MiB free'
+        errors.ImageDataUnavailable,
+        match='site paris.*not kept here: .*MiB free',
     ):
         read(rennes, manifest)
 
@@ -211,9 +212,9 @@ def test_p3_a_read_does_not_fail_for_chunks_that_it_needs_only_later(
     _, rennes, manifest, _ = pair
     _read_only(rennes, monkeypatch)
     names = [manifest, bytes(32)]  # Nobody gives the second one.
-    reading = Reading('reader', 0, 9, 1, False)
+    reading = ReadPosition('reader', 0, 9, 1, False)
     assert [*through.ensure(IMAGE, manifest, names, reading=reading)] == [
         manifest
     ]
-    with pytest.raises(errors.BitsUnavailable):
+    with pytest.raises(errors.ImageDataUnavailable):
         through.ensure(IMAGE, manifest, names[::-1], reading=reading)

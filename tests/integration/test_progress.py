@@ -14,10 +14,10 @@ from hypothesis import strategies as st
 from glance_geo.cmd import images
 from glance_geo.core import errors, units
 from glance_geo.core.images import progress, replica_reports
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.manifest import Coverage
 from glance_geo.core.images.progress import State
-from glance_geo.core.images.replica_reports import Worth
+from glance_geo.core.images.replica_reports import ReportUrgency
 from glance_geo.core.placement.policy import Decision
 from glance_geo.core.records import codec, fields, replica_index, validation
 from glance_geo.core.records.record import Record, Sibling
@@ -122,12 +122,13 @@ def test_p9_a_pull_is_told_in_few_writes_and_its_end_at_once():
         }
         if here == 20_000:
             now = {**MINIMAL, 'here': here, 'total': here}
-            assert replica_reports.worth(told, now) is Worth.AT_ONCE
-        elif replica_reports.worth(told, now) is not Worth.NOTHING:
+            assert replica_reports.worth(told, now) is ReportUrgency.AT_ONCE
+        elif replica_reports.worth(told, now) is not ReportUrgency.NOTHING:
             told, writes = now, writes + 1
     assert 90 < writes < 110
     assert (
-        replica_reports.worth(now, replica_reports.ended(now)) is Worth.AT_ONCE
+        replica_reports.worth(now, replica_reports.ended(now))
+        is ReportUrgency.AT_ONCE
     )
 
 
@@ -142,14 +143,14 @@ def test_p9_a_failure_is_told_once_and_not_at_each_try():
             'pause': min(900, 5 * 2**tries),
         }
         now = {**replica_reports.ended(MINIMAL), 'data': 0, 'pull': pull}
-        if replica_reports.worth(told, now) is not Worth.NOTHING:
+        if replica_reports.worth(told, now) is not ReportUrgency.NOTHING:
             told, writes = now, writes + 1
     assert writes <= 10
     assert (
         replica_reports.worth(
             told, {**now, 'pull': {**pull, 'error': 'site b is away'}}
         )
-        is Worth.NEWS
+        is ReportUrgency.NEWS
     )
 
 
@@ -393,7 +394,7 @@ def at(site, of):
         each
         for each in replica_status.of_image(
             site.records,
-            image_bits(record),
+            read_image_info(record),
             replica_status.members(
                 site.records, ['paris', 'rennes', 'nantes']
             ),
@@ -564,12 +565,12 @@ def test_a_site_that_is_cut_off_is_not_asked_for_each_image(sites):
     paris, rennes, nantes = sites
     paris.create(data_of(100_000), geo_policy='local')
     wait(lambda: rennes.records.get('image', IMAGE))
-    bits = image_bits(rennes.records.get('image', IMAGE))
+    bits = read_image_info(rennes.records.get('image', IMAGE))
     (manifest,) = bits.manifests
     rennes.agent.transfers.check_holders(bits, manifest)
     paris.serving.stop()
     paris.serving = None
     wait(lambda: rennes.agent.syncs['paris'].reachable is False)
-    with pytest.raises(errors.BitsUnavailable, match='paris') as caught:
+    with pytest.raises(errors.ImageDataUnavailable, match='paris') as caught:
         rennes.agent.transfers.check_holders(bits, manifest)
     assert caught.value.plain == 'site paris is unreachable'

@@ -83,7 +83,9 @@ def test_nothing_is_restored_over_what_is_there(store):
     assert shown(store.get('namespace', 'i'))['name'] == 'new'
     assert quarantine.find(store, one.id) == one
     assert quarantine.discard(store, one.id) == one
-    with pytest.raises(errors.ReviewMissing, match='quarantine list'):
+    with pytest.raises(
+        errors.QuarantineEntryNotFound, match='quarantine list'
+    ):
         quarantine.discard(store, one.id)
 
 

@@ -9,11 +9,11 @@ import pytest
 
 from glance_geo.cmd import images
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import holding_id, image_bits
+from glance_geo.core.images.image_info import holding_id, read_image_info
 from glance_geo.core.images.replica_reports import is_whole
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.topology import Address
-from glance_geo.core.transfer.rates import Rates
+from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.operations import nodes
 from glance_geo.replication.cluster import membership
@@ -221,12 +221,12 @@ def test_p3_a_node_that_did_not_answer_once_is_asked_again(make, monkeypatch):
     beside(a), knows_nodes(rennes, 'paris', 2)
     manifest = a.create(data_of(1000), geo_policy='local')
     wait(lambda: rennes.records.get('image', IMAGE), 60)
-    bits = image_bits(rennes.records.get('image', IMAGE))
+    bits = read_image_info(rennes.records.get('image', IMAGE))
     for peer in rennes.agent.contacts.nodes.of(
         rennes.agent.peers['paris']
     ).values():
         peer.last_error, peer._failed = 'timed out', time.monotonic()
-    with pytest.raises(errors.BitsUnavailable, match='paris'):
+    with pytest.raises(errors.ImageDataUnavailable, match='paris'):
         rennes.agent.transfers.check_holders(bits, manifest)
     monkeypatch.setattr(http_client, '_SILENT_SECONDS', 0.0)
     rennes.agent.transfers.check_holders(bits, manifest)
@@ -319,7 +319,9 @@ def test_p5_the_rest_of_what_two_nodes_read_in_part_comes_to_one(
     beside(a), beside(b), knows_nodes(rennes, 'paris', 2)
     manifest = rennes.create(DATA, geo_fill='always')
     for site in (a, b):
-        site.agent.transfers.traffic.fetched.limit({'rennes': Rates(500_000)})
+        site.agent.transfers.traffic.fetched.limit(
+            {'rennes': RateSchedule(500_000)}
+        )
         wait(lambda site=site: site.records.get('image', IMAGE))
     for site in (b, a):
         assert read(site, manifest, start=10, length=5) == DATA[10:15]

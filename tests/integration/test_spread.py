@@ -6,9 +6,9 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.replica_reports import is_good
-from glance_geo.core.placement.prefetch import Request
+from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.operations import prefetch
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
@@ -85,7 +85,7 @@ def test_all_of_it_comes_where_it_is_staged_and_goes_after(spread):
     sites, manifest = spread
     paris, _, nantes = sites
     images = [paris.records.get('image', IMAGE)]
-    prefetch.stage(paris.records, images, ['nantes'], Request(1 << 52))
+    prefetch.stage(paris.records, images, ['nantes'], PrefetchRequest(1 << 52))
     paris.agent.exchange.written()
     wait(lambda: whole(nantes, manifest), 60)
     prefetch.cancel(paris.records, [IMAGE])
@@ -109,7 +109,7 @@ def test_p8_nothing_is_given_up_that_another_site_does_not_promise(spread):
     paris, rennes, nantes = sites
     nantes.serving.stop()
     nantes.serving = None
-    with pytest.raises(errors.BitsUnavailable, match='site nantes'):
+    with pytest.raises(errors.ImageDataUnavailable, match='site nantes'):
         paris.agent.storage.evictor.shares.give_up(IMAGE)
     nantes.serve(nantes.port)
     # Of what its disk has lost it tells with the next look at it.
@@ -121,13 +121,13 @@ def test_p8_nothing_is_given_up_that_another_site_does_not_promise(spread):
     )
     with nantes.store.index.transaction() as connection:
         connection.execute('DELETE FROM chunks WHERE name = ?', (lost,))
-    with pytest.raises(errors.BitsUnavailable, match='has not read all'):
+    with pytest.raises(errors.ImageDataUnavailable, match='has not read all'):
         paris.agent.storage.evictor.shares.give_up(IMAGE)
     assert whole(paris, manifest)
 
 
 def bits_of(site):
-    return image_bits(site.records.get('image', IMAGE))
+    return read_image_info(site.records.get('image', IMAGE))
 
 
 def test_p8_a_copy_that_was_read_goes_where_no_share_is_kept(sites):

@@ -12,8 +12,8 @@ from geolab import uploads
 
 from glance_geo.cmd import prefetch as commands
 from glance_geo.core import errors
-from glance_geo.core.placement.prefetch import Request
-from glance_geo.core.transfer.rates import Rates
+from glance_geo.core.placement.prefetch import PrefetchRequest
+from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.operations import prefetch, prefetch_status
 from glance_geo.replication.replicas import puller as replicas_puller
 from tests.support import agents
@@ -29,7 +29,9 @@ HOUR = 3600 * 1_000_000
 
 def request(hours=24, by=None):
     now = time.time_ns() // 1000
-    return Request(now + hours * HOUR, None if by is None else now + by * HOUR)
+    return PrefetchRequest(
+        now + hours * HOUR, None if by is None else now + by * HOUR
+    )
 
 
 def stage(site, *names, **when):
@@ -92,13 +94,15 @@ def test_what_is_taken_back_ends_at_once_and_what_is_late_is_said(sites):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(9_000_000))
     known(sites)
-    rennes.agent.transfers.traffic.fetched.limit({'paris': Rates(500_000)})
+    rennes.agent.transfers.traffic.fetched.limit(
+        {'paris': RateSchedule(500_000)}
+    )
     now = time.time_ns() // 1000
     prefetch.stage(
         paris.records,
         [paris.records.get('image', IMAGE)],
         ['rennes'],
-        Request(now + HOUR, now + 8_000_000),
+        PrefetchRequest(now + HOUR, now + 8_000_000),
     )
     paris.agent.exchange.written()
     # Known before its time has come.
@@ -120,7 +124,9 @@ def test_narrower_zones_end_it(sites):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(9_000_000))
     known(sites)
-    rennes.agent.transfers.traffic.fetched.limit({'paris': Rates(500_000)})
+    rennes.agent.transfers.traffic.fetched.limit(
+        {'paris': RateSchedule(500_000)}
+    )
     stage(paris, 'rennes')
     wait(lambda: rennes.store.copies())
     paris.place(geo_zones='paris,nantes')
@@ -215,7 +221,7 @@ def test_what_is_due_first_comes_first_by_a_slow_link(
         rennes.agent.transfers.traffic,
         rennes.agent.chunks.puller,
     )
-    traffic.fetched.limit({'paris': Rates(500_000)})
+    traffic.fetched.limit({'paris': RateSchedule(500_000)})
     traffic.pause({'kind': 'site', 'name': '', 'names': []})
     for by, image in images.items():
         found = [paris.records.get('image', image)]

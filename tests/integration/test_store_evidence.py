@@ -206,7 +206,7 @@ def test_p2_what_was_set_aside_keeps_its_bytes_and_is_taken_back(store):
     hidden = store.path / 'hidden'
     store.folder.packs.rename(hidden)
     store.folder.packs.mkdir()
-    with pytest.raises(errors.BitsUnavailable):
+    with pytest.raises(errors.ImageDataUnavailable):
         get(store, stored)
     tidy(store)
     store.folder.packs.rmdir()
@@ -437,6 +437,6 @@ def test_p3_a_corrupt_chunk_that_can_not_be_set_aside_is_no_other_error(
         raise errors.StoreUnusable('read-only')
 
     monkeypatch.setattr(store.damaged, 'set_aside', refuse)
-    with pytest.raises(errors.BitsUnavailable):
+    with pytest.raises(errors.ImageDataUnavailable):
         get(store, stored)
     assert any(kind == 'image' for kind, _ in problems(store, share=1.0))

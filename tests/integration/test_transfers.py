@@ -8,7 +8,7 @@ import time
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.sources import Reading
+from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.core.transfer import schedule
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.transfer import writer
@@ -85,7 +85,7 @@ def test_p2_a_read_breaks_when_its_patience_is_over(sites):
     _, rest = begin(rennes, manifest)
     paris.serving.stop()
     began = time.monotonic()
-    with pytest.raises(errors.BitsUnavailable, match='paris'):
+    with pytest.raises(errors.ImageDataUnavailable, match='paris'):
         list(rest)
     assert time.monotonic() - began >= 1.0
 
@@ -97,7 +97,7 @@ def test_p2_a_read_that_has_not_begun_fails_at_once(sites):
     known(manifest, rennes)
     rennes.agent.storage.passer.patience = 3600.0  # the test would not end
     paris.serving.stop()
-    with pytest.raises(errors.BitsUnavailable, match='paris'):
+    with pytest.raises(errors.ImageDataUnavailable, match='paris'):
         read(rennes, manifest)
 
 
@@ -130,7 +130,7 @@ def test_who_came_since_nobody_had_it_is_asked(sites, monkeypatch):
     monkeypatch.setattr(
         rennes.agent.transfers.fetcher, '_find', lambda *image: []
     )
-    with pytest.raises(errors.BitsUnavailable):
+    with pytest.raises(errors.ImageDataUnavailable):
         read(rennes, manifest)
     (transfer,) = rennes.agent.transfers.fetcher._streams.transfers.values()
     assert transfer.is_idle
@@ -218,7 +218,7 @@ def test_what_is_here_ahead_of_a_slow_reader_is_not_looked_for_again(
         return missing(view, names)
 
     def reader_is_at(start):
-        reading = Reading('slow', start, 12_000_000, 0, True)
+        reading = ReadPosition('slow', start, 12_000_000, 0, True)
         fetcher.ensure(IMAGE, manifest, [], reading=reading)
 
     reader_is_at(0)

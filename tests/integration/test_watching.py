@@ -13,7 +13,7 @@ from glance_geo.cmd import images, main
 from glance_geo.cmd import screen as cmd_screen
 from glance_geo.core.images.progress import Progress, State
 from glance_geo.core.transfer import rates
-from glance_geo.core.transfer.stats import Meter, Movement
+from glance_geo.core.transfer.stats import RateMeter, TransferStats
 from glance_geo.operations import images as operations
 from glance_geo.operations.images import Whereabouts
 from glance_geo.replication.replicas import remote_progress as asking
@@ -31,7 +31,7 @@ sites = agents.sites
 
 # -- reckoning ------------------------------------------------------------
 def test_a_rate_is_that_of_the_last_seconds():
-    meter = Meter()
+    meter = RateMeter()
     assert meter.rate(0) == 0
     for tenth in range(200):
         meter.add(100, tenth / 10)
@@ -57,17 +57,17 @@ def test_a_rate_is_that_of_the_last_seconds():
     ],
 )
 def test_p7_a_movement_that_makes_no_sense_is_none(value):
-    assert Movement.told(value) is None
+    assert TransferStats.told(value) is None
 
 
 def test_time_left_is_told_of_what_comes_alone():
-    coming = Movement(50, 10, {'paris': 8})
+    coming = TransferStats(50, 10, {'paris': 8})
     its = Progress(State.PULLING, 100, 205, movement=coming)
     assert its.moves and its.seconds_left == 11
     for other in (
         Progress(State.PULLING, 100, 205),
         Progress(State.PULLING, 100, None, movement=coming),
-        Progress(State.PULLING, 100, 205, movement=Movement(50)),
+        Progress(State.PULLING, 100, 205, movement=TransferStats(50)),
         Progress(State.FAILED, 100, 205, movement=coming),
     ):
         assert other.seconds_left is None
@@ -104,7 +104,7 @@ def test_watching_tells_each_change_once_and_ends_when_all_is_whole():
         )
     )
     reading = Progress(
-        State.PARTIAL, 5, 1000, movement=Movement(5, 5, {'paris': 5})
+        State.PARTIAL, 5, 1000, movement=TransferStats(5, 5, {'paris': 5})
     )
     assert looks({'paris': whole}, {}) == [['paris']]
     assert looks(

@@ -47,7 +47,7 @@ def test_p7_bits_come_to_sites_in_their_zones_alone(zoned, zones):
     wait(lambda: nantes.records.get('image', IMAGE))
     wait(lambda: rennes.records.get('image', IMAGE))
     assert read(rennes, manifest) == data
-    with pytest.raises(errors.BitsElsewhere, match='geo_zones='):
+    with pytest.raises(errors.PlacementForbidden, match='geo_zones='):
         read(nantes, manifest)
     # A site that does not keep to the rules gets them from nobody.
     for other in (paris, rennes):

@@ -10,7 +10,7 @@ from hypothesis.stateful import (
     rule,
 )
 
-from glance_geo.core.failure_detector import Absences
+from glance_geo.core.failure_detector import DowntimeTracker
 
 SITES = ('rennes', 'nantes', 'lyon', 'brest')
 LONGEST = 900
@@ -21,7 +21,7 @@ class Watching(RuleBasedStateMachine):
 
     @initialize()
     def begin(self):
-        self.found = Absences({})
+        self.found = DowntimeTracker({})
         self.now = 5.0
         # Site -> how long it can have been silent at most.
         self.longest = dict.fromkeys(SITES, 0.0)
@@ -58,7 +58,7 @@ class Watching(RuleBasedStateMachine):
             site: seconds // 3600 * 3600
             for site, seconds in self.found.seconds.items()
         }
-        self.found, self.is_first = Absences(hours), True
+        self.found, self.is_first = DowntimeTracker(hours), True
 
     @invariant()
     def is_never_longer(self):
@@ -70,7 +70,7 @@ TestWatching = Watching.TestCase
 
 
 def test_p8_one_that_stays_silent_is_absent_for_as_long():
-    found = Absences({})
+    found = DowntimeTracker({})
     for minute in range(60 * 24 + 1):
         found.look({'rennes': 1, 'nantes': 0, 'lyon': None}, minute * 60)
     assert found.seconds == {'rennes': 86_400}

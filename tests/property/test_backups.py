@@ -8,12 +8,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core import backups, errors
-from glance_geo.core.backups import Backup, SavedFile
+from glance_geo.core.backups import Backup, BackupFile
 
 HEX = st.text('0123456789abcdef', min_size=32, max_size=32)
 SIZES = st.integers(0, 2**40)
 PACKS = st.builds(
-    lambda file, size, digest: SavedFile(
+    lambda file, size, digest: BackupFile(
         backups.pack_name(file, size), size, digest
     ),
     HEX,
@@ -21,7 +21,9 @@ PACKS = st.builds(
     HEX,
 )
 METADATA = st.builds(
-    lambda name, size, digest: SavedFile(f'metadata-{name}.geo', size, digest),
+    lambda name, size, digest: BackupFile(
+        f'metadata-{name}.geo', size, digest
+    ),
     HEX,
     SIZES,
     HEX,
@@ -61,7 +63,7 @@ def test_p2_a_damaged_manifest_never_says_something_else(backup, data):
 
 @pytest.mark.parametrize('name', ['../x', '/etc/passwd', 'backup.json'])
 def test_p7_no_name_in_a_manifest_leads_out_of_the_folder(name):
-    made = Backup('a', 'a/a', '', SavedFile(name, 1, ''), 0, {}, None)
+    made = Backup('a', 'a/a', '', BackupFile(name, 1, ''), 0, {}, None)
     with pytest.raises(errors.BackupInvalid, match='no file'):
         backups.decode(backups.encode(made))
 

@@ -7,13 +7,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.token_bucket import (
     ATOM,
     BURST_SECONDS,
     SHARE,
-    Budget,
-    Claim,
+    Ticket,
+    TokenBuckets,
 )
 
 NODE, PARIS, RENNES = 'node', 'paris', 'rennes'
@@ -23,7 +23,7 @@ STEP = 0.05
 rate = st.integers(1000, 50_000_000)
 size = st.integers(1, 4_000_000)
 claims = st.lists(
-    st.tuples(st.sampled_from(Purpose), st.sampled_from(LINKS), size),
+    st.tuples(st.sampled_from(Priority), st.sampled_from(LINKS), size),
     min_size=1,
     max_size=6,
 )
@@ -36,7 +36,7 @@ def burst(rate):
 def moved(budget, wants, seconds, began=0.0):
     """Yield (time, claim, bytes) while all want something all the time."""
     made = [
-        (Claim(purpose, (NODE, link)), wanted)
+        (Ticket(purpose, (NODE, link)), wanted)
         for purpose, link, wanted in wants
     ]
     for tick in range(int(seconds / STEP)):
@@ -73,7 +73,7 @@ def check_windows(found, rates, most):
 
 @given(claims, rate, rate)
 def test_p6_no_window_has_more_than_its_rate_and_a_burst(wants, node, link):
-    budget = Budget()
+    budget = TokenBuckets()
     budget.set({NODE: node, PARIS: link}, 0.0)
     found = list(moved(budget, wants, 3))
     check_windows(found, [(0.0, node)], burst(node))
@@ -86,7 +86,7 @@ def test_p6_no_window_has_more_than_its_rate_and_a_burst(wants, node, link):
 
 @given(claims, st.lists(rate, min_size=2, max_size=4))
 def test_p6_a_rate_may_change_at_any_time(wants, rates):
-    budget = Budget()
+    budget = TokenBuckets()
     found, said = [], []
     for at, rate in enumerate(rates):
         budget.set({NODE: rate}, float(at))
@@ -96,7 +96,7 @@ def test_p6_a_rate_may_change_at_any_time(wants, rates):
 
 
 def shares(budget, wants, seconds):
-    found = dict.fromkeys(Purpose, 0)
+    found = dict.fromkeys(Priority, 0)
     for now, claim, size in moved(budget, wants, seconds):
         if now >= 2 * BURST_SECONDS:
             found[claim.purpose] += size
@@ -104,7 +104,7 @@ def shares(budget, wants, seconds):
 
 
 @given(
-    st.sets(st.sampled_from(Purpose), min_size=2),
+    st.sets(st.sampled_from(Priority), min_size=2),
     st.integers(1_000_000, 50_000_000),
     size,
     st.sampled_from([NODE, PARIS]),
@@ -112,7 +112,7 @@ def shares(budget, wants, seconds):
 def test_p6_the_first_goes_first_and_nobody_starves(
     purposes, rate, wanted, limited
 ):
-    budget = Budget()
+    budget = TokenBuckets()
     budget.set({limited: rate}, 0.0)
     # Who wants little each time can't use much, since all ask once in a step.
     wanted = max(wanted, int(2 * rate * STEP))
@@ -126,10 +126,10 @@ def test_p6_the_first_goes_first_and_nobody_starves(
 
 
 def test_p6_a_tiny_limit_holds_up_nobody_who_does_not_need_it():
-    budget = Budget()
+    budget = TokenBuckets()
     budget.set({NODE: 10_000_000, PARIS: 1000}, 0.0)
-    wants = [(Purpose.BOOT, PARIS, ATOM)] * 20 + [
-        (Purpose.PLACEMENT, RENNES, 1_000_000)
+    wants = [(Priority.BOOT, PARIS, ATOM)] * 20 + [
+        (Priority.PLACEMENT, RENNES, 1_000_000)
     ]
     its = sum(
         size
@@ -140,9 +140,9 @@ def test_p6_a_tiny_limit_holds_up_nobody_who_does_not_need_it():
 
 
 def test_who_leaves_takes_nothing_with_him():
-    budget = Budget()
+    budget = TokenBuckets()
     budget.set({NODE: ATOM}, 0.0)
-    first, second = (Claim(Purpose.READ, (NODE,)) for _ in range(2))
+    first, second = (Ticket(Priority.READ, (NODE,)) for _ in range(2))
     assert budget.ask(first, ATOM, 0.0) == ATOM
     assert not budget.ask(first, ATOM, 0.1)
     assert not budget.ask(second, ATOM, 0.1)
@@ -153,9 +153,9 @@ def test_who_leaves_takes_nothing_with_him():
 
 
 def test_what_moved_beyond_is_paid_for():
-    budget = Budget()
+    budget = TokenBuckets()
     budget.set({NODE: ATOM}, 0.0)
-    claim = Claim(Purpose.READ, (NODE,))
+    claim = Ticket(Priority.READ, (NODE,))
     assert budget.ask(claim, ATOM, 0.0)
     budget.moved(claim, 2 * ATOM)
     assert not budget.ask(claim, ATOM, 2.9)
@@ -164,8 +164,8 @@ def test_what_moved_beyond_is_paid_for():
 
 
 def test_without_a_rate_all_go_at_once():
-    budget = Budget()
-    claim = Claim(Purpose.REPAIR, (NODE, PARIS))
+    budget = TokenBuckets()
+    claim = Ticket(Priority.REPAIR, (NODE, PARIS))
     assert budget.ask(claim, 10**9, 0.0) == 10**9
     budget.set({NODE: 1000.0}, 0.0)
     budget.ask(claim, ATOM, 0.0)

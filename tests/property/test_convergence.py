@@ -124,7 +124,7 @@ class Convergence(RuleBasedStateMachine):
             }
         try:
             after = self.sites[site].update(kind, id, lambda present: change)
-        except (errors.SiteBehind, errors.IdTaken):
+        except (errors.SiteStale, errors.IdTaken):
             return  # nobody was told that it is stored
         creation = after.creation.nonce
         for field, value in change.items():
@@ -162,7 +162,7 @@ class Convergence(RuleBasedStateMachine):
             return
         try:
             store.create(kind, id, lambda present: {'name': 'new'})
-        except (errors.SiteBehind, errors.IdTaken):
+        except (errors.SiteStale, errors.IdTaken):
             return
         self.replaced.add(before.creation.nonce)
 
@@ -219,7 +219,7 @@ class Convergence(RuleBasedStateMachine):
             for name in self.names
         ):
             self.only_syncs = False
-            with contextlib.suppress(errors.SiteBehind):
+            with contextlib.suppress(errors.SiteStale):
                 retirement.retire(self.sites[by], site, by, force=True)
 
     @rule(site=some_site, source=some_site)
@@ -231,14 +231,14 @@ class Convergence(RuleBasedStateMachine):
             return
         self.lost_with(site)
         store = self.sites[site]
-        with contextlib.suppress(errors.SiteBehind):
+        with contextlib.suppress(errors.SiteStale):
             membership.admit(self.sites[source], site, source)
         self.backups.pop(site, None)
         store.engine.reset()
         store.renew_incarnation()
         # A source that went backwards lets nobody in before it caught up:
         # its agent answers 503, and the operator tries again.
-        with contextlib.suppress(errors.SiteRetired, errors.SiteBehind):
+        with contextlib.suppress(errors.SiteRetired, errors.SiteStale):
             bootstrap.run(store, Wire(store, self.sites[source]))
 
     @rule(site=some_site)

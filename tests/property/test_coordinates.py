@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core import coordinates, overlay
-from glance_geo.core.coordinates import Measured, Position
+from glance_geo.core.coordinates import Position, RTTSample
 
 SITES = 40
 # A site looks ever less often whether its position is right: partners are
@@ -108,7 +108,7 @@ class Cloud:
         found = coordinates.better(
             self.told.get(site),
             [
-                Measured(self.rtt[site, other], self.told[other])
+                RTTSample(self.rtt[site, other], self.told[other])
                 for other in sorted(self.measured[site] & self.told.keys())
             ],
             f'{site}',
@@ -162,7 +162,7 @@ def test_p7_no_position_breaks_that_of_another_site(present, others):
     """However they are, this one's can be told, and read again."""
     present = coordinates.of_document(present)
     measured = [
-        Measured(rtt, coordinates.of_document(found)) for rtt, found in others
+        RTTSample(rtt, coordinates.of_document(found)) for rtt, found in others
     ]
     found = coordinates.better(present, measured, 'paris')
     if found is not None:

@@ -24,7 +24,7 @@ def test_p2_a_chunk_comes_back_from_its_difference(data, bases):
 def test_p5_a_chunk_that_changed_is_found_and_small(seed, changes, which):
     rng = random.Random(seed)
     known = {bytes([n]) * 32: rng.randbytes(32768) for n in range(32)}
-    resemblance = deltas.Resemblance(32)
+    resemblance = deltas.SimilarityIndex(32)
     for name, data in known.items():
         resemblance.add(name, data)
     name = bytes([which]) * 32
@@ -42,7 +42,7 @@ def test_p5_a_chunk_that_changed_is_found_and_small(seed, changes, which):
 
 
 def test_what_resembles_nothing_is_said_to():
-    resemblance = deltas.Resemblance(32)
+    resemblance = deltas.SimilarityIndex(32)
     resemblance.add(b'a' * 32, random.Random(1).randbytes(32768))
     assert resemblance.find(random.Random(2).randbytes(32768)) == []
     assert resemblance.find(b'') == []

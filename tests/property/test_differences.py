@@ -52,7 +52,7 @@ def test_p2_chunks_come_back_from_their_frames(wanted):
 def test_p7_whatever_a_frame_has_it_is_a_chunk_or_refused(frame):
     try:
         (found,) = joined(frame)
-    except (errors.PeerMisbehaved, errors.BaseMissing):
+    except (errors.PeerMisbehaved, errors.DeltaBaseMissing):
         return
     assert len(found) <= MAXIMUM
 
@@ -71,5 +71,5 @@ def test_p7_nor_by_more_chunks_than_help():
 
 
 def test_a_base_that_went_is_no_fault_of_the_provider():
-    with pytest.raises(errors.BaseMissing):
+    with pytest.raises(errors.DeltaBaseMissing):
         joined(delta_frames.frame(b'x', [(1, 1, 1)]))

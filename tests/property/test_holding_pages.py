@@ -8,7 +8,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from glance_geo.core import replicas
-from glance_geo.core.images.image_info import ImageBits
+from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.location import GeoLocation
 from glance_geo.core.images.replica_reports import is_empty, is_whole
 from glance_geo.core.records import (
@@ -19,7 +19,11 @@ from glance_geo.core.records import (
     vectors,
 )
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.replica_index import FIELD, Page, Whole
+from glance_geo.core.records.replica_index import (
+    FIELD,
+    CompleteReplica,
+    IndexPage,
+)
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import (
@@ -37,7 +41,7 @@ marks = st.binary(min_size=8, max_size=8)
 wholes = st.dictionaries(
     marks,
     st.builds(
-        Whole,
+        CompleteReplica,
         st.integers(0, (1 << 32) - 1),
         st.integers(0, 1 << 62),
         st.none() | st.sampled_from(('paris', 'rennes', 'nantes')),
@@ -50,7 +54,7 @@ wholes = st.dictionaries(
 def test_a_page_tells_what_was_put_in(told, apart):
     value = report_compaction.value_of(told, {'paris.1': 5}, apart, IMAGES)
     assert fields.is_value('holding', FIELD, value)
-    page = Page(NODE, value)
+    page = IndexPage(NODE, value)
     assert len(page) == len(told)
     found = page.wholes()
     assert found.keys() == told.keys()
@@ -65,12 +69,12 @@ def test_a_page_tells_what_was_put_in(told, apart):
 
 @given(wholes)
 def test_a_page_that_is_split_tells_the_same(told):
-    page = Page(NODE, report_compaction.value_of(told, {'paris.1': 5}))
+    page = IndexPage(NODE, report_compaction.value_of(told, {'paris.1': 5}))
     parts = report_compaction.parted(page, '')
     assert len(parts) == 16
     found = {}
     for part, value in parts.items():
-        its = Page(NODE, value).wholes()
+        its = IndexPage(NODE, value).wholes()
         assert all(mark.hex().startswith(part) for mark in its)
         assert not found.keys() & its.keys()
         found |= its
@@ -87,7 +91,7 @@ def test_an_image_is_in_the_page_of_its_part(image):
 
 
 GOOD = report_compaction.value_of(
-    {bytes([n]) * 8: Whole(n, n, 'paris') for n in range(3)},
+    {bytes([n]) * 8: CompleteReplica(n, n, 'paris') for n in range(3)},
     {'paris.1': 5},
     [b'aaaaa', b'bbbbb'],
     IMAGES,
@@ -130,7 +134,11 @@ def test_p7_a_page_has_a_bound():
 
     def of(count):
         return report_compaction.value_of(
-            {n.to_bytes(8, 'big'): Whole(0, 0) for n in range(count)}, {}
+            {
+                n.to_bytes(8, 'big'): CompleteReplica(0, 0)
+                for n in range(count)
+            },
+            {},
         )
 
     assert fields.is_value('holding', FIELD, of(most))
@@ -201,14 +209,14 @@ class Site:
 
     def whole(self):
         """The same, asked for all images at once."""
-        found = replicas.Copies(
+        found = replicas.ReplicaMap(
             self.log, map(_bits, IMAGES), self.log.list('holding')
         )
         return {image for image in IMAGES if found.complete_at(image)}
 
 
 def _bits(image):
-    return ImageBits(
+    return ImageInfo(
         image,
         None,
         'paris',

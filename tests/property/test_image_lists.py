@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from glance_geo.core.interfaces.backend import MetadataEngine, Trait
+from glance_geo.core.interfaces.backend import MetadataBackend, Trait
 from glance_geo.core.records import image_fields
 from glance_geo.db import api
 from glance_geo.db.backends.memory import MemoryEngine
@@ -210,7 +210,7 @@ def test_pages_add_up_to_the_whole_list(wanted, requests):
         assert [row['id'] for row in whole] == expected
 
 
-class Counted(MetadataEngine):
+class Counted(MetadataBackend):
     """An engine that counts what it is asked."""
 
     def __init__(self, engine):

@@ -8,10 +8,10 @@ from geolab import uploads
 from hypothesis import given
 from hypothesis import strategies as st
 
-from glance_geo.core.images.image_info import holding_id, image_bits
+from glance_geo.core.images.image_info import holding_id, read_image_info
 from glance_geo.core.placement import prefetch, replica_set
-from glance_geo.core.placement.prefetch import Request
-from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.core.placement.prefetch import PrefetchRequest
+from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records.families import STAGED
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
@@ -59,7 +59,7 @@ def made(told, **properties):
 )
 def test_p9_copies_are_missing_when_fewer_are_good(told, absent, copies):
     log = made(told, geo_policy='replicas', geo_replicas=str(copies))
-    decision = Chosen(SITES[:copies], 'so it is', copies)
+    decision = ReplicaSet(SITES[:copies], 'so it is', copies)
     log.update(
         'placement',
         ID,
@@ -68,7 +68,7 @@ def test_p9_copies_are_missing_when_fewer_are_good(told, absent, copies):
     good = {site for site in SITES if told[site] == 4} - absent
     found = missing(
         log,
-        image_bits(log.get('image', ID)),
+        read_image_info(log.get('image', ID)),
         NODES,
         dict.fromkeys(absent, 90_000.0),
         NOW,
@@ -85,7 +85,7 @@ def test_p9_with_named_sites_no_other_one_stands_in():
         {'paris': 4, 'lyon': 4}, geo_policy='sites', geo_sites='rennes,nantes'
     )
     hold(log, 'rennes', 3, {'state': 'failed', 'since': 7, 'error': 'x'})
-    found = missing(log, image_bits(log.get('image', ID)), NODES, {}, NOW)
+    found = missing(log, read_image_info(log.get('image', ID)), NODES, {}, NOW)
     assert (found.copies, found.wanted, found.since) == (1, 3, 7)
     assert found.why == 'nantes: waiting; rennes: failed (x)'
 
@@ -93,27 +93,27 @@ def test_p9_with_named_sites_no_other_one_stands_in():
 def test_p7_what_a_site_tells_of_its_clock_is_no_time_to_come():
     log = made({'paris': 4}, geo_policy='everywhere')
     hold(log, 'rennes', 0, {'state': 'waiting', 'since': 1 << 57})
-    found = missing(log, image_bits(log.get('image', ID)), NODES, {}, NOW)
+    found = missing(log, read_image_info(log.get('image', ID)), NODES, {}, NOW)
     assert found.since == NOW
     assert found.text()
 
 
 def test_a_site_that_is_to_have_it_early_stands_in_for_none():
     log = made({'paris': 4}, geo_policy='replicas', geo_replicas='2')
-    decision = Chosen(('paris', 'rennes'), 'so it is', 2)
+    decision = ReplicaSet(('paris', 'rennes'), 'so it is', 2)
     log.update(
         'placement',
         ID,
         lambda _: {
             replica_set.FIELD: replica_set.document(decision),
-            STAGED.field('lyon'): prefetch.document(Request(2 * NOW)),
+            STAGED.field('lyon'): prefetch.document(PrefetchRequest(2 * NOW)),
         },
     )
-    found = missing(log, image_bits(log.get('image', ID)), NODES, {}, NOW)
+    found = missing(log, read_image_info(log.get('image', ID)), NODES, {}, NOW)
     assert found.sites.keys() == {'rennes'}
     # Once it is there, it is a copy like any other.
     hold(log, 'lyon', 4)
-    bits = image_bits(log.get('image', ID))
+    bits = read_image_info(log.get('image', ID))
     assert missing(log, bits, NODES, {}, NOW) is None
 
 
@@ -134,7 +134,7 @@ def test_who_says_that_an_image_does_not_fit_is_not_given_up():
         lambda image, site: given_up.append(site),
     )
     record = log.get('image', ID)
-    keeper.image_changed(record, image_bits(record))
+    keeper.image_changed(record, read_image_info(record))
     keeper.once()
     keeper.once()
     assert given_up == ['nantes']

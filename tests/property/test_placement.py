@@ -11,9 +11,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core.placement import centres, shards
-from glance_geo.core.placement.planner import Image, Planner, Site
+from glance_geo.core.placement.planner import (
+    Planner,
+    PlannerImage,
+    PlannerSite,
+)
 from glance_geo.core.placement.policy import POLICIES
-from glance_geo.core.placement.rules import Rule
+from glance_geo.core.placement.rules import PlacementRule
 
 NAMES = [f's{n}' for n in range(9)]
 ZONES = ['', 'eu-north', 'eu-south', 'us']
@@ -23,7 +27,7 @@ maps = st.fixed_dictionaries({name: places for name in NAMES})
 some = st.frozensets(st.sampled_from(NAMES), max_size=4)
 sites = st.lists(
     st.builds(
-        Site,
+        PlannerSite,
         st.sampled_from(NAMES),
         st.sampled_from(ZONES),
         st.integers(0, 40),
@@ -34,14 +38,14 @@ sites = st.lists(
     min_size=1,
 )
 rules = st.builds(
-    Rule,
+    PlacementRule,
     st.sampled_from(POLICIES),
     st.integers(1, 5),
     some.map(sorted).map(tuple),
     st.sampled_from([(), (), ('eu-*',), ('us', 'eu-south'), ('mars',)]),
 )
 images = st.builds(
-    Image,
+    PlannerImage,
     st.uuids().map(str),
     st.integers(1, 20),
     st.sampled_from(NAMES),
@@ -72,12 +76,14 @@ def planner(found, on_map, error=lambda pair: 1.0):
 
 def copies(count, decided=(), name='i'):
     """Return an image that has room everywhere."""
-    rule = Rule('replicas', count)
-    return Image(name, 1, None, rule, frozenset(decided), tuple(decided))
+    rule = PlacementRule('replicas', count)
+    return PlannerImage(
+        name, 1, None, rule, frozenset(decided), tuple(decided)
+    )
 
 
 def roomy(names):
-    return [Site(name, free=1 << 40) for name in names]
+    return [PlannerSite(name, free=1 << 40) for name in names]
 
 
 def farthest(on_map, names, chosen):

@@ -8,13 +8,17 @@ from hypothesis import strategies as st
 
 from glance_geo.core.records import stability_rounds
 from glance_geo.core.records.record import includes
-from glance_geo.core.records.stability_rounds import Entry, Kept, Round
+from glance_geo.core.records.stability_rounds import (
+    Round,
+    RoundEntry,
+    RoundHistory,
+)
 
 SITES = ('paris', 'rennes', 'nantes', 'lyon')
 NAMES = tuple(f'{site}.1' for site in SITES)
 vectors = st.dictionaries(st.sampled_from(NAMES), st.integers(1, 5))
 entries = st.builds(
-    Entry,
+    RoundEntry,
     st.sampled_from(SITES),
     vectors,
     st.dictionaries(st.sampled_from(NAMES), st.sampled_from([b'a', b'b'])),
@@ -46,11 +50,11 @@ def test_p4_nothing_counts_as_passed_that_a_site_lacks(data):
     """Generated: sites write, read each other's writes, and talk of rounds,
     in any order."""
     has = {site: {f'{site}.1': 1} for site in SITES}
-    kept = dict.fromkeys(SITES, Kept())
+    kept = dict.fromkeys(SITES, RoundHistory())
 
     def enter(site, theirs, begins=False):
         kept[site] = stability_rounds.advanced(
-            kept[site], theirs, Entry(site, has[site], {}), SITES, begins
+            kept[site], theirs, RoundEntry(site, has[site], {}), SITES, begins
         )
         return kept[site].going
 

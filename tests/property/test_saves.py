@@ -107,7 +107,7 @@ def test_a_save_whose_answer_was_lost_is_taken_back_too():
 
         def stores_and_fails(*arguments):
             update(*arguments)
-            raise errors.EngineUnavailable('no answer')
+            raise errors.BackendUnavailable('no answer')
 
         image = repository.get(ID)
         image.protected = True

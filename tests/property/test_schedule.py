@@ -11,38 +11,38 @@ from hypothesis import strategies as st
 
 from glance_geo.core import errors
 from glance_geo.core.transfer import bitmaps, hedges
-from glance_geo.core.transfer.priority import Purpose
-from glance_geo.core.transfer.provider import Standing
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.core.transfer.schedule import Schedule
-from glance_geo.core.transfer.seeding_log import Ledger
+from glance_geo.core.transfer.seeding_log import SeedingLog
 from glance_geo.replication.rpc.messages import NAMES_MAXIMUM
 
 
 # -- the schedule -------------------------------------------------------------
 def test_p6_a_request_goes_on_the_account_of_the_most_urgent():
     schedule = Schedule(random.Random(1))
-    schedule.providers.meet('paris', Standing.WHOLE)
+    schedule.providers.meet('paris', SourceRank.WHOLE)
 
     def purpose():
         return schedule.next('paris', 1, 0.0).purpose
 
-    schedule.wants.plan({1: bitmaps.ALL}, Purpose.REPAIR)
-    assert purpose() is Purpose.REPAIR
-    schedule.wants.plan({2: bitmaps.ALL}, Purpose.PLACEMENT)
-    assert purpose() is Purpose.PLACEMENT
-    schedule.wants.read('a guest', {3: 1}, Purpose.BOOT)
+    schedule.wants.plan({1: bitmaps.ALL}, Priority.REPAIR)
+    assert purpose() is Priority.REPAIR
+    schedule.wants.plan({2: bitmaps.ALL}, Priority.PLACEMENT)
+    assert purpose() is Priority.PLACEMENT
+    schedule.wants.read('a guest', {3: 1}, Priority.BOOT)
     schedule.wants.read('a reader', {3: 2})
-    assert purpose() is Purpose.BOOT
+    assert purpose() is Priority.BOOT
     schedule.wants.settle(3, 1)
-    assert purpose() is Purpose.READ
+    assert purpose() is Priority.READ
     schedule.wants.read('a reader', {})
-    assert purpose() is Purpose.PLACEMENT
+    assert purpose() is Priority.PLACEMENT
 
 
 def test_p6_others_take_over_what_a_full_link_does_not_let_through():
     schedule = Schedule(random.Random(1))
     for name in ('paris', 'nantes'):
-        schedule.providers.meet(name, Standing.WHOLE)
+        schedule.providers.meet(name, SourceRank.WHOLE)
     schedule.wants.read('a reader', {1: 1})
     request = schedule.next('paris', 1, 0.0)
     assert schedule.next('nantes', 1, 1.0) is None
@@ -59,8 +59,8 @@ def test_p6_others_take_over_what_a_full_link_does_not_let_through():
 def test_p5_no_request_names_more_than_may_be_asked():
     """Where others have some of it, more is offered than is to come."""
     schedule = Schedule(random.Random(1))
-    schedule.providers.meet('paris', Standing.WHOLE)
-    schedule.providers.meet('nantes', Standing.PART)
+    schedule.providers.meet('paris', SourceRank.WHOLE)
+    schedule.providers.meet('nantes', SourceRank.PART)
     schedule.providers.has('nantes', 0, 1)
     schedule.wants.plan(dict.fromkeys(range(1, 300), bitmaps.ALL))
     request = schedule.next('paris', 1500, 0.0)
@@ -69,9 +69,9 @@ def test_p5_no_request_names_more_than_may_be_asked():
 
 def test_p6_what_is_read_ahead_of_one_reader_holds_up_no_other_one():
     schedule = Schedule(random.Random(1))
-    schedule.providers.meet('paris', Standing.WHOLE)
+    schedule.providers.meet('paris', SourceRank.WHOLE)
     schedule.wants.read('a reader', dict.fromkeys(range(99), bitmaps.ALL))
-    schedule.wants.read('a guest', {200: 1}, Purpose.BOOT)
+    schedule.wants.read('a guest', {200: 1}, Priority.BOOT)
     assert schedule.next('paris', 48, 0.0).parts.keys() != {200}
     assert schedule.next('paris', 48, 0.0).parts == {200: 1}
     assert schedule.next('paris', 48, 0.0).parts
@@ -82,7 +82,7 @@ def test_p5_no_chunk_is_asked_for_more_than_twice_at_once(pauses):
     """On a node that is busy itself every request is late, a hedge too."""
     schedule, now = Schedule(random.Random(1)), 0.0
     for name in ('paris', 'nantes'):
-        schedule.providers.meet(name, Standing.WHOLE)
+        schedule.providers.meet(name, SourceRank.WHOLE)
         schedule.providers[name].gave(2, -1.0, now)
     schedule.wants.read('a reader', {1: 0xFF})
     asked = collections.Counter()
@@ -102,7 +102,7 @@ def test_p5_what_is_asked_for_twice_keeps_to_a_budget(data):
     schedule, now = Schedule(random.Random(1)), 0.0
     names = 'paris', 'nantes', 'brest'
     for name in names:
-        schedule.providers.meet(name, Standing.WHOLE)
+        schedule.providers.meet(name, SourceRank.WHOLE)
         schedule.providers[name].gave(data.draw(st.integers(1, 99)), -1.0, now)
     schedule.wants.read('a reader', dict.fromkeys(range(3), bitmaps.ALL))
     under_way, asked = [], 0
@@ -124,7 +124,7 @@ def _slow_and_fast(chunks):
     """Return a schedule, and a request for all to the slower of two."""
     schedule = Schedule(random.Random(1))
     for name, speed in (('slow', chunks), ('fast', 1000)):
-        schedule.providers.meet(name, Standing.WHOLE)
+        schedule.providers.meet(name, SourceRank.WHOLE)
         schedule.providers[name].gave(speed, -1.0, 0.0)
     schedule.wants.read('a reader', {1: (1 << chunks) - 1})
     return schedule, schedule.next('slow', 2 * chunks, 0.0)
@@ -167,7 +167,7 @@ def test_p6_a_straggler_does_not_hedge_itself_before_a_faster_one():
     """It seems as fast as it was, since none of its requests has ended."""
     schedule = Schedule(random.Random(1))
     for name in ('slow', 'fast'):
-        schedule.providers.meet(name, Standing.WHOLE)
+        schedule.providers.meet(name, SourceRank.WHOLE)
         schedule.providers[name].throughput.came(100, 0.0)
         schedule.providers[name].gave(100, -1.0, 0.0)
     schedule.wants.read('a reader', {1: 0xFF})
@@ -184,8 +184,8 @@ def test_p6_a_straggler_does_not_hedge_itself_before_a_faster_one():
 def test_p5_a_member_takes_nothing_over_from_an_origin_that_a_crowd_shares():
     """Its request would be left, with chunks that others were referred to."""
     schedule = Schedule(random.Random(1))
-    schedule.providers.meet('paris', Standing.WHOLE)
-    schedule.providers.meet('nantes', Standing.PART)
+    schedule.providers.meet('paris', SourceRank.WHOLE)
+    schedule.providers.meet('nantes', SourceRank.PART)
     schedule.wants.read('a reader', {1: 0xFF})
     first = schedule.next('paris', 20, 0.0)
     schedule.arrived(first, 1, 1, 4.0)
@@ -203,8 +203,8 @@ def test_p5_what_a_member_is_bringing_is_not_asked_of_the_origin_too():
     """One short answer of it says little of how fast it is."""
     schedule = Schedule(random.Random(1))
     for name, standing, speed in (
-        ('paris', Standing.WHOLE, 100),
-        ('nantes', Standing.PART, 1),
+        ('paris', SourceRank.WHOLE, 100),
+        ('nantes', SourceRank.PART, 1),
     ):
         schedule.providers.meet(name, standing)
         schedule.providers[name].gave(speed, -1.0, 0.0)
@@ -220,7 +220,7 @@ def test_p5_a_hedge_that_brings_nothing_leaves_the_first_request(how):
     """It is still on its way, so nobody is asked for the same."""
     schedule = Schedule(random.Random(1))
     for name, speed in (('paris', 2), ('liar', 100)):
-        schedule.providers.meet(name, Standing.WHOLE)
+        schedule.providers.meet(name, SourceRank.WHOLE)
         schedule.providers[name].gave(speed, -1.0, 0.0)
     schedule.wants.read('a reader', {1: 0xFF})
     assert schedule.next('paris', 20, 0.0).parts == {1: 0xFF}
@@ -237,9 +237,9 @@ def test_p5_a_hedge_that_brings_nothing_leaves_the_first_request(how):
 def test_p5_what_waits_for_the_own_budget_is_not_asked_again(is_held_back):
     """A second request would be paid from the same budget."""
     schedule = Schedule(random.Random(1))
-    schedule.providers.meet('paris', Standing.WHOLE)
+    schedule.providers.meet('paris', SourceRank.WHOLE)
     schedule.providers['paris'].gave(10, -1.0, 0.0)
-    schedule.wants.plan({1: 0xFF}, Purpose.PLACEMENT)
+    schedule.wants.plan({1: 0xFF}, Priority.PLACEMENT)
     first = schedule.next('paris', 20, 0.0)
     if is_held_back:
         first.hold_back()
@@ -250,7 +250,7 @@ def test_p5_one_connection_that_hangs_does_not_make_a_provider_silent():
     """Others would be asked for all that its other connections bring."""
     schedule = Schedule(random.Random(1))
     for name in ('paris', 'nantes'):
-        schedule.providers.meet(name, Standing.WHOLE)
+        schedule.providers.meet(name, SourceRank.WHOLE)
     schedule.wants.read('a reader', {1: 0xFF})
     schedule.next('paris', 20, 0.0)
     schedule.wants.read('another', {2: 0xFF})
@@ -264,7 +264,7 @@ def test_p5_one_connection_that_hangs_does_not_make_a_provider_silent():
 def test_p5_what_others_brought_during_a_silence_is_not_waited_for():
     schedule = Schedule(random.Random(1))
     for name in ('paris', 'nantes'):
-        schedule.providers.meet(name, Standing.WHOLE)
+        schedule.providers.meet(name, SourceRank.WHOLE)
     schedule.wants.read('a reader', {1: 0xFF})
     first = schedule.next('paris', 20, 0.0)
     second = schedule.next('nantes', 20, 60.0)
@@ -281,7 +281,7 @@ wants = st.dictionaries(
 
 @given(st.lists(st.tuples(st.sampled_from('abc'), wants), max_size=12))
 def test_p5_a_ledger_gives_a_chunk_to_one_and_names_it_to_the_others(asked):
-    ledger, holders = Ledger('own'), {}
+    ledger, holders = SeedingLog('own'), {}
     for now, (node, wanted) in enumerate(asked):
         given_now, elsewhere = ledger.give(node, wanted, 100, (), now / 10)
         assert bitmaps.count(given_now) <= 100
@@ -301,7 +301,7 @@ def test_p5_a_ledger_gives_a_chunk_to_one_and_names_it_to_the_others(asked):
 
 
 def test_a_ledger_tells_its_news_once():
-    ledger = Ledger('own')
+    ledger = SeedingLog('own')
     ledger.give('a', {1: 3}, 9, (), 0.0)
     news, seen = ledger.news('b', 0)
     assert news == [('a', 1, 3)]
@@ -313,7 +313,7 @@ def test_a_ledger_tells_its_news_once():
 
 
 def test_a_ledger_that_began_anew_tells_all_of_its_news():
-    ledger = Ledger('own')
+    ledger = SeedingLog('own')
     ledger.give('a', {1: 3}, 9, (), 0.0)
     assert ledger.news('b', 1000) == ([('a', 1, 3)], 1)
 

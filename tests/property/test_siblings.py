@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from glance_geo.core.interfaces.backend import MetadataEngine
+from glance_geo.core.interfaces.backend import MetadataBackend
 from glance_geo.db.backends import open_engine
 from glance_geo.db.records.record_store import RecordStore
 from tests.support import engines
@@ -15,7 +15,7 @@ from tests.support import engines
 SITES = ('paris', 'rennes', 'nantes')
 
 
-class Stale(MetadataEngine):
+class Stale(MetadataBackend):
     """A replica that may answer with what was there before."""
 
     def __init__(self, engine, rng):

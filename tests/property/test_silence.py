@@ -6,7 +6,7 @@ import dataclasses
 
 import pytest
 
-from glance_geo.core.failure_detector import Silence
+from glance_geo.core.failure_detector import FailureDetector
 
 # As an agent has them: between exchanges, between tries of one that is silent,
 # and until a call is given up.
@@ -48,7 +48,7 @@ class Watch:
 
     def __init__(self, link, rng):
         self.link, self.rng = link, rng
-        self.silence = Silence(_TIMEOUT)
+        self.silence = FailureDetector(_TIMEOUT)
         self.now = 0.0
         self.wrong = self.missed = 0
 
@@ -121,7 +121,7 @@ def test_p9_an_agent_that_is_started_again_was_never_away(rng):
 
 
 def test_p9_who_never_answered_is_away_at_once():
-    silence = Silence(_TIMEOUT)
+    silence = FailureDetector(_TIMEOUT)
     silence.missed('a', 0.0, 0.0)
     assert silence.is_suspicious
     silence.answered()
@@ -130,7 +130,7 @@ def test_p9_who_never_answered_is_away_at_once():
 
 @pytest.mark.parametrize('nodes', [2, 5, 16])
 def test_p3_a_site_is_away_only_if_none_of_its_nodes_answers(nodes):
-    silence, now = Silence(_TIMEOUT), 0.0
+    silence, now = FailureDetector(_TIMEOUT), 0.0
     silence.answered()
     for down in range(nodes):
         silence.missed(f'node {down}', now, now + _TIMEOUT)

@@ -79,7 +79,7 @@ class Image:
 def _opened(url, site):
     """Open a site's data API; None if the machine is too busy for the short
     time that calls get here."""
-    with contextlib.suppress(errors.EngineUnavailable):
+    with contextlib.suppress(errors.BackendUnavailable):
         return api.load(url, site)
 
 
@@ -152,7 +152,7 @@ class Histories:
                 )
 
     def _reset(self, site):
-        with contextlib.suppress(errors.EngineUnavailable):
+        with contextlib.suppress(errors.BackendUnavailable):
             site.reset()
             return True
 

@@ -6,7 +6,7 @@ import shutil
 
 from geolab import uploads
 
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.db.backends import open_engine
 from glance_geo.db.migration.read_only import open_reader
 from glance_geo.db.records.record_store import RecordStore
@@ -65,7 +65,7 @@ class Paris:
         """Return what clients get now, as ``told``."""
         found = {}
         for record in self.records.list('image'):
-            bits = image_bits(record)
+            bits = read_image_info(record)
             if bits.ready:
                 (manifest,) = bits.manifests
                 stream, _ = ImageReader(

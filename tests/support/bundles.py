@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from geolab import uploads
 
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.operations import bundle_import, bundles, site_inventory
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.store.download import ImageReader, NoSource
@@ -81,7 +81,7 @@ def delete(site, image):
 
 def read(site, image):
     """Return an image's bytes, from what is here alone."""
-    bits = image_bits(site.records.get('image', image))
+    bits = read_image_info(site.records.get('image', image))
     (manifest,) = bits.manifests
     return b''.join(
         ImageReader(site.store, image, manifest, NoSource()).read()[0]
@@ -90,7 +90,7 @@ def read(site, image):
 
 def is_listed(site, image):
     record = site.records.get('image', image)
-    return record is not None and image_bits(record).ready
+    return record is not None and read_image_info(record).ready
 
 
 def chunk_files(folder):

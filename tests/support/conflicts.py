@@ -3,7 +3,7 @@
 
 from glance.context import get_admin_context
 
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from tests.support.callers import ADMIN
 
 ID = '00000000-0000-4000-8000-000000000000'
@@ -41,4 +41,4 @@ def scrub(data_api):
 
 def trashed(data_api):
     """Say whether an image's bits stay, since its deletion met a change."""
-    return not image_bits(data_api.records.get('image', ID), 0).deleted
+    return not read_image_info(data_api.records.get('image', ID), 0).deleted

@@ -26,7 +26,7 @@ def install(control: str) -> None:
                 path.with_suffix('.hit').touch()
                 if path.with_suffix('.kill').exists():
                     os.kill(os.getpid(), signal.SIGKILL)
-                raise errors.EngineUnavailable('simulated crash')
+                raise errors.BackendUnavailable('simulated crash')
             path.write_text(str(left - 1))
         return write(*arguments)
 

@@ -10,10 +10,10 @@ from collections import Counter, deque
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer import bitmaps
-from glance_geo.core.transfer.concurrency import Pace
-from glance_geo.core.transfer.provider import Standing
-from glance_geo.core.transfer.requests import Crowd
-from glance_geo.core.transfer.seeding_log import Ledger
+from glance_geo.core.transfer.concurrency import ConcurrencyControl
+from glance_geo.core.transfer.provider import SourceRank
+from glance_geo.core.transfer.requests import SwarmInfo
+from glance_geo.core.transfer.seeding_log import SeedingLog
 from glance_geo.replication.transfer.transfer import Transfer
 from glance_geo.replication.transfer.waiters import Waiter, Wanted
 
@@ -96,7 +96,7 @@ class Node:
         self.stalls, self.lies, self.blames = stalls, lies, blames
         self.has = set()
         self.sent = Counter()
-        self.ledger = Ledger(self.name)
+        self.ledger = SeedingLog(self.name)
         self.free = 0.0
         self.answers = deque()
         self.is_sending = False
@@ -128,14 +128,14 @@ class Node:
 
             def told():
                 news, seen = self.ledger.news(reader.name, names.seen)
-                names.told(Crowd([*elsewhere, *news], seen))
+                names.told(SwarmInfo([*elsewhere, *news], seen))
 
         if self.blames:
             others = [each for each in self.crowd.nodes if each != reader.name]
 
             def told():
                 names.told(
-                    Crowd(
+                    SwarmInfo(
                         [
                             (other, *p)
                             for other in others
@@ -230,7 +230,7 @@ class Node:
     def staff(self):
         clock, schedule = self.crowd.clock, self.transfer.schedule
         for node in schedule.providers.names:
-            pace = self.paces.setdefault(node, Pace())
+            pace = self.paces.setdefault(node, ConcurrencyControl())
             while self.busy[node] < schedule.providers.connections(
                 node, pace.connections
             ):
@@ -340,7 +340,7 @@ class Readers:
                     Candidate(
                         other.name,
                         Label(other.name),
-                        Standing.WHOLE if other in origins else None,
+                        SourceRank.WHOLE if other in origins else None,
                     )
                     for other in self.nodes.values()
                     if other is not each

@@ -5,7 +5,7 @@ import itertools
 
 from glance_geo.core.images.image_info import holding_id
 from glance_geo.core.placement import replica_set
-from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import image_fields
 from glance_geo.db import api
 from glance_geo.db.backends.memory import MemoryEngine
@@ -159,7 +159,7 @@ def _delete_image_held(calls):
 
 
 def decide(store, *sites):
-    found = replica_set.document(Chosen(sites, 'near')) if sites else None
+    found = replica_set.document(ReplicaSet(sites, 'near')) if sites else None
     store.update('placement', ID, lambda present: {replica_set.FIELD: found})
 
 

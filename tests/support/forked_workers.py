@@ -32,7 +32,7 @@ def update(store, id, fields):
     while True:
         try:
             return store.update('image', id, lambda present: fields)
-        except errors.EngineUnavailable as error:
+        except errors.BackendUnavailable as error:
             if 'timeout' not in str(error):
                 raise
 
@@ -85,7 +85,7 @@ def threads(store, folder):
     """Keep connections busy while the process forks."""
 
     def forever(name):
-        with contextlib.suppress(errors.EngineUnavailable):
+        with contextlib.suppress(errors.BackendUnavailable):
             for number in range(1_000_000):
                 write(store, folder, name, number)
                 time.sleep(0.01)

@@ -4,7 +4,7 @@ pace, and that tests turn."""
 
 import itertools
 
-from glance_geo.core.interfaces.backend import Entry, Stored, Trait
+from glance_geo.core.interfaces.backend import Entry, PutResult, Trait
 from glance_geo.core.topology import Address, node_name
 from glance_geo.db.records.local_state import Notes
 from glance_geo.db.records.node_registry import Roster
@@ -30,7 +30,7 @@ class Siblings:
         for dot in token or ():
             found.pop(dot, None)
         found[next(self._dots)] = value
-        return Stored(0, self.get(key) if len(found) > 1 else None)
+        return PutResult(0, self.get(key) if len(found) > 1 else None)
 
 
 class Interrupted:

@@ -11,7 +11,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.images import similarity
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.transfer.provider import Standing
+from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.replication.transfer.delta_bases import (
     Alike,
     Bases,
@@ -62,10 +62,10 @@ class Holders:
 
     def __call__(self, image, manifest):
         if image in self.deleted:
-            raise errors.BitsUnavailable('it lists no such data')
+            raise errors.ImageDataUnavailable('it lists no such data')
         return [
-            Candidate('paris/paris', None, Standing.WHOLE),
-            Candidate('nantes/nantes', None, Standing.PART),
+            Candidate('paris/paris', None, SourceRank.WHOLE),
+            Candidate('nantes/nantes', None, SourceRank.PART),
             Candidate('rennes/rennes', None, None),
         ]
 

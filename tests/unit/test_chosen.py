@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core.placement import capacity, replica_set
-from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import codec, digests, validation
 from glance_geo.core.records.resolution import shown
 from glance_geo.db.backends.memory import MemoryEngine
@@ -17,7 +17,7 @@ names = st.sets(st.sampled_from(NAMES))
 
 
 def decide(log, *sites):
-    found = replica_set.document(Chosen(sites, 'geo_replicas=2', 2))
+    found = replica_set.document(ReplicaSet(sites, 'geo_replicas=2', 2))
     return log.update(
         'placement', ID, lambda present: {replica_set.FIELD: found}
     )
@@ -58,7 +58,7 @@ def test_a_decision_is_stored_as_it_was_made():
     assert again == record == log.get('placement', ID)
     assert digests.digest(again) == digests.digest(record)
     validation.record(again)
-    assert decided(log) == Chosen(('paris', 'brest'), 'geo_replicas=2', 2)
+    assert decided(log) == ReplicaSet(('paris', 'brest'), 'geo_replicas=2', 2)
 
 
 def test_a_decision_goes_with_its_image():
@@ -101,9 +101,11 @@ def test_homes_are_found_without_a_look_at_all_sites(monkeypatch):
 
 @given(names, st.text(max_size=20), st.integers(0, 9), st.integers(0, 9))
 def test_decisions_are_told_as_they_are(sites, why, copies, lacking):
-    found = Chosen(tuple(sorted(sites)), why, copies, lacking)
+    found = ReplicaSet(tuple(sorted(sites)), why, copies, lacking)
     assert replica_set.of_document(replica_set.document(found)) == found
-    assert not found.replaces(Chosen(found.sites, 'nearer', copies, lacking))
+    assert not found.replaces(
+        ReplicaSet(found.sites, 'nearer', copies, lacking)
+    )
 
 
 sizes = st.integers(0, 1 << 50)

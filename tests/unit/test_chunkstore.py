@@ -89,7 +89,7 @@ def test_p2_a_flipped_bit_is_found_and_never_served(store, rng):
     pack.write_bytes(content)
     try:
         assert get(store, stored) == data  # hit a header or slack
-    except errors.BitsUnavailable:
+    except errors.ImageDataUnavailable:
         pass
 
 
@@ -123,11 +123,11 @@ def test_p2_a_truncated_or_missing_pack_is_an_error(store):
     stored = put(store, data_of(2_000_000, holes=False))
     (pack,) = store.pack_files()
     pack.write_bytes(pack.read_bytes()[:100_000])
-    with pytest.raises(errors.BitsUnavailable):
+    with pytest.raises(errors.ImageDataUnavailable):
         get(store, stored)
     pack.unlink()
     store.close()
-    with pytest.raises(errors.BitsUnavailable):
+    with pytest.raises(errors.ImageDataUnavailable):
         get(ChunkStore(store.path), stored)
 
 
@@ -317,7 +317,7 @@ def test_p2_a_read_goes_on_though_nobody_can_be_told_where_it_is(
         def ensure(self, image_id, manifest, names, reading=None):
             if not names:
                 untold.append(reading)
-                raise errors.BitsUnavailable('no agent')
+                raise errors.ImageDataUnavailable('no agent')
             return good.view([IMAGE], manifest).load(names)[0]
 
     assert get(store, stored, source=Source()) == data

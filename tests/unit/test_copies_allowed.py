@@ -6,10 +6,10 @@ import pytest
 import webob.exc
 
 from glance_geo.core import decisions
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import defaults, prefetch, quota
-from glance_geo.core.placement.prefetch import Request
-from glance_geo.core.placement.quota import Allowances, Counted
+from glance_geo.core.placement.prefetch import PrefetchRequest
+from glance_geo.core.placement.quota import DemandCounter, ReplicaQuotas
 from glance_geo.core.records import validation
 from glance_geo.core.records.families import STAGED
 from glance_geo.db import api
@@ -37,7 +37,7 @@ class Cloud:
             site='paris',
             placing=Placing(
                 [defaults.parse(line) for line in lines],
-                Allowances(**allowances),
+                ReplicaQuotas(**allowances),
             ),
         )
         for site, zone in SITES.items():
@@ -72,7 +72,7 @@ class Cloud:
         )
 
     def decision(self, image, site):
-        bits = image_bits(self.api.records.get('image', image))
+        bits = read_image_info(self.api.records.get('image', image))
         return decisions.decide(self.api.records, bits, site)
 
 
@@ -139,7 +139,7 @@ def test_p8_what_gets_no_copies_lacks_none_and_need_not_stay_elsewhere(cloud):
     cloud.upload(image, 9 * GIB)
     assert not cloud.decision(image, 'lyon').wanted
     records = cloud.api.records
-    bits = image_bits(records.get('image', image))
+    bits = read_image_info(records.get('image', image))
     assert bits.refused and bits.properties['geo_replicas'] == '3'
     placement = decisions.Placement(records, bits)
     assert placement.copies_beside('lyon', SITES) == 1
@@ -148,7 +148,7 @@ def test_p8_what_gets_no_copies_lacks_none_and_need_not_stay_elsewhere(cloud):
     assert found is not None and (found.copies, found.wanted) == (0, 1)
     assert found.sites.keys() == {'paris'}
     # An operator can have it at a site for some days all the same.
-    request = Request(1 << 52)
+    request = PrefetchRequest(1 << 52)
     field = STAGED.field('lyon')
     records.update(
         'placement', image, lambda _: {field: prefetch.document(request)}
@@ -186,11 +186,11 @@ def test_p9_they_get_their_copies_once_others_went(cloud):
     cloud.upload(small, 2 * GIB)
     cloud.upload(large, 3 * GIB)
     allower = Allower(coordinator('paris', cloud.api.records))
-    allower.allowances = Allowances(10 * GIB)
+    allower.allowances = ReplicaQuotas(10 * GIB)
 
     def follow():
         for record in cloud.api.records.list('image'):
-            allower.image_changed(record, image_bits(record))
+            allower.image_changed(record, read_image_info(record))
         return allower.once()
 
     assert not follow()
@@ -211,7 +211,7 @@ def test_p9_one_site_looks_at_what_a_retired_home_left(cloud):
     for site in SITES:
         allower = Allower(coordinator(site, cloud.api.records))
         for record in cloud.api.records.list('image'):
-            allower.image_changed(record, image_bits(record))
+            allower.image_changed(record, read_image_info(record))
         done.append(allower.once())
     assert sorted(done) == [0, 0, 0, 1]
 
@@ -221,9 +221,9 @@ def test_p9_they_get_their_copies_once_the_operator_allows_more(cloud):
     for image in images:
         cloud.upload(image, 4 * GIB)
     allower = Allower(coordinator('paris', cloud.api.records))
-    allower.allowances = Allowances(24 * GIB)
+    allower.allowances = ReplicaQuotas(24 * GIB)
     for record in cloud.api.records.list('image'):
-        allower.image_changed(record, image_bits(record))
+        allower.image_changed(record, read_image_info(record))
     assert allower.once() == 2
     assert sum(cloud.decision(image, 'lyon').wanted for image in images) == 2
 
@@ -245,24 +245,26 @@ def test_p9_they_get_their_copies_once_the_operator_allows_more(cloud):
 )
 def test_copies_count_where_the_image_is_not_at_home(properties, copies):
     found = quota.asked(properties, 'paris', GIB)
-    assert Counted(SITES).bytes(found) == copies * GIB
+    assert DemandCounter(SITES).bytes(found) == copies * GIB
     if found is not None:
         assert quota.of_term(quota.to_term(found, id_of(1))) == found
 
 
 def test_p7_lists_of_zones_that_are_all_different_are_soon_counted():
-    counted = Counted(SITES)
-    found = {counted.bytes(quota.Asked(1, 9, f'eu,{n}')) for n in range(99)}
+    counted = DemandCounter(SITES)
+    found = {
+        counted.bytes(quota.ReplicaDemand(1, 9, f'eu,{n}')) for n in range(99)
+    }
     assert found == {2, 3}
 
 
 def test_projects_have_limits_of_their_own():
-    allowances = Allowances(5, {'one': 0, 'two': 7})
+    allowances = ReplicaQuotas(5, {'one': 0, 'two': 7})
     assert [allowances.of(it) for it in ('one', 'two', 'three', None)] == [
         0,
         7,
         5,
         0,
     ]
-    assert Allowances(0, {'one': 1}).bind
-    assert not Allowances(0, {'one': 0}).bind
+    assert ReplicaQuotas(0, {'one': 1}).bind
+    assert not ReplicaQuotas(0, {'one': 0}).bind

@@ -7,10 +7,10 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import decisions
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.progress import State
 from glance_geo.core.placement import replica_set
-from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import validation
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
@@ -76,7 +76,7 @@ class World:
                     decider.record_changed(record)
             for record in records:
                 if record.kind == 'image':
-                    decider.image_changed(record, image_bits(record))
+                    decider.image_changed(record, read_image_info(record))
         return sum(decider.once() for decider in deciders)
 
     def chosen(self, image):
@@ -149,7 +149,7 @@ def test_p9_a_site_that_is_named_twice_is_one_copy():
     names = ('paris', 'rennes', 'nantes', 'lyon')
     world = World(**dict.fromkeys(names, 100 * GIB))
     image = world.create(1, GIB, geo_replicas='3')
-    lie = Chosen(('paris', 'rennes', 'rennes'), 'so it is', 3)
+    lie = ReplicaSet(('paris', 'rennes', 'rennes'), 'so it is', 3)
     world.log.update(
         'placement',
         image,

@@ -8,7 +8,7 @@ from oslo_config import cfg
 
 from glance_geo.conf import placement_options, registration
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import defaults
 from glance_geo.core.records import validation
 from glance_geo.db import api
@@ -53,7 +53,7 @@ def create(data_api, context=ADMIN, properties=(), **values):
 
 
 def bits(data_api):
-    return image_bits(data_api.records.get('image', ID))
+    return read_image_info(data_api.records.get('image', ID))
 
 
 def why(data_api, site):
@@ -118,7 +118,7 @@ def test_an_image_from_the_trash_stays_where_it_had_to(paris):
     meet(paris, rennes)
 
     made = trash.restore(rennes, ID, 7, is_local=lambda bits: True)
-    assert image_bits(made).properties['geo_policy'] == 'local'
+    assert read_image_info(made).properties['geo_policy'] == 'local'
 
 
 def test_p9_operators_are_shown_where_a_placement_comes_from(paris):

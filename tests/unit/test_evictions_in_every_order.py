@@ -13,7 +13,7 @@ from geolab import uploads
 from glance_geo.core import errors
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.placement import replica_set
-from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas.eviction import Evictor
@@ -90,7 +90,7 @@ class Node:
         copy = Reference(IMAGE, MANIFEST, COPY)
         try:
             self.evictor.evict(copy)
-        except errors.BitsUnavailable:
+        except errors.ImageDataUnavailable:
             self.heard.append('stays')
 
 
@@ -210,7 +210,7 @@ def test_p8_as_many_copies_stay_as_placement_asks_for(log, having, least):
         geo_policy='replicas',
         geo_replicas='2',
     )
-    decision = Chosen(('lyon', 'paris'), 'so it is', 2)
+    decision = ReplicaSet(('lyon', 'paris'), 'so it is', 2)
     log.update(
         'placement',
         IMAGE,

@@ -9,7 +9,7 @@ import pytest
 
 from glance_geo.core import errors, replicas, topology
 from glance_geo.core.images import replica_reports
-from glance_geo.core.images.image_info import ImageBits
+from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.location import GeoLocation
 from glance_geo.core.records import (
     codec,
@@ -17,7 +17,7 @@ from glance_geo.core.records import (
     report_compaction,
     vectors,
 )
-from glance_geo.core.records.replica_index import Whole
+from glance_geo.core.records.replica_index import CompleteReplica
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.records.vectors import Vector
 from glance_geo.db.backends.memory import MemoryEngine
@@ -215,7 +215,7 @@ def test_pages_are_split_and_tell_the_same_if_that_is_cut_off(
     def failing(*arguments):
         left[0] -= 1
         if not left[0]:
-            raise errors.EngineUnavailable('away')
+            raise errors.BackendUnavailable('away')
         return update(*arguments)
 
     for cut in range(1, 30, 3):
@@ -223,7 +223,7 @@ def test_pages_are_split_and_tell_the_same_if_that_is_cut_off(
         monkeypatch.setattr(node.log, 'update', failing)
         try:
             node.gather(everything=True)
-        except errors.EngineUnavailable:
+        except errors.BackendUnavailable:
             pass
         monkeypatch.undo()
         monkeypatch.setattr(report_compaction, 'SPLIT', 30)
@@ -307,13 +307,13 @@ def test_pages_are_united_and_tell_the_same_if_that_is_cut_off(
     def failing(*arguments):
         left[0] -= 1
         if not left[0]:
-            raise errors.EngineUnavailable('away')
+            raise errors.BackendUnavailable('away')
         return update(*arguments)
 
     for cut in (2, 1, 5, 9):
         left[0] = cut
         monkeypatch.setattr(node.log, 'update', failing)
-        with contextlib.suppress(errors.EngineUnavailable):
+        with contextlib.suppress(errors.BackendUnavailable):
             node.gather(everything=True)
         monkeypatch.setattr(node.log, 'update', update)
         node = Node(node.log)
@@ -369,7 +369,9 @@ def test_a_hundred_thousand_images_are_few_records():
     parts = {}
     for number in range(100_000):
         mark = replica_index.mark(image(number), MANIFEST)
-        parts.setdefault(mark.hex()[:2], {})[mark] = Whole(1, 5000, 'rennes')
+        parts.setdefault(mark.hex()[:2], {})[mark] = CompleteReplica(
+            1, 5000, 'rennes'
+        )
     assert len(parts) == 256
     assert max(map(len, parts.values())) <= report_compaction.SPLIT
     sizes = [
@@ -396,7 +398,7 @@ def test_p8_a_node_that_gives_an_image_up_speaks_for_itself_alone(node):
         list(second.told(record))
     second.gather(node.log.vector())
     node.telling.end(image(1))
-    bits = ImageBits(
+    bits = ImageInfo(
         image(1),
         None,
         'paris',
@@ -414,10 +416,10 @@ def test_p8_a_node_that_gives_an_image_up_speaks_for_itself_alone(node):
         ),
         {},
     )
-    found = replicas.Copies(node.log, [bits], node.log.list('holding'))
+    found = replicas.ReplicaMap(node.log, [bits], node.log.list('holding'))
     assert found.complete_at(image(1)) == {'paris'}
     other.end(image(1))
-    found = replicas.Copies(node.log, [bits], node.log.list('holding'))
+    found = replicas.ReplicaMap(node.log, [bits], node.log.list('holding'))
     assert found.complete_at(image(1)) == frozenset()
 
 

@@ -36,7 +36,7 @@ def test_p7_before_the_context_filter_nothing_is_served():
 
 @pytest.mark.parametrize(
     'kind, status',
-    [(errors.EngineUnavailable, 503), (OSError, 500), (KeyError, 500)],
+    [(errors.BackendUnavailable, 503), (OSError, 500), (KeyError, 500)],
 )
 def test_p7_a_failure_is_told_without_its_text(kind, status):
     answer = rest_errors.of_failure(kind('/run/secret'), 'paris').response(

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Who waits for a site to hand on what it has is told how long, and why."""
 
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records.record import Record
-from glance_geo.core.transfer.stats import Meter
+from glance_geo.core.transfer.stats import RateMeter
 from glance_geo.replication.placement.drain_progress import HandingOn
 
 
@@ -11,7 +11,7 @@ def found(*sizes):
     """Return that nothing of some images was handed on; their ids are
     numbers."""
     made = HandingOn.of(
-        image_bits(Record('image', str(n))) for n in range(len(sizes))
+        read_image_info(Record('image', str(n))) for n in range(len(sizes))
     )
     made.size = sum(sizes)
     made.left = {str(n): size for n, size in enumerate(sizes)}
@@ -42,7 +42,7 @@ def test_p9_one_line_says_what_stands_in_the_way():
 
 def test_p9_what_is_left_takes_as_long_as_of_late():
     now = 0.0
-    made, meter = found(1000, 1000), Meter(60.0)
+    made, meter = found(1000, 1000), RateMeter(60.0)
     meter.reached(made.moved, now)
     assert made.status(meter.rate(now))['seconds_left'] is None
     now = 10.0

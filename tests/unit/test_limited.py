@@ -5,8 +5,8 @@ import contextlib
 
 import pytest
 
-from glance_geo.core.transfer.rates import Rates
-from glance_geo.core.transfer.requests import PlacedNames
+from glance_geo.core.transfer.rates import RateSchedule
+from glance_geo.core.transfer.requests import PositionedNames
 from glance_geo.replication.transfer.limited_provider import LimitedProvider
 from glance_geo.replication.transfer.pauses import Pauses
 from glance_geo.replication.transfer.rate_limiter import Flow
@@ -25,7 +25,7 @@ def test_all_that_does_not_come_is_said_before_it_is_told_who_has_it():
             happened.append('told')
 
     limited = LimitedProvider(Provider(), 'paris', Flow(Pauses(None)))
-    names = PlacedNames([bytes(32)] * 4, {0: 15}, 2, (), True, 0, None)
+    names = PositionedNames([bytes(32)] * 4, {0: 15}, 2, (), True, 0, None)
     with limited.chunks('image', b'manifest', names) as frames:
         for frame in frames:
             happened.append(frame)
@@ -41,8 +41,8 @@ def test_p5_who_asks_is_told_if_its_own_budget_holds_it_back(rate, times):
             return contextlib.nullcontext(iter([b'one']))
 
     flow, told = Flow(Pauses(None)), []
-    flow.limit({'paris': Rates(rate)})
-    names = PlacedNames(
+    flow.limit({'paris': RateSchedule(rate)})
+    names = PositionedNames(
         *([bytes(32)] * 8, {0: 255}, 8, (), True, 0, None),
         held_back=lambda: told.append(1),
     )

@@ -55,7 +55,8 @@ def test_p9_what_never_failed_leaves_no_line(incidents, caplog):
 
 def test_p9_names_are_said_once(incidents, caplog):
     incidents.failed(
-        'Pull of image 77', errors.BitsUnavailable('image 77: nobody has it')
+        'Pull of image 77',
+        errors.ImageDataUnavailable('image 77: nobody has it'),
     )
     assert caplog.messages == ['Pull of image 77: nobody has it']
 

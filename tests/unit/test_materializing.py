@@ -8,7 +8,7 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import holding_id, image_bits
+from glance_geo.core.images.image_info import holding_id, read_image_info
 from glance_geo.core.records.site_properties import IMPORT_LOCK, property_field
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
@@ -88,7 +88,7 @@ def fill(monkeypatch):
         its = Materializer(coordinator('paris', glance.log), lambda bits: True)
         its.stores, its.usual, its.copy = {'ceph'}, 'ceph', glance.copy
         for record in glance.log.list('image'):
-            its.image_changed(record, image_bits(record))
+            its.image_changed(record, read_image_info(record))
         for worker in its.workers:
             worker.start()
         made.append(its)

@@ -5,7 +5,7 @@ import logging
 
 import pytest
 
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records.record import Record
 from glance_geo.db import api
 from glance_geo.replication.replicas.node_files import NodeFiles
@@ -31,7 +31,7 @@ def delete(*sites):
 
 
 def show(files, record):
-    files.image_changed(record, image_bits(record))
+    files.image_changed(record, read_image_info(record))
 
 
 def test_files_of_a_deleted_image_go(sites, tmp_path):

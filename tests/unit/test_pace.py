@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Over how many connections a provider is asked, on links of several kinds."""
 
-from glance_geo.core.transfer.concurrency import Pace
+from glance_geo.core.transfer.concurrency import ConcurrencyControl
 
-FIRST = Pace().connections
+FIRST = ConcurrencyControl().connections
 
 
 def run(pace, link, seconds, began=0.0):
@@ -31,12 +31,12 @@ def lossy(connections):
 
 
 def test_there_are_more_where_packets_are_lost():
-    assert max(run(Pace(), lossy, 60)) > 4 * FIRST
+    assert max(run(ConcurrencyControl(), lossy, 60)) > 4 * FIRST
 
 
 def test_those_that_bring_nothing_are_left_one_by_one():
     """Or a few that are slow still would carry all that the others did."""
-    counts = run(Pace(), full, 50)
+    counts = run(ConcurrencyControl(), full, 50)
     assert max(counts) == 2 * FIRST
     assert counts[-1] == FIRST
     assert all(a - b <= 1 for a, b in zip(counts, counts[1:], strict=False))
@@ -48,26 +48,28 @@ def test_those_that_brought_nothing_do_not_stay():
     def link(connections):
         return lossy(min(connections, 2 * FIRST))
 
-    counts = run(Pace(), link, 1200)
+    counts = run(ConcurrencyControl(), link, 1200)
     assert max(counts) == 4 * FIRST
     assert counts.count(2 * FIRST) > 600
 
 
 def test_a_fast_link_gets_few_however_its_rate_varies():
     """They would take the agent's memory, and bring nothing."""
-    counts = run(Pace(), lambda connections: 20 * lossy(connections), 300)
+    counts = run(
+        ConcurrencyControl(), lambda connections: 20 * lossy(connections), 300
+    )
     assert max(counts) == 2 * FIRST
 
 
 def test_no_more_than_the_provider_takes():
-    pace = Pace()
+    pace = ConcurrencyControl()
     pace.refused(FIRST)
     assert max(run(pace, lossy, 200)) == FIRST - 1
 
 
 def test_fewer_are_in_use_than_there_may_be():
     """Then their number says nothing of the link."""
-    pace = Pace()
+    pace = ConcurrencyControl()
     for tick in range(1000):
         pace.came(100, FIRST - 1, tick / 10)
     assert pace.connections == FIRST

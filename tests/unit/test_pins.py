@@ -6,7 +6,7 @@ from geolab.uploads import KEY
 
 from glance_geo.core import errors
 from glance_geo.core.images import location
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.progress import State
 from glance_geo.core.interfaces.pins import PinReference
 from glance_geo.core.ipfs import cids
@@ -92,7 +92,7 @@ def at(records, pinner):
         each
         for each in replica_status.of_image(
             records,
-            image_bits(records.get('image', IMAGE)),
+            read_image_info(records.get('image', IMAGE)),
             replica_status.members(records, ['paris', 'rennes']),
         )
         if each.site == 'rennes'
@@ -103,7 +103,7 @@ def at(records, pinner):
 
 def look(records, pinner):
     record = records.get('image', IMAGE)
-    pinner.image_changed(record, image_bits(record))
+    pinner.image_changed(record, read_image_info(record))
 
 
 def test_p9_a_file_is_told_in_bytes_until_it_is_whole(site):

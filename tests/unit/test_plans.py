@@ -3,7 +3,11 @@
 
 import pytest
 
-from glance_geo.core.placement.planner import Image, Planner, Site
+from glance_geo.core.placement.planner import (
+    Planner,
+    PlannerImage,
+    PlannerSite,
+)
 from glance_geo.core.placement.rules import rule_of
 
 GIB = 1 << 30
@@ -14,7 +18,7 @@ PLACES = {'lyon': 0, 'paris': 6, 'brest': 9, 'nice': 30}
 def plan(image=None, full=(), leaving=(), in_zones=None, **properties):
     """Return the plan for an image of a gibibyte that is at its home."""
     sites = [
-        Site(
+        PlannerSite(
             name,
             (in_zones or {}).get(name, ''),
             0 if name in full else 2 * GIB,
@@ -26,7 +30,9 @@ def plan(image=None, full=(), leaving=(), in_zones=None, **properties):
     return Planner(
         sites, lambda one, other: abs(PLACES[one] - PLACES[other]) / 1000
     ).plan(
-        Image('i', GIB, 'paris', rule, frozenset({'paris'} - {*leaving}))
+        PlannerImage(
+            'i', GIB, 'paris', rule, frozenset({'paris'} - {*leaving})
+        )
         if image is None
         else image
     )
@@ -40,7 +46,7 @@ def test_p9_copies_are_near_to_all():
 
 def test_p9_what_fits_nowhere_is_refused_with_the_reason():
     rule = rule_of({'geo_policy': 'replicas'})
-    found = plan(Image('i', 3 * GIB, 'paris', rule))
+    found = plan(PlannerImage('i', 3 * GIB, 'paris', rule))
     assert (found.sites, found.lacking) == ((), 2)
     assert 'refused' in found.why and '3.0 GiB' in found.why
 
@@ -106,10 +112,10 @@ def test_p9_sites_behind_satellites_do_not_decide_for_all():
     places = {f's{n:02}': n for n in range(30)}
     up = {name: 0.3 if name < 's03' else 0.0 for name in places}
     found = Planner(
-        [Site(name, free=1) for name in places],
+        [PlannerSite(name, free=1) for name in places],
         lambda one, other: (
             abs(places[one] - places[other]) / 1000 + up[one] + up[other]
         ),
-    ).plan(Image('i', 1, None, rule_of({'geo_policy': 'replicas'})))
+    ).plan(PlannerImage('i', 1, None, rule_of({'geo_policy': 'replicas'})))
     near = [places[name] for name in found.sites if not up[name]]
     assert all(min(abs(n - its) for its in near) <= 9 for n in range(3, 30))

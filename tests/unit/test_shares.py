@@ -7,11 +7,11 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import decisions, errors, replicas
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import replica_set
-from glance_geo.core.placement.prefetch import Request
-from glance_geo.core.placement.replica_set import Chosen
-from glance_geo.core.placement.shards import Share, mark
+from glance_geo.core.placement.prefetch import PrefetchRequest
+from glance_geo.core.placement.replica_set import ReplicaSet
+from glance_geo.core.placement.shards import Shard, mark
 from glance_geo.core.records import fields
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
@@ -36,7 +36,7 @@ def world(*decisions, each=1):
     """Return sites that have their shares by the first of some decisions."""
     its = {
         site: set(
-            filter(Share(site, decisions[0], each).has, orders.CHUNKS)
+            filter(Shard(site, decisions[0], each).has, orders.CHUNKS)
             if site in decisions[0]
             else ()
         )
@@ -48,7 +48,7 @@ def world(*decisions, each=1):
 def test_p8_a_share_that_does_not_fit_any_more_is_not_evicted():
     """The others keep their shares, and have nothing of this one."""
     found = world(TWO)
-    with pytest.raises(errors.BitsUnavailable, match='keeps its share'):
+    with pytest.raises(errors.ImageDataUnavailable, match='keeps its share'):
         found.nodes['rennes'].evictor.evict(Reference(IMAGE, MANIFEST, COPY))
     found.check()
 
@@ -79,7 +79,7 @@ def test_p8_a_site_leaves_only_when_others_promise_all_parts():
         'paris', paris.log, None, {}, None, paris.evictor.shares.promised
     )
     members = {'rennes', 'nantes'}
-    with pytest.raises(errors.BitsUnavailable, match='site rennes'):
+    with pytest.raises(errors.ImageDataUnavailable, match='site rennes'):
         heirs.hand_on(found.bits, told, members)
     rennes.hear()
     assert heirs.hand_on(found.bits, told, members) == []
@@ -102,14 +102,16 @@ def test_p8_nothing_goes_while_fewer_keep_each_part_than_asked(
     log = RecordStore(MemoryEngine(), 'paris')
     its = {'geo_policy': 'spread', **asked}
     uploads.record(log, 'paris', IMAGE, MANIFEST, 10, **its)
-    bits = image_bits(log.get('image', IMAGE))
+    bits = read_image_info(log.get('image', IMAGE))
     with (
         contextlib.nullcontext()
         if is_enough
-        else pytest.raises(errors.BitsUnavailable, match='at 2 .* no room')
+        else pytest.raises(
+            errors.ImageDataUnavailable, match='at 2 .* no room'
+        )
     ):
-        shards.check_copies(bits, Chosen(TWO, 'no room', 2, 2, 1))
-    shards.check_copies(bits, Chosen(orders.SITES, 'so it is', 2, 0, 2))
+        shards.check_copies(bits, ReplicaSet(TWO, 'no room', 2, 2, 1))
+    shards.check_copies(bits, ReplicaSet(orders.SITES, 'so it is', 2, 0, 2))
 
 
 @pytest.mark.parametrize('each', [0, 3])
@@ -121,13 +123,13 @@ def test_no_image_is_spread_over_fewer_sites_than_keep_each_part(each):
 
 @pytest.mark.parametrize('each', ['2', -1, [1]])
 def test_p7_a_decision_says_in_numbers_how_many_keep_each_part(each):
-    value = {**replica_set.document(Chosen(TWO, 'so it is')), 'each': each}
+    value = {**replica_set.document(ReplicaSet(TWO, 'so it is')), 'each': each}
     assert not fields.is_value('placement', replica_set.FIELD, value)
 
 
 def test_p8_a_spread_image_is_lost_with_a_site_only_if_others_lack_parts():
     (log,) = orders.decided(1, orders.AFTER)
-    bits = image_bits(log.get('image', IMAGE))
+    bits = read_image_info(log.get('image', IMAGE))
 
     def told(site, kept, here=1):
         its = {'site': site, 'manifest': MANIFEST.hex(), 'kept': kept}
@@ -151,12 +153,12 @@ def test_who_keeps_a_share_gets_all_of_it_where_that_is_asked_for():
     log = RecordStore(MemoryEngine(), 'paris')
     its = {'geo_policy': 'spread'}
     uploads.record(log, 'paris', IMAGE, MANIFEST, 10, **its)
-    found = replica_set.document(Chosen(orders.SITES, 'so it is', 2, 0, 2))
+    found = replica_set.document(ReplicaSet(orders.SITES, 'so it is', 2, 0, 2))
     log.update('placement', IMAGE, lambda _: {replica_set.FIELD: found})
-    bits = image_bits(log.get('image', IMAGE))
+    bits = read_image_info(log.get('image', IMAGE))
     assert decisions.decide(log, bits, 'nantes').share
     prefetch.stage(
-        log, [log.get('image', IMAGE)], ['nantes'], Request(1 << 52)
+        log, [log.get('image', IMAGE)], ['nantes'], PrefetchRequest(1 << 52)
     )
     its = decisions.decide(log, bits, 'nantes')
     assert its.wanted and its.share is None

@@ -9,12 +9,12 @@ import functools
 from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.manifest import all_of
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.placement import replica_set
-from glance_geo.core.placement.replica_set import Chosen
-from glance_geo.core.placement.shards import Share, keepers
+from glance_geo.core.placement.replica_set import ReplicaSet
+from glance_geo.core.placement.shards import Shard, keepers
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import shards
@@ -117,7 +117,7 @@ class Node:
 
     def free(self):
         """Give up what is not in the site's share, and have it collected."""
-        with contextlib.suppress(errors.BitsUnavailable):
+        with contextlib.suppress(errors.ImageDataUnavailable):
             self.evictor.shares.give_up(IMAGE)
         step()
         given_up = dict(self.evictor.shares.given_up)
@@ -132,7 +132,7 @@ class Node:
         self.log.heard = 1
         step()
         found = shards.spread(self.log, self.world.bits)
-        share = Share(self.site, found.sites, found.each)
+        share = Shard(self.site, found.sites, found.each)
         if self.site not in found.sites:
             return
         for node in self.world.nodes.values():
@@ -140,7 +140,7 @@ class Node:
 
     def hear_and_evict(self):
         self.hear()
-        with contextlib.suppress(errors.BitsUnavailable):
+        with contextlib.suppress(errors.ImageDataUnavailable):
             self.evictor.evict(Reference(IMAGE, MANIFEST, COPY))
 
 
@@ -170,7 +170,7 @@ class World:
 
     def __init__(self, logs, having, least):
         self._least = least
-        self.bits = image_bits(logs[0].get('image', IMAGE))
+        self.bits = read_image_info(logs[0].get('image', IMAGE))
         self.nodes = {}
         for site, chunks in having.items():
             self.nodes[site] = Node(site, logs, chunks, self)
@@ -206,7 +206,9 @@ def decided(each, *decisions):
         log = RecordStore(MemoryEngine(), 'paris')
         its = {'geo_policy': 'spread', 'geo_replicas': str(each)}
         uploads.record(log, 'paris', IMAGE, MANIFEST, 10, **its)
-        found = replica_set.document(Chosen(sites, 'so it is', each, 0, each))
+        found = replica_set.document(
+            ReplicaSet(sites, 'so it is', each, 0, each)
+        )
         log.update('placement', IMAGE, lambda _, its=found: {'decision': its})
         made.append(Known(log))
     return made
@@ -214,7 +216,7 @@ def decided(each, *decisions):
 
 def test_p8_sites_that_free_at_once_leave_two_of_each_chunk():
     logs = decided(2, SITES)
-    its_share = set(filter(Share('nantes', SITES, 2).has, CHUNKS))
+    its_share = set(filter(Shard('nantes', SITES, 2).has, CHUNKS))
     having = {'paris': CHUNKS, 'rennes': CHUNKS, 'nantes': its_share}
 
     def begin():
@@ -234,7 +236,7 @@ def test_p8_nothing_is_lost_while_the_decision_changes():
     logs = decided(1, BEFORE, AFTER)
     having = {
         'paris': CHUNKS,
-        'rennes': set(filter(Share('rennes', BEFORE, 1).has, CHUNKS)),
+        'rennes': set(filter(Shard('rennes', BEFORE, 1).has, CHUNKS)),
         'nantes': set(),
     }
 

@@ -6,7 +6,7 @@ from glance.common import exception
 from glance.db.sqlalchemy import models
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records import validation
 from glance_geo.core.records.record import Record, Sibling
 from glance_geo.core.records.resolution import shown
@@ -166,4 +166,4 @@ def test_what_an_import_notes_keeps_no_deleted_image_in_the_trash(
     for data_api in sites:
         record = data_api.records.get('image', ID)
         assert shown(record)['deletion']['deleted']
-        assert image_bits(record, 0).deleted
+        assert read_image_info(record, 0).deleted

@@ -4,7 +4,7 @@
 from unittest import mock
 
 from glance_geo.core.placement import replica_set
-from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.glance_sql import records
 from glance_geo.db.glance_sql.records import SQLRecords
@@ -15,7 +15,7 @@ def test_decisions_are_shown_once_each(monkeypatch):
     log = SQLRecords(MemoryEngine(), 'paris', mock.Mock(rows=lambda _: []))
 
     def decide(*sites):
-        found = replica_set.document(Chosen(sites, 'near'))
+        found = replica_set.document(ReplicaSet(sites, 'near'))
         log.update(
             'placement', 'i', lambda present: {replica_set.FIELD: found}
         )

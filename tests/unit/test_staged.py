@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.decisions import Placement
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import prefetch, replica_set
-from glance_geo.core.placement.prefetch import Request
-from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.core.placement.prefetch import PrefetchRequest
+from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import codec, record, revert, validation
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.core.records.families import STAGED
@@ -30,7 +30,7 @@ from tests.support.coordination import coordinator
 ID = '00000000-0000-4000-8000-000000000000'
 HOUR = 3600 * 1_000_000
 NOW = time.time_ns() // 1000
-LATER = Request(NOW + 24 * HOUR)
+LATER = PrefetchRequest(NOW + 24 * HOUR)
 SITES = ('paris', 'rennes', 'nantes')
 
 
@@ -56,7 +56,7 @@ def asked(log, image=ID):
 
 
 def wanted(log, site):
-    bits = image_bits(log.get('image', ID))
+    bits = read_image_info(log.get('image', ID))
     return decisions.decide(log, bits, site)
 
 
@@ -68,10 +68,12 @@ def test_an_image_is_wanted_where_it_was_asked_for_until_that_ends():
     found = wanted(log, 'rennes')
     assert found.wanted and found.why.startswith('staged: asked for, and kept')
     assert not wanted(log, 'nantes').wanted
-    placement = Placement(log, image_bits(log.get('image', ID)))
+    placement = Placement(log, read_image_info(log.get('image', ID)))
     assert placement.wanted_at(SITES) == {'paris', 'rennes'}
     # Who leaves hands nothing on to a site that has it for some days alone.
-    lasting = Placement(log, image_bits(log.get('image', ID)), staged=False)
+    lasting = Placement(
+        log, read_image_info(log.get('image', ID)), staged=False
+    )
     assert lasting.wanted_at(SITES) == {'paris'}
     assert operations.cancel(log, [ID]) == [(ID, 'rennes')]
     assert not operations.cancel(log, [ID])
@@ -104,7 +106,7 @@ def test_what_properties_forbid_is_refused_and_stays_forbidden(
         ID,
         lambda _: {STAGED.field('rennes'): prefetch.document(LATER)},
     )
-    found = decisions.decide(log, image_bits(image), 'rennes')
+    found = decisions.decide(log, read_image_info(image), 'rennes')
     assert not found.allowed and not found.wanted and why in found.why
 
 
@@ -114,11 +116,11 @@ def test_who_repeats_a_request_writes_nothing():
     ask(log, 'rennes', 'nantes')
     before = log.vector()
     ask(log, 'rennes')
-    ask(log, 'rennes', request=Request(LATER.until + HOUR // 60))
+    ask(log, 'rennes', request=PrefetchRequest(LATER.until + HOUR // 60))
     assert log.vector() == before
-    ask(log, 'rennes', request=Request(LATER.until, NOW + HOUR))
+    ask(log, 'rennes', request=PrefetchRequest(LATER.until, NOW + HOUR))
     assert asked(log) == {
-        'rennes': Request(LATER.until, NOW + HOUR),
+        'rennes': PrefetchRequest(LATER.until, NOW + HOUR),
         'nantes': LATER,
     }
 
@@ -137,7 +139,7 @@ def test_p4_requests_of_two_sites_unite_and_a_cancel_ends_what_it_saw():
         == dict.fromkeys(('nantes', 'rennes'), LATER)
     )
     operations.cancel(paris)
-    sooner = Request(LATER.until, NOW + HOUR)
+    sooner = PrefetchRequest(LATER.until, NOW + HOUR)
     ask(rennes, 'nantes', request=sooner)
     for log, other in ((paris, rennes), (rennes, paris)):
         log.absorb(other.get('placement', ID))
@@ -152,7 +154,7 @@ def test_p4_clocks_that_are_apart_bring_nothing_back():
     behind.absorb(ahead.get('image', ID))
     ask(ahead, 'rennes', 'nantes')
     behind.absorb(ahead.get('placement', ID))
-    sooner = Request(LATER.until, NOW + HOUR)
+    sooner = PrefetchRequest(LATER.until, NOW + HOUR)
     ask(behind, 'rennes', request=sooner)
     operations.cancel(behind, [ID], ['nantes'])
     ahead.absorb(behind.get('placement', ID))
@@ -162,7 +164,7 @@ def test_p4_clocks_that_are_apart_bring_nothing_back():
 def test_decisions_and_requests_do_not_touch_each_other():
     log = store()
     create(log, geo_policy='replicas')
-    found = Chosen(('paris', 'nantes'), 'near')
+    found = ReplicaSet(('paris', 'nantes'), 'near')
     log.update(
         'placement',
         ID,
@@ -179,7 +181,7 @@ def test_decisions_and_requests_do_not_touch_each_other():
 # -- what peers say -----------------------------------------------------------
 @given(st.integers(0, 1 << 50), st.none() | st.integers(0, 1 << 50))
 def test_requests_are_told_as_they_are(until, by):
-    found = Request(until, by)
+    found = PrefetchRequest(until, by)
     assert prefetch.of_document(prefetch.document(found)) == found
     assert found.why
 
@@ -237,21 +239,21 @@ def follow(log, its):
         if each.kind in ('site', 'placement'):
             its.record_changed(each)
     for each in log.list('image'):
-        its.image_changed(each, image_bits(each))
+        its.image_changed(each, read_image_info(each))
     return its.once()
 
 
 def test_requests_end_when_their_time_is_over():
     log = store()
     create(log)
-    ask(log, 'rennes', request=Request(NOW - HOUR))
+    ask(log, 'rennes', request=PrefetchRequest(NOW - HOUR))
     ask(log, 'nantes')
     # The image's home ends them; another site does while that is silent.
     assert follow(log, stager(log, 'rennes')) == 0
     assert follow(log, stager(log)) == 1
     assert asked(log) == {'nantes': LATER}
     assert follow(log, stager(log)) == 0
-    ask(log, 'nantes', request=Request(NOW - HOUR))
+    ask(log, 'nantes', request=PrefetchRequest(NOW - HOUR))
     assert 1 == sum(
         follow(log, stager(log, site, {'paris'}))
         for site in ('rennes', 'nantes')
@@ -281,7 +283,7 @@ def test_what_is_due_first_comes_first():
     names = {n: f'00000000-0000-4000-8000-{n:012}' for n in due}
     for number, by in due.items():
         create(log, names[number])
-        request = Request(LATER.until, by)
+        request = PrefetchRequest(LATER.until, by)
         ask(log, 'rennes', request=request, image=names[number])
     follow(log, its)
     assert [*its.first()] == [names[2], names[4], names[1]]
@@ -296,7 +298,7 @@ def test_thousands_of_requests_are_followed_in_no_time():
     field = STAGED.field('rennes')
     images = [f'00000000-0000-4000-8000-{n:012}' for n in range(3000)]
     for number, image in enumerate(images):
-        value = prefetch.document(Request(LATER.until, NOW + number))
+        value = prefetch.document(PrefetchRequest(LATER.until, NOW + number))
         log.update('placement', image, lambda _, its=value: {field: its})
     began = time.process_time()
     for each in log.newer({}):

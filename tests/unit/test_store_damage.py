@@ -40,7 +40,7 @@ def test_p2_check_finds_every_flipped_bit_of_the_data(store, rng):
     found = problems(store, share=1.0)
     assert [kind for kind, _ in found] == ['chunk', 'image']
     assert 'set aside' in found[0][1] and '1 of' in found[1][1]
-    with pytest.raises(errors.BitsUnavailable):
+    with pytest.raises(errors.ImageDataUnavailable):
         get(store, stored)
 
 

@@ -85,7 +85,7 @@ def test_p7_projects_share_only_what_is_public(store):
         (ref,) = [r for r in store.refs.all(THIRD) if r.nonce == nonce]
         names = names_of(store.view([THIRD], ref.manifest))
         assert set(store.index.places(names, [ref.domain])) == set(names)
-    with pytest.raises(errors.BitsUnavailable):
+    with pytest.raises(errors.ImageDataUnavailable):
         get(store, first, image=IMAGE)
 
 

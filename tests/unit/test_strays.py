@@ -4,9 +4,9 @@
 import pytest
 
 from glance_geo.core import decisions
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import prefetch
-from glance_geo.core.placement.prefetch import Request
+from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.records.families import STAGED
 from glance_geo.replication.placement import orphans
 from glance_geo.replication.placement.orphans import StrayDecisions
@@ -31,7 +31,7 @@ def end(sites):
             if record.kind == 'placement':
                 found.record_changed(record)
         for record in log.list('image'):
-            found.image_changed(record, image_bits(record))
+            found.image_changed(record, read_image_info(record))
         done += found.end()
     sites.meet()
     return done
@@ -39,7 +39,7 @@ def end(sites):
 
 def ask(log):
     """Ask for it until the end of time."""
-    request = prefetch.document(Request(1 << 52))
+    request = prefetch.document(PrefetchRequest(1 << 52))
     log.update('placement', ID, lambda _: {STAGED.field('rennes'): request})
 
 

@@ -11,8 +11,8 @@ import pytest
 from glance_geo.core.images.manifest import name_of
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer import bitmaps
-from glance_geo.core.transfer.priority import Purpose
-from glance_geo.core.transfer.provider import Standing
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.replication.transfer.streams import Streams
 from glance_geo.replication.transfer.transfer import Transfer
 from glance_geo.replication.transfer.waiters import Waiter, Wanted
@@ -48,14 +48,14 @@ def transfer(image):
     made = Transfer(
         Wanted(image, image.encode(), image),
         Tables(),
-        lambda: [Candidate('paris/paris', Provider(), Standing.WHOLE)],
+        lambda: [Candidate('paris/paris', Provider(), SourceRank.WHOLE)],
         random.Random(1),
     )
     made.look()
     return made
 
 
-@pytest.mark.parametrize('purpose', [Purpose.READ, Purpose.PLACEMENT])
+@pytest.mark.parametrize('purpose', [Priority.READ, Priority.PLACEMENT])
 def test_p6_an_image_that_comes_leaves_others_their_part_of_a_link(purpose):
     def keep(its, label, name, data):
         with streams.lock:

@@ -11,9 +11,9 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.transfer.concurrency import Pace
-from glance_geo.core.transfer.provider import Standing
-from glance_geo.core.transfer.requests import Crowd
+from glance_geo.core.transfer.concurrency import ConcurrencyControl
+from glance_geo.core.transfer.provider import SourceRank
+from glance_geo.core.transfer.requests import SwarmInfo
 from glance_geo.replication.transfer.failure_causes import unavailable
 from glance_geo.replication.transfer.transfer import Transfer, Waiter, Wanted
 from tests.support.crowds import Label, Tables
@@ -31,7 +31,7 @@ def transfer(find, clock=lambda: 0.0):
 
 def candidates():
     return [
-        Candidate(PARIS, Label('paris'), Standing.WHOLE),
+        Candidate(PARIS, Label('paris'), SourceRank.WHOLE),
         Candidate(BREST, Label('brest'), None),
     ]
 
@@ -72,7 +72,7 @@ def test_p2_who_refers_a_chunk_to_one_that_fails_gives_it_itself():
 
     def ask(node):
         now[0] += 5.0
-        _, request = made.next(node, Pace(), now[0])
+        _, request = made.next(node, ConcurrencyControl(), now[0])
         return request
 
     def fail(request):
@@ -80,14 +80,14 @@ def test_p2_who_refers_a_chunk_to_one_that_fails_gives_it_itself():
 
     def refer(request):
         made.schedule.passed(request, *PLACE, now[0])
-        made.told(request, Crowd([(BREST, *PLACE)], 1))
+        made.told(request, SwarmInfo([(BREST, *PLACE)], 1))
         made.ended(request, now[0], None)
 
     first = wait()
     refer(ask(PARIS))
     fail(ask(BREST))
     fail(ask(PARIS))
-    assert isinstance(first.error, errors.BitsUnavailable)
+    assert isinstance(first.error, errors.ImageDataUnavailable)
     # Both may be asked again now, and the one still has it from the other.
     second = wait()
     request = ask(PARIS)
@@ -95,7 +95,7 @@ def test_p2_who_refers_a_chunk_to_one_that_fails_gives_it_itself():
     # It counts as if it had none only if it goes on so.
     refer(request)
     fail(ask(BREST))
-    assert isinstance(second.error, errors.BitsUnavailable)
+    assert isinstance(second.error, errors.ImageDataUnavailable)
 
 
 def test_p7_what_others_were_given_is_noted_only_of_the_image():
@@ -104,10 +104,11 @@ def test_p7_what_others_were_given_is_noted_only_of_the_image():
     waiter = Waiter({0: PLACE})
     made.expect(waiter)
     made.want(waiter, waiter.left)
-    _, request = made.next(PARIS, Pace(), 1.0)
+    _, request = made.next(PARIS, ConcurrencyControl(), 1.0)
     there, _ = PLACE
     made.told(
-        request, Crowd([(BREST, part, 1) for part in (there, there << 20)], 1)
+        request,
+        SwarmInfo([(BREST, part, 1) for part in (there, there << 20)], 1),
     )
     assert made.schedule.providers[BREST].held.keys() == {there}
 
@@ -141,7 +142,7 @@ def test_why_chunks_do_not_come_names_everybody_who_was_asked():
     )
 
 
-@pytest.mark.parametrize('standing', [None, *Standing])
+@pytest.mark.parametrize('standing', [None, *SourceRank])
 def test_p5_everybody_is_asked_as_he_stands(standing):
     made = transfer(lambda: [Candidate(PARIS, Label('paris'), standing)])
     made.look()
@@ -149,7 +150,7 @@ def test_p5_everybody_is_asked_as_he_stands(standing):
     made.want(waiter, waiter.left)
     # Of whom nothing is known may have all.
     assert made.schedule.providers[PARIS].standing is (
-        Standing.WHOLE if standing is None else standing
+        SourceRank.WHOLE if standing is None else standing
     )
 
 
@@ -166,7 +167,7 @@ def test_p5_a_segment_in_a_request_does_not_cost_its_differences(
         random.Random(1),
         bases=SimpleNamespace(at=lambda node: ('a base',)),
     )
-    made.schedule.providers.meet(PARIS, Standing.WHOLE)
+    made.schedule.providers.meet(PARIS, SourceRank.WHOLE)
     made.schedule.wants.read('a reader', places)
     request = made.schedule.next(PARIS, 9, 0.0)
     assert made.asked(request, print).bases() == bases

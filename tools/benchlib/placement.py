@@ -18,8 +18,12 @@ from typing import Any
 
 from benchlib import topologies
 from benchlib.topologies import Topology
-from glance_geo.core.placement.planner import Image, Planner, Site
-from glance_geo.core.placement.rules import Rule
+from glance_geo.core.placement.planner import (
+    Planner,
+    PlannerImage,
+    PlannerSite,
+)
+from glance_geo.core.placement.rules import PlacementRule
 
 MEANINGS = {
     'worst_vs_random': 'the same with as many copies at random sites: the '
@@ -40,11 +44,13 @@ _CHANGED = 200
 _EXACT = 40
 
 Places = Sequence[int]
-_Found = Sequence[tuple[Image, tuple[str, ...]]]
+_Found = Sequence[tuple[PlannerImage, tuple[str, ...]]]
 
 
-def _image(number: int, size: int, copies: int) -> Image:
-    return Image(f'{number}', size, None, Rule('replicas', copies))
+def _image(number: int, size: int, copies: int) -> PlannerImage:
+    return PlannerImage(
+        f'{number}', size, None, PlacementRule('replicas', copies)
+    )
 
 
 def add(which: Any) -> argparse.ArgumentParser:
@@ -216,7 +222,7 @@ class _Trial:
             taken.update(dict.fromkeys(sites, image.size))
         return Planner(
             [
-                Site(name, free=self._room[site] - taken[name])
+                PlannerSite(name, free=self._room[site] - taken[name])
                 for name, site in self._names.items()
                 if name != without
             ],
@@ -282,7 +288,8 @@ def _speed(copies: int, filled: float, seed: int) -> dict[str, float]:
     ]
     each = sum(image.size for image in images) * copies / 500 / filled
     sites = [
-        Site(name, free=int(each * chance.uniform(0.5, 1.5))) for name in names
+        PlannerSite(name, free=int(each * chance.uniform(0.5, 1.5)))
+        for name in names
     ]
 
     def distance(one: str, other: str) -> float:

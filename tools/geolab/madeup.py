@@ -14,9 +14,9 @@ from geolab import uploads
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, name_of
 from glance_geo.core.images.unreferenced import COPY
-from glance_geo.core.interfaces.backend import Stored, Term
+from glance_geo.core.interfaces.backend import PutResult, Term
 from glance_geo.core.records import replica_index, report_compaction
-from glance_geo.core.records.replica_index import Whole
+from glance_geo.core.records.replica_index import CompleteReplica
 from glance_geo.core.topology import node_name
 from glance_geo.db.backends.sqlite import puts
 from glance_geo.db.backends.sqlite.backend import SQLiteEngine
@@ -71,7 +71,7 @@ class BulkEngine(SQLiteEngine):
         terms: Iterable[Term],
         numbered: bool = False,
         generation: str | None = None,
-    ) -> Stored:
+    ) -> PutResult:
         number = puts.Put.of(
             key, value, token, terms, numbered, generation
         ).make(self._open)
@@ -81,7 +81,7 @@ class BulkEngine(SQLiteEngine):
         if self._count % _TOGETHER == 0:
             self._open.execute('COMMIT')
             self._open.execute('BEGIN IMMEDIATE')
-        return Stored(number)
+        return PutResult(number)
 
     def _query(self, sql: str, arguments: Sequence[Any] = ()) -> list[tuple]:
         if self._open is None:  # it is being made
@@ -229,7 +229,7 @@ def tell(records: RecordStore, site: str, images: Mapping[str, bytes]) -> None:
     for part, its in sorted(parts.items()):
         page = replica_index.page_id(owner, part)
         wholes = {
-            replica_index.mark(id, manifest.hex()): Whole(now, SIZE)
+            replica_index.mark(id, manifest.hex()): CompleteReplica(now, SIZE)
             for id, manifest in its.items()
         }
         value = (

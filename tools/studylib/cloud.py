@@ -10,7 +10,7 @@ from typing import Any
 from glance_geo.core.interfaces.nodes import Node
 from glance_geo.core.records import stability_rounds, vectors
 from glance_geo.core.records.record import Context, Record
-from glance_geo.core.records.stability_rounds import Entry, Kept
+from glance_geo.core.records.stability_rounds import RoundEntry, RoundHistory
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records import stability_rounds as round_notes
 from glance_geo.db.records.record_store import RecordStore
@@ -164,19 +164,19 @@ class Cloud:
 
     def _settle(self, vector: Context) -> None:
         """Let all know that all have everything, as after a quiet hour."""
-        kept = Kept()
+        kept = RoundHistory()
         for name in self.names:
             kept = stability_rounds.advanced(
-                Kept(kept.going),
+                RoundHistory(kept.going),
                 None,
-                Entry(name, vector, {}),
+                RoundEntry(name, vector, {}),
                 self.names,
                 begins=kept.going is None,
             )
         assert kept.going is not None and kept.done is not None
         over = dataclasses.replace(kept.going, told=frozenset(self.names))
         note = round_notes._note(
-            Kept(over, over, over.id, vectors.digest(vector))
+            RoundHistory(over, over, over.id, vectors.digest(vector))
         )
         for place, site in enumerate(self.sites.values()):
             self._progress(f'site {place} of {len(self.sites)}')

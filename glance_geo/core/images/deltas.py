@@ -34,7 +34,7 @@ _PLACE_BITS = 32
 Key = TypeVar('Key')
 
 
-class Resemblance(Generic[Key]):
+class SimilarityIndex(Generic[Key]):
     """Some chunks, and which of them others resemble.
 
     One thread may add chunks while others look for some.
@@ -91,7 +91,7 @@ def _dictionary(bases: Sequence[Data]) -> zstandard.ZstdCompressionDict:
 def difference(data: Data, bases: Sequence[Data]) -> bytes:
     """Return what a chunk has that others have not.
 
-    :param bases: the others, best first; as ``Resemblance.find`` names them
+    :param bases: the others, best first; as ``SimilarityIndex.find`` names them
     """
     return bytes(
         zstandard.ZstdCompressor(

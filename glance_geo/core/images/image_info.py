@@ -10,7 +10,10 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.images import location
-from glance_geo.core.images.site_local_stores import OwnLocation, own_locations
+from glance_geo.core.images.site_local_stores import (
+    SiteLocalLocation,
+    own_locations,
+)
 from glance_geo.core.placement import defaults, policy, quota
 from glance_geo.core.records import resolution
 from glance_geo.core.records.families import LOCATIONS
@@ -20,7 +23,7 @@ from glance_geo.core.records.resolution import shown
 
 
 @dataclasses.dataclass(frozen=True)
-class ImageBits:
+class ImageInfo:
     """An image as far as its bits are concerned.
 
     :ivar locations: its geo locations
@@ -47,7 +50,7 @@ class ImageBits:
     properties: Mapping[str, str]
     files: frozenset[location.IPFSLocation] = frozenset()
     removed: frozenset[location.IPFSLocation] = frozenset()
-    own: tuple[OwnLocation, ...] = ()
+    own: tuple[SiteLocalLocation, ...] = ()
     served_outside: bool = False
     by_default: str | None = None
     refused: str | None = None
@@ -108,7 +111,9 @@ _SECOND = 1_000_000
 _DELETION_SECONDS = 60
 
 
-def image_bits(record: Record, trash_since: int | None = None) -> ImageBits:
+def read_image_info(
+    record: Record, trash_since: int | None = None
+) -> ImageInfo:
     """Return the facts about an image's bits in its record.
 
     :param trash_since: keep what was deleted after this time (microseconds
@@ -142,7 +147,7 @@ def image_bits(record: Record, trash_since: int | None = None) -> ImageBits:
             continue  # of another store
     data = values.get('data') or {}
     given, default = present_properties(values), values.get(defaults.FIELD)
-    return ImageBits(
+    return ImageInfo(
         record.id,
         values.get('name'),
         values.get('home'),
@@ -176,7 +181,7 @@ def _files(
     )
 
 
-def chunk_project(bits: ImageBits, site_wide: bool) -> str:
+def chunk_project(bits: ImageInfo, site_wide: bool) -> str:
     """Return the project among whose chunks an image's are stored.
 
     '' for what all projects share: public images, or with ``site_wide`` all.
@@ -184,14 +189,14 @@ def chunk_project(bits: ImageBits, site_wide: bool) -> str:
     return '' if site_wide or bits.public else bits.owner or ''
 
 
-def listed_under(images: Iterable[ImageBits]) -> frozenset[tuple[bytes, str]]:
+def listed_under(images: Iterable[ImageInfo]) -> frozenset[tuple[bytes, str]]:
     """Return (manifest, nonce) of all locations of some images."""
     return frozenset(pair for bits in images for pair in bits.listed)
 
 
 def bits_under_id(
     records: Iterable[Record], trash_since: int
-) -> tuple[list[ImageBits], bool]:
+) -> tuple[list[ImageInfo], bool]:
     """Return the images known under one id, and whether all are deleted.
 
     An id that metadata has never heard of counts as not deleted: metadata is
@@ -199,20 +204,22 @@ def bits_under_id(
 
     :param trash_since: see ``image_bits``
     """
-    found = [image_bits(record, trash_since) for record in records]
+    found = [read_image_info(record, trash_since) for record in records]
     return found, bool(found) and all(bits.deleted for bits in found)
 
 
 def with_manifest(
     records: Iterable[Record], manifest: bytes
-) -> ImageBits | None:
+) -> ImageInfo | None:
     """Return the image, among some, that lists a manifest.
 
     An active image is preferred: one that was restored from the trash shares
     its manifest with the deleted one until the scrubber has run.
     """
     listing = [
-        bits for bits in map(image_bits, records) if manifest in bits.manifests
+        bits
+        for bits in map(read_image_info, records)
+        if manifest in bits.manifests
     ]
     return max(listing, key=lambda bits: bits.ready, default=None)
 

@@ -108,7 +108,7 @@ class IPFSLocation(Location):
 
 
 @dataclasses.dataclass(frozen=True)
-class Elsewhere:
+class RemoteLocation:
     """Stands for bits that only other sites can read, where an image is read.
 
     It is made when the image is, and never stored. It says which sites have
@@ -135,11 +135,11 @@ def is_elsewhere(uri: str) -> bool:
     return any(uri.startswith(f'{scheme}{_ELSEWHERE}') for scheme in SCHEMES)
 
 
-def parse_elsewhere(uri: str) -> Elsewhere:
+def parse_elsewhere(uri: str) -> RemoteLocation:
     """Return the parts of a location that ``is_elsewhere``."""
     scheme, _, rest = uri.partition(_ELSEWHERE)
     image, _, query = rest.partition('?')
-    return Elsewhere(
+    return RemoteLocation(
         scheme,
         image,
         tuple(value for _, value in urllib.parse.parse_qsl(query)),

@@ -12,9 +12,9 @@ from typing import Any
 
 from glance_geo.core import units
 from glance_geo.core.images import replica_reports
-from glance_geo.core.images.replica_reports import Holding
+from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.placement.policy import Decision
-from glance_geo.core.transfer.stats import Movement
+from glance_geo.core.transfer.stats import TransferStats
 
 
 class State(StrEnum):
@@ -65,7 +65,7 @@ class Progress:
     error: str | None = None
     next_attempt: int | None = None
     pause: int | None = None
-    movement: Movement | None = None
+    movement: TransferStats | None = None
 
     @property
     def moves(self) -> bool:
@@ -127,7 +127,7 @@ def of(
     size: int | None,
     decision: Decision,
     ready: bool,
-    holding: Holding | None,
+    holding: ReplicaReport | None,
     told: int | None = None,
 ) -> Progress:
     """Return the progress of an image at a site.
@@ -142,7 +142,7 @@ def of(
     wanted = ready and decision.wanted
     if holding is None:
         return Progress(State.WAITING if wanted else State.NONE, 0, size)
-    movement = Movement.told(holding.get('movement'))
+    movement = TransferStats.told(holding.get('movement'))
     if replica_reports.is_whole(holding):
         return Progress(
             State.COMPLETE,
@@ -151,7 +151,7 @@ def of(
             told,
             holding.get('source'),
             # Nothing of it is to come, whatever came a moment ago.
-            movement=movement and Movement(movement.moved),
+            movement=movement and TransferStats(movement.moved),
         )
     held = _held(size, holding)
     if wanted and decision.share and holding.get('kept'):
@@ -189,7 +189,7 @@ def of(
     )
 
 
-def _held(size: int | None, holding: Holding) -> int:
+def _held(size: int | None, holding: ReplicaReport) -> int:
     """Return the size of an incomplete replica in bytes, estimated from its
     chunk counts if the optional ``data`` entry is absent."""
     held = holding.get('data')

@@ -33,7 +33,7 @@ from typing import Any
 
 from glance_geo.core.placement import policy
 
-Holding = Mapping[str, Any]
+ReplicaReport = Mapping[str, Any]
 
 # A transfer under way is reported each time that another hundredth of the
 # image has come.
@@ -42,7 +42,7 @@ ERROR_MAXIMUM = 160
 """Longest reason in a holding, in characters."""
 
 
-class Worth(Enum):
+class ReportUrgency(Enum):
     """Importance of a change of a holding for other sites."""
 
     NOTHING = 0
@@ -51,30 +51,30 @@ class Worth(Enum):
     AT_ONCE = 3
 
 
-def is_whole(holding: Holding) -> bool:
+def is_whole(holding: ReplicaReport) -> bool:
     """Say whether a node has all of an image."""
     return bool(holding['total']) and holding['here'] == holding['total']
 
 
-def is_good(holding: Holding) -> bool:
+def is_good(holding: ReplicaReport) -> bool:
     """Say whether a node has all of an image that it keeps: its share, if it
     is spread."""
     return is_whole(holding) or bool(holding.get('kept'))
 
 
-def fill(holding: Holding) -> str | None:
+def fill(holding: ReplicaReport) -> str | None:
     """Return the ``geo_fill`` by which the rest of an image comes to a node;
     None: it does not, or not by that."""
     its = (holding.get('pull') or {}).get('fill')
     return its if its in policy.FILLS else None
 
 
-def is_empty(holding: Holding) -> bool:
+def is_empty(holding: ReplicaReport) -> bool:
     """Say whether there is nothing to tell of an image at a node."""
     return not (holding['here'] or holding['total'] or holding.get('pull'))
 
 
-def ended(holding: Holding) -> dict[str, Any]:
+def ended(holding: ReplicaReport) -> dict[str, Any]:
     """Return a holding of which nothing is here any more."""
     kept = {
         name: value
@@ -96,14 +96,14 @@ def few_words(text: str, most: int = ERROR_MAXIMUM) -> str:
     return plain if len(plain) <= most else f'{plain[: most - 1]}…'
 
 
-def worth(told: Holding | None, holding: Holding) -> Worth:
+def worth(told: ReplicaReport | None, holding: ReplicaReport) -> ReportUrgency:
     """Return the importance of a change.
 
     :param told: what is written; None: nothing
     """
     told = ended(holding) if told is None else told
     if told == holding or is_empty(told) and is_empty(holding):
-        return Worth.NOTHING
+        return ReportUrgency.NOTHING
     if (
         is_whole(told)
         or is_whole(holding)
@@ -113,20 +113,24 @@ def worth(told: Holding | None, holding: Holding) -> Worth:
         )
         or told['here'] > holding['here']
     ):
-        return Worth.AT_ONCE
+        return ReportUrgency.AT_ONCE
     if _is_news(told.get('pull') or {}, holding.get('pull') or {}):
-        return Worth.NEWS
-    return Worth.A_STEP if _is_step(told, holding) else Worth.NOTHING
+        return ReportUrgency.NEWS
+    return (
+        ReportUrgency.A_STEP
+        if _is_step(told, holding)
+        else ReportUrgency.NOTHING
+    )
 
 
-def _is_step(told: Holding, holding: Holding) -> bool:
+def _is_step(told: ReplicaReport, holding: ReplicaReport) -> bool:
     if told['total'] != holding['total']:
         return True
     more = holding['here'] - told['here']
     return bool(more > 0 and more * _STEPS >= holding['total'])
 
 
-def _is_news(told: Holding, pull: Holding) -> bool:
+def _is_news(told: ReplicaReport, pull: ReplicaReport) -> bool:
     """Say whether a pull goes otherwise than was told; that it will be tried
     again is known, and told anew when the pauses have doubled."""
     return any(

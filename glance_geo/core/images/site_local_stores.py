@@ -17,7 +17,7 @@ _SUPERSEDED = 'geo_superseded'
 
 
 @dataclasses.dataclass(frozen=True, order=True)
-class OwnLocation:
+class SiteLocalLocation:
     """One of an image's locations in a store that is a site's own.
 
     :ivar field: of the image's record
@@ -34,7 +34,7 @@ class OwnLocation:
         return f'site {self.site} (store {self.store or "unknown"})'
 
 
-def own_locations(values: Mapping[str, Any]) -> list[OwnLocation]:
+def own_locations(values: Mapping[str, Any]) -> list[SiteLocalLocation]:
     """Return an image's locations in sites' own stores that are not freed.
 
     Of a deleted image: those that their sites still have to free.
@@ -43,7 +43,7 @@ def own_locations(values: Mapping[str, Any]) -> list[OwnLocation]:
     """
     return sorted(
         (
-            OwnLocation(
+            SiteLocalLocation(
                 data['site'],
                 json.loads(data['metadata']).get('store'),
                 field,
@@ -59,7 +59,7 @@ def own_locations(values: Mapping[str, Any]) -> list[OwnLocation]:
     )
 
 
-def owing(record: Record, sites: Collection[str]) -> list[OwnLocation]:
+def owing(record: Record, sites: Collection[str]) -> list[SiteLocalLocation]:
     """Return the locations of a deleted image that some sites have still to
     free."""
     if record.kind != 'image':

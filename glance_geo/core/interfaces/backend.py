@@ -76,7 +76,7 @@ class Range:
 
 
 @dataclasses.dataclass(frozen=True)
-class Stored:
+class PutResult:
     """Result of a put.
 
     :ivar number: the put's number, 0 if not numbered
@@ -112,7 +112,7 @@ class Repair:
 
 
 @dataclasses.dataclass
-class IndexChecked:
+class IndexCheckResult:
     """Result of comparing the index with the entries.
 
     :ivar entries: how many were compared
@@ -127,7 +127,7 @@ class IndexChecked:
     lost: list[str] = dataclasses.field(default_factory=list)
 
 
-class MetadataEngine(abc.ABC):
+class MetadataBackend(abc.ABC):
     """A key-value store with secondary indexes.
 
     Values and index terms are opaque bytes; terms order bytewise. Every
@@ -182,7 +182,7 @@ class MetadataEngine(abc.ABC):
         terms: Iterable[Term],
         numbered: bool = False,
         generation: str | None = None,
-    ) -> Stored:
+    ) -> PutResult:
         """Store a value and its index terms in one atomic step.
 
         :param token: of the entry that was read; None: the key must be new

@@ -26,7 +26,7 @@ from glance_geo.core.images.manifest import (
     Manifest,
     SegmentRef,
 )
-from glance_geo.core.placement.capacity import Room
+from glance_geo.core.placement.capacity import Capacity
 
 
 class ChunkSession(Protocol):
@@ -104,7 +104,7 @@ class ChunkView(Protocol):
         """
 
 
-class KeptCopy(Protocol):
+class StoredReplica(Protocol):
     """A copy that was fetched from elsewhere.
 
     :ivar image: of which it is one
@@ -135,11 +135,11 @@ class ChunkReader(Protocol):
     def copies(self) -> set[tuple[str, bytes]]:
         """Return (image, manifest) of everything that is kept."""
 
-    def kept_copies(self, image: str | None = ...) -> Sequence[KeptCopy]:
+    def kept_copies(self, image: str | None = ...) -> Sequence[StoredReplica]:
         """Return the copies that are kept here only because they were fetched,
         of one image or of all."""
 
-    def shareable(self, project: str, limit: int) -> Sequence[KeptCopy]:
+    def shareable(self, project: str, limit: int) -> Sequence[StoredReplica]:
         """Return images that were whole when they were counted last, and whose
         chunks a project may share; those that were read last first."""
 
@@ -208,7 +208,7 @@ class ChunkCounts(ChunkReader, Protocol):
         """
 
 
-class ChunkUpkeep(Protocol):
+class ChunkMaintenance(Protocol):
     """Freeing space in the chunk store.
 
     :ivar limit: bytes that the store may take; 0: all of the disk
@@ -274,7 +274,7 @@ class ChunkUpkeep(Protocol):
         """Return the bytes that the packs would take without their dead
         chunks, as counted by the last collection."""
 
-    def room(self) -> Room:
+    def room(self) -> Capacity:
         """Return the room that the store takes and may take."""
 
     def is_tight(self) -> bool:
@@ -284,5 +284,5 @@ class ChunkUpkeep(Protocol):
         """Return the figures of the last collection."""
 
 
-class LocalChunks(ChunkWriter, ChunkCounts, ChunkUpkeep, Protocol):
+class LocalChunks(ChunkWriter, ChunkCounts, ChunkMaintenance, Protocol):
     """The node's chunk store, as its agent sees it."""

@@ -9,7 +9,7 @@ from typing import Protocol, TypeVar
 Each = TypeVar('Each')
 
 
-class Progress(Protocol):
+class ProgressReporter(Protocol):
     """A function that shows the progress of some work."""
 
     def __call__(self, what: str, done: int, total: int | None) -> object:
@@ -25,7 +25,10 @@ def silent(what: str, done: int, total: int | None) -> None:
 
 
 def counted(
-    each: Iterable[Each], what: str, total: int | None, progress: Progress
+    each: Iterable[Each],
+    what: str,
+    total: int | None,
+    progress: ProgressReporter,
 ) -> Iterator[Each]:
     """Yield the items of some work, and show its progress."""
     done = 0
@@ -37,7 +40,7 @@ def counted(
 
 
 def stepping(
-    what: str, total: int | None, progress: Progress
+    what: str, total: int | None, progress: ProgressReporter
 ) -> Callable[[], None]:
     """Return a function to be called after each step."""
     done = 0

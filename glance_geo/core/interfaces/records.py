@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The records of a site, as its agent sees them.
 
-Each interface is what one kind of work needs; ``RecordLog`` is all of them.
+Each interface is what one kind of work needs; ``SiteRecords`` is all of them.
 What a method does not say: it may be repeated, and it raises
 ``EngineUnavailable`` when the engine behind the records does not answer.
 """
@@ -11,11 +11,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
-from glance_geo.core.interfaces.backend import IndexChecked
+from glance_geo.core.interfaces.backend import IndexCheckResult
 from glance_geo.core.records import replica_index
-from glance_geo.core.records.digests import Digested
-from glance_geo.core.records.pages import Page
-from glance_geo.core.records.quarantine import Aside
+from glance_geo.core.records.digests import RecordDigest
+from glance_geo.core.records.pages import RecordPage
+from glance_geo.core.records.quarantine import QuarantineEntry
 from glance_geo.core.records.record import (
     Context,
     Creation,
@@ -99,7 +99,7 @@ class RecordWriter(RecordReader, Protocol):
         """
 
 
-class RecordExchange(Protocol):
+class RecordReplication(Protocol):
     """Exchanging writes between sites.
 
     A vector says, for each incarnation, up to which number all its writes
@@ -126,7 +126,7 @@ class RecordExchange(Protocol):
 
     def newer_page(
         self, than: Mapping[str, int], limit: int, marked: bytes | None = ...
-    ) -> Page:
+    ) -> RecordPage:
         """Begin a page of what is newer than a vector.
 
         :param limit: of records, about
@@ -164,7 +164,7 @@ class RecordExchange(Protocol):
         did."""
 
 
-class RecordRestores(Protocol):
+class RollbackDetection(Protocol):
     """Finding out that this site's data went backwards: it was restored."""
 
     @property
@@ -204,7 +204,7 @@ class RecordAudit(Protocol):
 
     def digested(
         self, index: str, after: bytes, until: bytes | None, limit: int
-    ) -> tuple[Sequence[Digested], bytes | None]:
+    ) -> tuple[Sequence[RecordDigest], bytes | None]:
         """Return the digests of an index's records after one position and
         up to another (None: the end), at most so many; and how far that
         is."""
@@ -215,7 +215,7 @@ class RecordAudit(Protocol):
         """Count an index's records after a position, up to so many; say
         where to go on (None: these were all)."""
 
-    def check_index(self) -> IndexChecked:
+    def check_index(self) -> IndexCheckResult:
         """Hold the index against the records, and bring it in line."""
 
     def watch(self, touched: Callable[[str], None]) -> None:
@@ -224,7 +224,7 @@ class RecordAudit(Protocol):
         one watcher."""
 
 
-class RecordUpkeep(Protocol):
+class RecordGC(Protocol):
     """Forgetting what was deleted, once every site has passed it.
 
     What must not come back leaves a marker.
@@ -274,7 +274,7 @@ class RecordUpkeep(Protocol):
         marker, or that of the image of which it is a holding, or the page that
         has taken it in."""
 
-    def drop_taken(self, page: replica_index.Page) -> set[str]:
+    def drop_taken(self, page: replica_index.IndexPage) -> set[str]:
         """Remove the single holdings that a page took in last.
 
         :returns: the images that have one still: it was written since
@@ -295,7 +295,7 @@ class RecordUpkeep(Protocol):
         without a trace."""
 
 
-class RecordReview(Protocol):
+class RecordQuarantine(Protocol):
     """Records that can't be used, kept for people to look at.
 
     :ivar unreadable: key -> why, of the records that were found unreadable
@@ -323,14 +323,14 @@ class RecordReview(Protocol):
         :returns: False if somebody said before that it can be passed over
         """
 
-    def aside(self, limit: int | None = None) -> Iterator[Aside]:
+    def aside(self, limit: int | None = None) -> Iterator[QuarantineEntry]:
         """Yield the entries that were set aside and wait for somebody."""
 
     def keep_taken(self, key: str, why: str, value: bytes) -> None:
         """Keep what made a record too large. Of very many the oldest go."""
 
 
-class SiteNotes(Protocol):
+class LocalState(Protocol):
     """Small documents that a site keeps for itself, beside its records; all
     its nodes have them."""
 
@@ -348,19 +348,19 @@ class SiteNotes(Protocol):
         """
 
 
-class RecordLog(
+class SiteRecords(
     RecordWriter,
-    RecordExchange,
-    RecordRestores,
+    RecordReplication,
+    RollbackDetection,
     RecordAudit,
-    RecordUpkeep,
-    RecordReview,
+    RecordGC,
+    RecordQuarantine,
     Protocol,
 ):
     """All that an agent does with the records of its site."""
 
     @property
-    def notes(self) -> SiteNotes:
+    def notes(self) -> LocalState:
         """What the site keeps for itself."""
 
     @property

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 
-from glance_geo.core.transfer.priority import Purpose
-from glance_geo.core.transfer.provider import Standing
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.provider import SourceRank
 
 
 class ChunkProvider(Protocol):
@@ -23,7 +23,7 @@ class ChunkProvider(Protocol):
         image: str,
         manifest: bytes,
         names: Sequence[bytes],
-        purpose: Purpose = ...,
+        purpose: Priority = ...,
     ) -> AbstractContextManager[Iterable[bytes]]:
         """Return, in order, each chunk's bytes; b'' for one it does not give.
 
@@ -45,10 +45,10 @@ class Candidate(NamedTuple):
 
     node: str
     provider: ChunkProvider
-    standing: Standing | None
+    standing: SourceRank | None
 
 
-class Reading(NamedTuple):
+class ReadPosition(NamedTuple):
     """Where somebody reads an image.
 
     :ivar reader: names the read
@@ -76,8 +76,8 @@ class ChunkSource(Protocol):
         manifest: bytes,
         names: Sequence[bytes],
         kept: bool = ...,
-        purpose: Purpose = ...,
-        reading: Reading | None = ...,
+        purpose: Priority = ...,
+        reading: ReadPosition | None = ...,
     ) -> Mapping[bytes, bytes]:
         """Return when every named chunk is in the local chunk store, or else
         name -> bytes of those that can't be kept there.

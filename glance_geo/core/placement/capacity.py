@@ -17,7 +17,7 @@ _FULL = 0.95
 
 
 @dataclasses.dataclass(frozen=True)
-class Room:
+class Capacity:
     """Bytes that the packs of a store take and may take.
 
     :ivar used: they take now

@@ -20,7 +20,7 @@ from random import Random
 from typing import NamedTuple
 
 from glance_geo.core.placement import bitsets
-from glance_geo.core.placement.zones import Open, Zones
+from glance_geo.core.placement.zones import EligibleSites, Zones
 
 # Distances count in steps of 3.5 %, from half a millisecond to three seconds:
 # no measurement is better, and a step fits into a byte.
@@ -221,7 +221,12 @@ class Region:
         return best
 
     def _cover(
-        self, reach: _Reach, missing: int, free: Open, places: int, effort: int
+        self,
+        reach: _Reach,
+        missing: int,
+        free: EligibleSites,
+        places: int,
+        effort: int,
     ) -> Sites | None:
         """Return sites that cover all that are missing; None: none were found.
 

@@ -41,7 +41,7 @@ _UNKNOWN_AT_CREATION = (
 
 
 @dataclasses.dataclass(frozen=True)
-class Default:
+class DefaultPlacement:
     """A line that says where some images are to be.
 
     :ivar asks: attributes and properties that an image must have, with their
@@ -86,7 +86,7 @@ def _check_condition(name: str, value: str) -> None:
         raise ValueError(f'{name} must be a number')
 
 
-def parse(line: str) -> Default:
+def parse(line: str) -> DefaultPlacement:
     """Return what a line says: ``image_type=snapshot geo_policy=local``.
 
     :raises ValueError: it says nothing that can be meant
@@ -112,7 +112,7 @@ def parse(line: str) -> Default:
     wrong = policy.misspelt(sets, {})
     if wrong is not None:
         raise ValueError(wrong)
-    found = Default(
+    found = DefaultPlacement(
         {name: value for name, value in pairs.items() if name not in sets},
         sets,
     )
@@ -127,12 +127,12 @@ def parse(line: str) -> Default:
     return found
 
 
-def _asked(found: Default) -> str:
+def _asked(found: DefaultPlacement) -> str:
     return ' '.join(f'{name}={value}' for name, value in found.asks.items())
 
 
 def document(
-    defaults: Iterable[Default], image: Mapping[str, Any], site: str
+    defaults: Iterable[DefaultPlacement], image: Mapping[str, Any], site: str
 ) -> dict[str, Any] | None:
     """Return what a record tells of the first line that fits an image; None:
     none does.

@@ -15,8 +15,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from glance_geo.core import units
 from glance_geo.core.placement import bitsets, shards
 from glance_geo.core.placement.centres import Region, Sites, seconds
-from glance_geo.core.placement.rules import Rule
-from glance_geo.core.placement.site_selection import Choice
+from glance_geo.core.placement.rules import PlacementRule
+from glance_geo.core.placement.site_selection import SiteSelector
 
 # Lists of zones for which regions are kept, and sites that a sentence names.
 _REGIONS = 32
@@ -24,7 +24,7 @@ _NAMED = 5
 
 
 @dataclasses.dataclass(frozen=True)
-class Site:
+class PlannerSite:
     """A site that takes part.
 
     :ivar free: bytes that new copies may take there, beside those that are
@@ -50,7 +50,7 @@ class Site:
 
 
 @dataclasses.dataclass(frozen=True)
-class Image:
+class PlannerImage:
     """An image to plan for.
 
     :ivar size: bytes that it takes in a store
@@ -65,7 +65,7 @@ class Image:
     id: str
     size: int
     home: str | None
-    rule: Rule
+    rule: PlacementRule
     held: frozenset[str] = frozenset()
     decided: tuple[str, ...] = ()
     unfit: frozenset[str] = frozenset()
@@ -121,7 +121,9 @@ class Planner:
     """
 
     def __init__(
-        self, sites: Iterable[Site], distance: Callable[[str, str], float]
+        self,
+        sites: Iterable[PlannerSite],
+        distance: Callable[[str, str], float],
     ):
         self._sites = {site.name: site for site in sites}
         self._all = Region.measured(
@@ -134,20 +136,20 @@ class Planner:
         )
         self._regions: dict[tuple[str, ...], Region] = {}
 
-    def with_room(self, sites: Iterable[Site]) -> Planner:
+    def with_room(self, sites: Iterable[PlannerSite]) -> Planner:
         """Return a planner for the same sites, which have other room. What was
         worked out of their distances is not worked out again."""
         other = copy.copy(self)
         other._sites = {site.name: site for site in sites}
         return other
 
-    def plan(self, image: Image) -> Plan:
+    def plan(self, image: PlannerImage) -> Plan:
         """Return the plan for one image."""
         return self._plan(image, self._run())
 
     def plan_all(
-        self, images: Iterable[Image]
-    ) -> Iterator[tuple[Image, Plan]]:
+        self, images: Iterable[PlannerImage]
+    ) -> Iterator[tuple[PlannerImage, Plan]]:
         """Yield each image and its plan, the largest first. They share the
         room that there is."""
         run = self._run()
@@ -161,7 +163,7 @@ class Planner:
     def _run(self) -> _Run:
         return _Run({site.name: site.room for site in self._sites.values()})
 
-    def _plan(self, image: Image, run: _Run) -> Plan:
+    def _plan(self, image: PlannerImage, run: _Run) -> Plan:
         rule, region = image.rule, self._region(image.rule)
         if rule.wrong or rule.policy in ('local', 'on-demand'):
             return self._at_one(image, region, run)
@@ -179,7 +181,7 @@ class Planner:
         names = dict.fromkeys([*rule.sites, *home])
         return self._named(image, region, run, names, why)
 
-    def _region(self, rule: Rule) -> Region:
+    def _region(self, rule: PlacementRule) -> Region:
         """Return the sites that may have the bits."""
         if not rule.zones:
             return self._all
@@ -196,7 +198,7 @@ class Planner:
         return self._regions[rule.zones]
 
     # -- policies ---------------------------------------------------------
-    def _at_one(self, image: Image, region: Region, run: _Run) -> Plan:
+    def _at_one(self, image: PlannerImage, region: Region, run: _Run) -> Plan:
         """One site has it: its home, if that can."""
         why = image.rule.wrong or f'geo_policy={image.rule.policy}'
         names = [image.home or '', *image.decided, *sorted(image.held)]
@@ -213,7 +215,7 @@ class Planner:
 
     def _named(
         self,
-        image: Image,
+        image: PlannerImage,
         region: Region,
         run: _Run,
         names: Collection[str],
@@ -239,7 +241,7 @@ class Planner:
         sites = tuple(sorted(name for name in names if name not in without))
         return Plan(sites, why, len(without), size, len(sites))
 
-    def _spread(self, image: Image, region: Region, run: _Run) -> Plan:
+    def _spread(self, image: PlannerImage, region: Region, run: _Run) -> Plan:
         """Several sites have a part of it each: those that are named, or twice
         as many as there are copies of a chunk."""
         rule = image.rule
@@ -260,7 +262,9 @@ class Planner:
         prime = next(name for name in first if name in plan.sites)
         return dataclasses.replace(plan, copies=copies, prime=prime)
 
-    def _unspread(self, image: Image, region: Region, plan: Plan) -> Plan:
+    def _unspread(
+        self, image: PlannerImage, region: Region, plan: Plan
+    ) -> Plan:
         """There is no room for all parts: whoever has the whole keeps it."""
         names = [image.home, *sorted(image.held)]
         whole = [
@@ -273,7 +277,7 @@ class Planner:
 
     def _near(
         self,
-        image: Image,
+        image: PlannerImage,
         region: Region,
         run: _Run,
         wanted: int,
@@ -299,7 +303,7 @@ class Planner:
         there = bitsets.union([*decided, *held])
         unfit = bitsets.union(number[it] for it in image.unfit if it in number)
         fitting = bytes([48 + (has >= size) for has in free])
-        found = Choice(
+        found = SiteSelector(
             region,
             bitsets.of_digits(fitting) & ~unfit | there,
             there,

@@ -10,8 +10,8 @@ import dataclasses
 import fnmatch
 from collections.abc import Iterable, Mapping
 
-from glance_geo.core.placement.replica_set import Chosen
-from glance_geo.core.placement.shards import Share
+from glance_geo.core.placement.replica_set import ReplicaSet
+from glance_geo.core.placement.shards import Shard
 
 PREFIX = 'geo_'
 """Properties that begin so are ours: users set those of placement alone."""
@@ -59,7 +59,7 @@ class Decision:
     wanted: bool
     allowed: bool
     why: str
-    share: Share | None = None
+    share: Shard | None = None
 
     @property
     def verdict(self) -> str:
@@ -181,7 +181,7 @@ def decide(
     site: str,
     known_sites: Iterable[str] = (),
     zone: str = '',
-    chosen: Chosen | None = None,
+    chosen: ReplicaSet | None = None,
 ) -> Decision:
     """Say whether a site should, and may, hold an image's bits.
 

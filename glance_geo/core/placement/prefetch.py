@@ -20,7 +20,7 @@ _LONGEST_SECONDS = 10 * 365 * 86_400
 
 
 @dataclasses.dataclass(frozen=True)
-class Request:
+class PrefetchRequest:
     """A request for one image at one site. Times are in microseconds since
     1970.
 
@@ -39,7 +39,7 @@ class Request:
             self.until
         )
 
-    def replaces(self, before: 'Request | None') -> bool:
+    def replaces(self, before: 'PrefetchRequest | None') -> bool:
         """Say whether this asks for something else, and is worth a write that
         goes to all sites. Who repeats a request each minute asks for little
         more each time."""
@@ -50,12 +50,12 @@ class Request:
         )
 
 
-def of_document(found: Mapping[str, Any]) -> Request:
+def of_document(found: Mapping[str, Any]) -> PrefetchRequest:
     """Return the request that a record tells."""
-    return Request(found['until'], found.get('by'))
+    return PrefetchRequest(found['until'], found.get('by'))
 
 
-def document(found: Request) -> dict[str, Any]:
+def document(found: PrefetchRequest) -> dict[str, Any]:
     """Return a request as a record tells it."""
     return dataclasses.asdict(found)
 
@@ -76,7 +76,7 @@ def arrivals(
         yield None if seconds is None else now + seconds * 1_000_000
 
 
-def applied(found: Decision, request: Request | None) -> Decision:
+def applied(found: Decision, request: PrefetchRequest | None) -> Decision:
     """Return what holds for a site of which something is asked.
 
     :param found: what holds without it. What an image's properties forbid

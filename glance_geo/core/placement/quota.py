@@ -27,7 +27,7 @@ _ZONES = 64
 
 
 @dataclasses.dataclass(frozen=True)
-class Allowances:
+class ReplicaQuotas:
     """Bytes that a project's images may ask for at sites that are not their
     homes; 0: any.
 
@@ -48,7 +48,7 @@ class Allowances:
         return bool(self.usual or any(self.own.values()))
 
 
-class Asked(NamedTuple):
+class ReplicaDemand(NamedTuple):
     """What an image asks for.
 
     :ivar size: its bytes
@@ -63,7 +63,7 @@ class Asked(NamedTuple):
 
 def asked(
     properties: Mapping[str, str], home: str | None, size: int | None
-) -> Asked | None:
+) -> ReplicaDemand | None:
     """Return what an image asks for; None: nothing, or its size is not known.
 
     :param properties: also those that it has by default
@@ -78,14 +78,14 @@ def asked(
     else:
         sites = rule.copies
     zones = ','.join(rule.zones)
-    return Asked(
+    return ReplicaDemand(
         size,
         min(sites, EVERYWHERE),
         zones if len(zones.encode()) <= _ZONES_LENGTH else '',
     )
 
 
-class Counted:
+class DemandCounter:
     """Counts what images ask for, by the sites that there are.
 
     :param sites: those that take part -> their zones
@@ -95,7 +95,7 @@ class Counted:
         self._sites = sites
         self._within: dict[str, int] = {'': len(sites)}
 
-    def bytes(self, found: Asked | None) -> int:
+    def bytes(self, found: ReplicaDemand | None) -> int:
         """Return the bytes that an image asks for at other sites."""
         if found is None:
             return 0
@@ -125,7 +125,7 @@ def refusal(limit: int, used: int, more: int) -> str:
     )
 
 
-def to_term(found: Asked, image: str) -> bytes:
+def to_term(found: ReplicaDemand, image: str) -> bytes:
     """Return what an index has of an image that asks for copies."""
     zones = found.zones.encode()
     return b'%016x%04x%02x%s/%s' % (
@@ -137,10 +137,10 @@ def to_term(found: Asked, image: str) -> bytes:
     )
 
 
-def of_term(term: bytes) -> Asked:
+def of_term(term: bytes) -> ReplicaDemand:
     """Return what an image asks for, by its term in an index."""
     length = int(term[20:22], 16)
-    return Asked(
+    return ReplicaDemand(
         int(term[:16], 16),
         int(term[16:20], 16),
         term[22 : 22 + length].decode(),

@@ -9,14 +9,14 @@ import hashlib
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from glance_geo.core.placement.shards import Share
+from glance_geo.core.placement.shards import Shard
 
 FIELD = 'decision'
 """The record's field."""
 
 
 @dataclasses.dataclass(frozen=True)
-class Chosen:
+class ReplicaSet:
     """The sites that should hold an image.
 
     :ivar why: one sentence for the operator
@@ -32,11 +32,11 @@ class Chosen:
     lacking: int = 0
     each: int = 0
 
-    def share(self, site: str) -> Share | None:
+    def share(self, site: str) -> Shard | None:
         """Return what one of the sites keeps; None: all."""
-        return Share(site, self.sites, self.each) if self.each else None
+        return Shard(site, self.sites, self.each) if self.each else None
 
-    def replaces(self, before: Chosen | None) -> bool:
+    def replaces(self, before: ReplicaSet | None) -> bool:
         """Say whether this is another decision, and not the same with other
         measurements."""
         return before is None or (
@@ -45,11 +45,11 @@ class Chosen:
         )
 
 
-def of_document(found: Mapping[str, Any] | None) -> Chosen | None:
+def of_document(found: Mapping[str, Any] | None) -> ReplicaSet | None:
     """Return the decision that a record tells; None: it tells none."""
     if not found:
         return None
-    return Chosen(
+    return ReplicaSet(
         # Each counts as one copy, also if a peer names it twice.
         tuple(dict.fromkeys(found['sites'])),
         found['why'],
@@ -59,7 +59,7 @@ def of_document(found: Mapping[str, Any] | None) -> Chosen | None:
     )
 
 
-def document(found: Chosen) -> dict[str, Any]:
+def document(found: ReplicaSet) -> dict[str, Any]:
     """Return a decision as a record tells it."""
     return {**dataclasses.asdict(found), 'sites': list(found.sites)}
 

@@ -19,7 +19,7 @@ from glance_geo.core.placement.policy import (
 
 
 @dataclasses.dataclass(frozen=True)
-class Rule:
+class PlacementRule:
     """Where the bits of an image should be, as its properties say.
 
     :ivar copies: how many, with ``replicas``; of each chunk, with ``spread``
@@ -41,7 +41,7 @@ class Rule:
         return is_within(self.zones, site, zone)
 
 
-def rule_of(properties: Mapping[str, str]) -> Rule:
+def rule_of(properties: Mapping[str, str]) -> PlacementRule:
     """Return what some properties ask for."""
     policy = properties.get('geo_policy') or DEFAULT_POLICY
     copies = copies_of(properties.get('geo_replicas'))
@@ -51,7 +51,7 @@ def rule_of(properties: Mapping[str, str]) -> Rule:
     elif copies is None:
         # The reason goes to all sites, and they refuse what is long.
         wrong = f'geo_replicas is no number from 1 to {MOST_COPIES}'
-    return Rule(
+    return PlacementRule(
         policy,
         DEFAULT_COPIES if wrong or copies is None else copies,
         tuple(dict.fromkeys(parse_list(properties.get('geo_sites')))),

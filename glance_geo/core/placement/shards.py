@@ -43,7 +43,7 @@ def mark(sites: Collection[str], copies: int) -> str:
 
 
 @dataclasses.dataclass(frozen=True)
-class Share:
+class Shard:
     """What one of several sites keeps of an image.
 
     :ivar sites: all of them
@@ -65,7 +65,7 @@ class Share:
 
 
 @functools.lru_cache(256)
-def _first_bytes(share: Share) -> frozenset[int]:
+def _first_bytes(share: Shard) -> frozenset[int]:
     """Return how the names of a share's chunks begin."""
     return frozenset(
         first

@@ -13,7 +13,7 @@ from glance_geo.core.placement.centres import GAIN, Region, Sites
 
 
 @dataclasses.dataclass
-class Choice:
+class SiteSelector:
     """The choice of sites for one image, which are numbers in their region.
 
     :ivar able: the set of those that may be chosen

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from glance_geo.core.placement import bitsets
 
 
-class Open(NamedTuple):
+class EligibleSites(NamedTuple):
     """Sites that may still be chosen.
 
     :ivar able: the set of those that have no copy
@@ -54,20 +54,22 @@ class Zones:
             found |= self._of[site]
         return found
 
-    def open(self, count: int, able: int, chosen: Iterable[int]) -> Open:
+    def open(
+        self, count: int, able: int, chosen: Iterable[int]
+    ) -> EligibleSites:
         """Return the sites that may be chosen for the rest of some copies.
 
         :param count: copies, with those at sites that are chosen
         :param able: the set of those that may have one, chosen ones too
         """
-        found = Open(able, 0, count - min(count, self.count(able)))
+        found = EligibleSites(able, 0, count - min(count, self.count(able)))
         for site in chosen:
             found = self.after(found, site)
         return found
 
-    def after(self, found: Open, site: int) -> Open:
+    def after(self, found: EligibleSites, site: int) -> EligibleSites:
         """Return the sites that may be chosen after another one."""
-        return Open(
+        return EligibleSites(
             found.able & ~(1 << site),
             found.taken | self._of[site],
             found.spare - (found.taken >> site & 1),

@@ -53,7 +53,7 @@ def digest(record: Record | Unreadable) -> bytes:
 
 
 @dataclasses.dataclass(frozen=True)
-class Digested:
+class RecordDigest:
     """The digest of one record.
 
     :ivar position: in its index, by which two sites cut it alike
@@ -64,7 +64,7 @@ class Digested:
     digest: bytes
 
 
-def folded(found: Iterable[Digested]) -> bytes:
+def folded(found: Iterable[RecordDigest]) -> bytes:
     """Return one digest over some, whatever their order."""
     total = sum(mark(each.key, each.digest) for each in found)
     return (total % _MODULUS).to_bytes(BYTES, 'big')

@@ -20,7 +20,7 @@ from glance_geo.core.records.families import (
     PROPERTIES,
     TAGS,
 )
-from glance_geo.core.records.record import REMOVED, Without
+from glance_geo.core.records.record import REMOVED, ValueRemoval
 
 KIB, MIB = 1024, 1024 * 1024
 # Fields that end a record or move its state on, and take next to no room: no
@@ -71,7 +71,7 @@ that agents write."""
 
 def _takes(data: Any) -> bool:
     """Say whether a change to a field gives it no value."""
-    return data is REMOVED or isinstance(data, Without)
+    return data is REMOVED or isinstance(data, ValueRemoval)
 
 
 def frees(changes: Mapping[str, Any]) -> bool:

@@ -10,7 +10,7 @@ DIFFERENCES = 1
 """Ends the end of a page that tells of vectors by their differences."""
 
 
-class Page:
+class RecordPage:
     """Some records, and up to where they are all that is newer.
 
     :ivar found: the records, read as they are asked for

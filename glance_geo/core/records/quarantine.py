@@ -16,7 +16,7 @@ TAKEN = 'taken out'
 
 
 @dataclasses.dataclass(frozen=True)
-class Aside:
+class QuarantineEntry:
     """Something that was set aside.
 
     :ivar id: by which people name it

@@ -61,7 +61,7 @@ REMOVED = _Removed()
 
 
 @dataclasses.dataclass(frozen=True)
-class Without:
+class ValueRemoval:
     """A write's change to a field that takes single values away: those with
     these dots. The other values stay as they are, as if the write had not seen
     them."""
@@ -197,13 +197,13 @@ def write(
     The write saw every value of the fields that it changes, and replaces
     them; other fields keep their siblings.
 
-    :param changes: field -> new value, ``REMOVED``, or ``Without``
+    :param changes: field -> new value, ``REMOVED``, or ``ValueRemoval``
     :param counter: the write's number; ``PENDING`` lets the engine number it
         in the same atomic step that stores it
     """
     after = record.copy()
     for name, data in changes.items():
-        if isinstance(data, Without):
+        if isinstance(data, ValueRemoval):
             left = {
                 dot: value
                 for dot, value in after.fields.pop(name, {}).items()

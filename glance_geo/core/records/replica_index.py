@@ -49,7 +49,7 @@ SOURCES_MAXIMUM = 255
 
 
 @dataclasses.dataclass(frozen=True)
-class Whole:
+class CompleteReplica:
     """An image that a node holds whole.
 
     :ivar since: in seconds since 1970
@@ -150,7 +150,7 @@ def site_of(owner: str) -> str:
 
 
 # -- reading ------------------------------------------------------------------
-class Page:
+class IndexPage:
     """A page, as it is read.
 
     :param owner: whose it is
@@ -178,22 +178,22 @@ class Page:
             start = images.find(wanted, start + 1)
         return None if start < 0 else start // _MARK_BYTES
 
-    def _whole(self, place: int) -> Whole:
+    def _whole(self, place: int) -> CompleteReplica:
         since, stored, source = TOLD.unpack_from(
             self._value['told'], place * TOLD.size
         )
-        return Whole(
+        return CompleteReplica(
             since,
             _size(stored),
             self._value['sources'][source - 1] if source else None,
         )
 
-    def find(self, image: str, bits: str) -> Whole | None:
+    def find(self, image: str, bits: str) -> CompleteReplica | None:
         """Return what is told of some bits of an image; None: nothing."""
         place = self._place(mark(image, bits))
         return None if place is None else self._whole(place)
 
-    def find_any(self, image: str) -> Whole | None:
+    def find_any(self, image: str) -> CompleteReplica | None:
         """Return the same, whatever bits of the image they are."""
         place = self._place(image_mark(image))
         return None if place is None else self._whole(place)
@@ -229,7 +229,7 @@ class Page:
         )
         return [each for each in named if part_of(each).startswith(self._part)]
 
-    def wholes(self) -> dict[bytes, Whole]:
+    def wholes(self) -> dict[bytes, CompleteReplica]:
         """Return mark -> what is told."""
         return {
             each: self._whole(place) for place, each in enumerate(self.marks())
@@ -277,17 +277,17 @@ def is_sound(value: Mapping[str, Any]) -> bool:
     )
 
 
-def of(record: Record | None) -> Page | None:
+def of(record: Record | None) -> IndexPage | None:
     """Return a record as a page; None: it is none, or has ended."""
     if record is None or record.kind != 'holding' or not is_page(record.id):
         return None
     value = shown(record).get(FIELD)
     if not value:
         return None
-    return Page(owner_of(record.id), value, part_told(record.id))
+    return IndexPage(owner_of(record.id), value, part_told(record.id))
 
 
-def latest(records: Iterable[Record]) -> Page | None:
+def latest(records: Iterable[Record]) -> IndexPage | None:
     """Return the page that counts, of those that may tell of an image: that
     of the smallest part. A part is split by writing the smaller ones first."""
     for record in sorted(records, key=lambda each: -len(part_told(each.id))):

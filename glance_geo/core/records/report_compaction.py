@@ -11,8 +11,8 @@ from glance_geo.core.records.record import Context, Record, includes, join
 from glance_geo.core.records.replica_index import (
     SOURCES_MAXIMUM,
     TOLD,
-    Page,
-    Whole,
+    CompleteReplica,
+    IndexPage,
     bits_of,
     image_mark,
     image_of,
@@ -30,7 +30,7 @@ _UUID = re.compile(r'[0-9a-f]{8}-([0-9a-f]{4}-){3}[0-9a-f]{12}')
 
 
 def value_of(
-    wholes: Mapping[bytes, Whole],
+    wholes: Mapping[bytes, CompleteReplica],
     seen: Mapping[str, int],
     apart: Iterable[bytes] = (),
     taken: Iterable[str] = (),
@@ -64,7 +64,7 @@ def value_of(
     }
 
 
-def parted(page: Page, part: str) -> dict[str, dict[str, Any]]:
+def parted(page: IndexPage, part: str) -> dict[str, dict[str, Any]]:
     """Return part -> value of the pages that a page is split into: together
     they tell what it tells."""
     values = {}
@@ -93,7 +93,7 @@ def united(
         stay as they are
     :param upto: writes that include theirs
     """
-    wholes, seen = dict[bytes, Whole](), dict[str, int]()
+    wholes, seen = dict[bytes, CompleteReplica](), dict[str, int]()
     for record in parts:
         its = replica_index.of(record)
         if its is not None:
@@ -115,7 +115,10 @@ def _reached(own: Context, upto: Context) -> Context:
 
 
 def taking(
-    page: Page | None, owner: str, singles: Iterable[Record], upto: Context
+    page: IndexPage | None,
+    owner: str,
+    singles: Iterable[Record],
+    upto: Context,
 ) -> dict[str, Any]:
     """Return the value of a page that takes in single holdings.
 
@@ -140,7 +143,7 @@ def taking(
             apart.add(mine)
             continue
         if holding.get('total'):
-            wholes[mark(image, bits_of(holding))] = Whole(
+            wholes[mark(image, bits_of(holding))] = CompleteReplica(
                 _written(single), holding['stored'], holding.get('source')
             )
         seen = join(seen, _reached(own, upto))

@@ -39,7 +39,7 @@ from glance_geo.core.records.record import (
     Dot,
     Record,
     Siblings,
-    Without,
+    ValueRemoval,
     write,
 )
 from glance_geo.core.records.resolution import outcome, resolve, shown
@@ -105,7 +105,7 @@ _HARMLESS = {
 
 
 @dataclasses.dataclass(frozen=True)
-class Written:
+class SiteWrite:
     """Something that a site wrote, and that is there still.
 
     :ivar key: of the record
@@ -179,7 +179,7 @@ def without(
     changes: dict[str, Any] = {}
     for field, siblings in its.items():
         if field not in alone:
-            changes[field] = Without(frozenset(siblings))
+            changes[field] = ValueRemoval(frozenset(siblings))
             continue
         instead = _instead(record, site, field, now_us)
         if instead is None and field in broken:
@@ -191,7 +191,7 @@ def without(
 
 def tell(
     record: Record, site: str, changes: Mapping[str, Any], since_ms: int = 0
-) -> list[Written]:
+) -> list[SiteWrite]:
     """Return a site's values in a record, each with its fate under some
     changes.
 
@@ -207,7 +207,7 @@ def tell(
         field = _deletion_field(record)
         return (
             [
-                Written(
+                SiteWrite(
                     record.key,
                     owner,
                     field,
@@ -221,7 +221,7 @@ def tell(
         )
     if _is_alone(record, site, its) or 'deleted' in changes:
         return [
-            Written(
+            SiteWrite(
                 record.key,
                 owner,
                 ALL,
@@ -232,7 +232,7 @@ def tell(
         ]
     then = _after(sound, changes)
     found = [
-        Written(
+        SiteWrite(
             record.key,
             owner,
             field,

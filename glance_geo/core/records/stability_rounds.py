@@ -72,7 +72,7 @@ class Round:
             beyond=dict(sorted(self.beyond.items() & other.beyond.items())),
         )
 
-    def enter(self, entry: Entry) -> Round:
+    def enter(self, entry: RoundEntry) -> Round:
         """Return the round with a site in it: what it said first counts."""
         if entry.site in self.entered:
             return self
@@ -121,7 +121,7 @@ def latest(one: Round | None, other: Round | None) -> Round | None:
 
 
 @dataclasses.dataclass(frozen=True)
-class Entry:
+class RoundEntry:
     """What a site says of itself in a round.
 
     :ivar vector: what it has
@@ -139,7 +139,7 @@ class Entry:
 
 
 @dataclasses.dataclass(frozen=True)
-class Kept:
+class RoundHistory:
     """What a site remembers of rounds.
 
     :ivar going: the present one
@@ -164,12 +164,12 @@ class Kept:
 
 
 def advanced(
-    kept: Kept,
+    kept: RoundHistory,
     theirs: Round | None,
-    entry: Entry,
+    entry: RoundEntry,
     sites: Collection[str],
     begins: bool,
-) -> Kept:
+) -> RoundHistory:
     """Return what a site remembers after it heard of a round.
 
     :param theirs: what another site knows of it; None: nothing

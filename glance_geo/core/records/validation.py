@@ -23,7 +23,7 @@ from glance_geo.core.records.record import (
     Record,
     Siblings,
     Unreadable,
-    Without,
+    ValueRemoval,
     covers,
 )
 
@@ -111,7 +111,7 @@ def write(after: Record, changes: Mapping[str, Any]) -> None:
     if not is_key(after.key):
         raise errors.RecordInvalid.to_all(f'no {after.kind} can have this id')
     for name, value in changes.items():
-        if value is REMOVED or isinstance(value, Without):
+        if value is REMOVED or isinstance(value, ValueRemoval):
             continue
         if not (
             fields.is_field(after.kind, name)

@@ -18,7 +18,7 @@ ALL = (1 << PART) - 1
 _TABLE = 1 << 12
 _END = _TABLE << 32
 
-Parts = dict[int, int]
+ChunkBitmaps = dict[int, int]
 Key = TypeVar('Key')
 
 
@@ -85,9 +85,9 @@ def remove(masks: dict[Key, int], key: Key, mask: int) -> None:
         masks.pop(key, None)
 
 
-def first_of(places: Iterable[tuple[int, int]], most: int) -> Parts:
+def first_of(places: Iterable[tuple[int, int]], most: int) -> ChunkBitmaps:
     """Return the first of some places, so many at most."""
-    found: Parts = {}
+    found: ChunkBitmaps = {}
     for part, mask in places:
         mask = first(mask, most)
         add(found, part, mask)
@@ -97,7 +97,7 @@ def first_of(places: Iterable[tuple[int, int]], most: int) -> Parts:
     return found
 
 
-def last_of(places: Iterable[tuple[int, int]], most: int) -> Parts:
+def last_of(places: Iterable[tuple[int, int]], most: int) -> ChunkBitmaps:
     """Return the last of some places, so many at most."""
     found = dict(places)
     for place in first_of(found.items(), max(0, count(found) - most)).items():
@@ -105,7 +105,7 @@ def last_of(places: Iterable[tuple[int, int]], most: int) -> Parts:
     return {part: mask for part, mask in found.items() if mask}
 
 
-def checked(document: object, most: int) -> Parts:
+def checked(document: object, most: int) -> ChunkBitmaps:
     """Return the places that another node names.
 
     :param most: how many there may be

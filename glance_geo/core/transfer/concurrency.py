@@ -32,7 +32,7 @@ _LEFT_SECONDS = 5.0
 _GAIN = 1.2
 
 
-class Pace:
+class ConcurrencyControl:
     """Of one provider, whatever is fetched from it. Times are in seconds.
 
     :ivar connections: how many there may be

@@ -3,11 +3,11 @@
 
 from collections.abc import Iterator, Mapping
 
-from glance_geo.core.transfer.bitmaps import Parts, add, count, remove
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.transfer.bitmaps import ChunkBitmaps, add, count, remove
+from glance_geo.core.transfer.priority import Priority
 
 
-class Wants:
+class ChunkDemand:
     """What readers need next, each in its order, and what is planned: that
     comes when no reader lacks anything.
 
@@ -16,13 +16,13 @@ class Wants:
     """
 
     def __init__(self) -> None:
-        self._planned: Parts = {}
-        self._planned_for = Purpose.PLACEMENT
-        self._readers: dict[str, Parts] = {}
-        self._purposes: dict[str, Purpose] = {}
+        self._planned: ChunkBitmaps = {}
+        self._planned_for = Priority.PLACEMENT
+        self._readers: dict[str, ChunkBitmaps] = {}
+        self._purposes: dict[str, Priority] = {}
 
     def plan(
-        self, parts: Mapping[int, int], purpose: Purpose = Purpose.PLACEMENT
+        self, parts: Mapping[int, int], purpose: Priority = Priority.PLACEMENT
     ) -> None:
         """Have some chunks brought, when no reader lacks any."""
         if self._planned:
@@ -36,7 +36,10 @@ class Wants:
         remove(self._planned, part, mask)
 
     def read(
-        self, reader: str, parts: Parts, purpose: Purpose = Purpose.READ
+        self,
+        reader: str,
+        parts: ChunkBitmaps,
+        purpose: Priority = Priority.READ,
     ) -> None:
         """Have brought what a reader needs next, in order.
 
@@ -61,7 +64,7 @@ class Wants:
             if reader is not None and not places:
                 self.read(reader, {})
 
-    def in_order(self) -> Iterator[tuple[str | None, Parts]]:
+    def in_order(self) -> Iterator[tuple[str | None, ChunkBitmaps]]:
         """Yield each reader and what it needs, and then what is planned, for
         no reader."""
         yield from self._readers.items()
@@ -75,7 +78,7 @@ class Wants:
         """Whether some of those chunks are to be brought."""
         return any(mask & its.get(part, 0) for _, its in self.in_order())
 
-    def all(self) -> Parts:
+    def all(self) -> ChunkBitmaps:
         """Return all that is wanted."""
         found = dict(self._planned)
         for window in self._readers.values():
@@ -92,7 +95,7 @@ class Wants:
         return any(self._readers.values())
 
     @property
-    def purpose(self) -> Purpose:
+    def purpose(self) -> Priority:
         """What most is to be asked for: it is that of the most urgent of those
         who lack something."""
         return min(

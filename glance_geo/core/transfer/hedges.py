@@ -11,9 +11,9 @@ Times are in seconds, and told.
 
 from collections.abc import Callable, Collection, Iterable
 
-from glance_geo.core.transfer.bitmaps import Parts, add, count, last_of
+from glance_geo.core.transfer.bitmaps import ChunkBitmaps, add, count, last_of
 from glance_geo.core.transfer.provider import Providers
-from glance_geo.core.transfer.requests import Request
+from glance_geo.core.transfer.requests import ChunkRequest
 from glance_geo.core.transfer.stragglers import is_overdue
 
 # So many chunks may be asked for twice, and this share of those that came.
@@ -38,11 +38,11 @@ class Hedges:
     def choose(
         self,
         speed: float,
-        requests: Collection[Request],
+        requests: Collection[ChunkRequest],
         most: int,
         gives: Callable[[int], int],
         now: float,
-    ) -> Parts:
+    ) -> ChunkBitmaps:
         """Return what to ask somebody for that is on its way over a much
         slower connection: another provider's, or one that lost packets.
 
@@ -81,11 +81,15 @@ class Hedges:
         return {}
 
     def _late(
-        self, speed: float, requests: Iterable[Request], most: int, now: float
-    ) -> list[Request]:
+        self,
+        speed: float,
+        requests: Iterable[ChunkRequest],
+        most: int,
+        now: float,
+    ) -> list[ChunkRequest]:
         """Return the requests that would end earlier if somebody brought some
         of their chunks; the latest first."""
-        gains: dict[Request, float] = {}
+        gains: dict[ChunkRequest, float] = {}
         for request in requests:
             usual = self._providers[request.provider].speed
             if request.is_held_back or not speed:
@@ -106,11 +110,11 @@ class Hedges:
         return sorted(gains, key=gains.__getitem__, reverse=True)
 
 
-def _asked_twice(requests: Iterable[Request]) -> Parts:
+def _asked_twice(requests: Iterable[ChunkRequest]) -> ChunkBitmaps:
     """Return what is on its way over two connections. A third would not help:
     where a hedge is late too, mostly this node is what is slow."""
-    once: Parts = {}
-    twice: Parts = {}
+    once: ChunkBitmaps = {}
+    twice: ChunkBitmaps = {}
     for request in requests:
         for part, mask in request.left.items():
             add(twice, part, mask & once.get(part, 0))

@@ -4,7 +4,7 @@
 import enum
 
 
-class Purpose(enum.IntEnum):
+class Priority(enum.IntEnum):
     """What chunks move for: where a link has no room for all, the first goes
     first. Nodes tell each other the numbers."""
 
@@ -26,7 +26,7 @@ class Purpose(enum.IntEnum):
         return self.name.lower()
 
     @classmethod
-    def told(cls, value: object) -> 'Purpose':
+    def told(cls, value: object) -> 'Priority':
         """Return what another node says; ``READ`` if it does not, or says what
         is not known here."""
         if isinstance(value, int) and 0 <= value < len(cls):

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from glance_geo.core.transfer.bitmaps import (
     ALL,
-    Parts,
+    ChunkBitmaps,
     add,
     count,
     first_of,
@@ -33,7 +33,7 @@ _PAUSE_SECONDS = 2.0
 _SHARED_CONNECTIONS = 2
 
 
-class Standing(enum.IntEnum):
+class SourceRank(enum.IntEnum):
     """How much of an image somebody has, as far as is known; best first."""
 
     NEAR = 1
@@ -62,12 +62,12 @@ class Provider:
     :ivar silent: it was asked, and nothing comes
     """
 
-    def __init__(self, name: str, standing: Standing):
+    def __init__(self, name: str, standing: SourceRank):
         self.name = name
         self.standing = standing
-        self.held: Parts = {}
-        self.vain: Parts = {}
-        self._said: Parts = {}
+        self.held: ChunkBitmaps = {}
+        self.vain: ChunkBitmaps = {}
+        self._said: ChunkBitmaps = {}
         self.speed = 0.0
         self.throughput = Throughput()
         self.at = -1
@@ -76,10 +76,10 @@ class Provider:
         self._empty = 0
         self._pause_seconds = _PAUSE_SECONDS
         # What it lacks for now, and until when.
-        self._lacks: Parts = {}
+        self._lacks: ChunkBitmaps = {}
         self._until: list[tuple[float, int, int]] = []
         # What it did not give once, twice …
-        self._tried: list[Parts] = [{} for _ in range(_TRIES)]
+        self._tried: list[ChunkBitmaps] = [{} for _ in range(_TRIES)]
 
     @property
     def answers(self) -> bool:
@@ -87,7 +87,7 @@ class Provider:
 
     def may_give(self, part: int, now: float) -> int:
         """Return what it has of a part, or will have, as far as is known."""
-        if self.standing is Standing.PART:
+        if self.standing is SourceRank.PART:
             return self.held.get(part, 0)
         return self.gives(part, now)
 
@@ -96,7 +96,7 @@ class Provider:
         while self._until and self._until[0][0] <= now:
             _, *places = heapq.heappop(self._until)
             remove(self._lacks, *places)
-        has_all = self.standing is not Standing.PART
+        has_all = self.standing is not SourceRank.PART
         mask = ALL if has_all else self.held.get(part, 0)
         return mask & ~self._lacks.get(part, 0)
 
@@ -107,7 +107,7 @@ class Provider:
 
     def refused(self, part: int, mask: int, now: float) -> None:
         """It had not what it was asked for."""
-        if self.standing is not Standing.PART:
+        if self.standing is not SourceRank.PART:
             self._pause(part, mask, now + _LACKS_SECONDS)
             return
         it_said = mask & self._said.get(part, 0)
@@ -127,7 +127,7 @@ class Provider:
 
     def lacks(self, part: int, mask: int) -> bool:
         """Whether it did not give some chunks that it should have."""
-        its = self.vain if self.standing is Standing.PART else self._lacks
+        its = self.vain if self.standing is SourceRank.PART else self._lacks
         return its.get(part, 0) & mask != 0
 
     def has(self, part: int, mask: int) -> None:
@@ -137,7 +137,7 @@ class Provider:
 
     def will_have(self, part: int, mask: int, now: float) -> None:
         """Some chunks are on their way to it, another one says."""
-        if self.standing is not Standing.PART:
+        if self.standing is not SourceRank.PART:
             return
         if not self.held:
             self.since = now
@@ -181,7 +181,7 @@ class Provider:
             self._empty = 0
             self.failed = self.doubted = False
             self._pause_seconds = _PAUSE_SECONDS
-        elif self.standing is Standing.PART:
+        elif self.standing is SourceRank.PART:
             self.rest(now)
 
     def rest(self, now: float) -> None:
@@ -190,8 +190,11 @@ class Provider:
 
 
 def overdue(
-    wanted: Parts, members: Iterable[Provider], seconds: float, now: float
-) -> tuple[Parts, Sequence[str]]:
+    wanted: ChunkBitmaps,
+    members: Iterable[Provider],
+    seconds: float,
+    now: float,
+) -> tuple[ChunkBitmaps, Sequence[str]]:
     """Return what one of some providers would give later than it should, and
     those without which that has to come: nobody who has it is faster.
 
@@ -210,11 +213,13 @@ def overdue(
     return late, [each.name for each in ranked[slowest:]]
 
 
-def _divided(wanted: Parts, members: Iterable[Provider]) -> Iterator[Parts]:
+def _divided(
+    wanted: ChunkBitmaps, members: Iterable[Provider]
+) -> Iterator[ChunkBitmaps]:
     """Yield what each has that none before it has."""
     left = dict(wanted)
     for each in members:
-        found: Parts = {}
+        found: ChunkBitmaps = {}
         for part, mask in list(left.items()):
             held = mask & each.held.get(part, 0)
             add(found, part, held)
@@ -232,7 +237,7 @@ class Providers:
     def __init__(self) -> None:
         self.is_alone = False
         self._known: dict[str, Provider] = {}
-        self.shared: Parts = {}
+        self.shared: ChunkBitmaps = {}
 
     @property
     def names(self) -> Collection[str]:
@@ -255,13 +260,13 @@ class Providers:
             would take from the others then
         """
         its = self._known[name]
-        if its.doubted or its.standing is Standing.PART:
+        if its.doubted or its.standing is SourceRank.PART:
             return 1
         # Whether others fetch it is told with the first answer.
         is_alone = (its.speed or self.is_alone) and not self.shared
         return pays if is_alone else min(pays, _SHARED_CONNECTIONS)
 
-    def meet(self, name: str, standing: Standing) -> None:
+    def meet(self, name: str, standing: SourceRank) -> None:
         """Note that somebody may have some of the image."""
         its = self._known.get(name)
         if its is None:
@@ -283,7 +288,7 @@ class Providers:
     def _add_shared(self, name: str, part: int, mask: int) -> None:
         its = self._known[name]
         mask &= its.held.get(part, 0)
-        if its.standing is Standing.PART and its.answers:
+        if its.standing is SourceRank.PART and its.answers:
             add(self.shared, part, mask)
 
     def hope(self) -> None:
@@ -295,7 +300,7 @@ class Providers:
     def members(self) -> Iterator[Provider]:
         """Yield those that fetch the image too, and answer."""
         for its in self:
-            if its.standing is Standing.PART and its.answers:
+            if its.standing is SourceRank.PART and its.answers:
                 yield its
 
     def share(self) -> None:
@@ -309,10 +314,10 @@ class Providers:
         """Return what one of them is to be asked for of a part, rather than
         another one."""
         mask = its.gives(part, now)
-        if its.standing is Standing.WHOLE:
+        if its.standing is SourceRank.WHOLE:
             mask &= ~self.shared.get(part, 0)
-        if its.standing is not Standing.NEAR:
+        if its.standing is not SourceRank.NEAR:
             for other in self:
-                if other.standing is Standing.NEAR and other.answers:
+                if other.standing is SourceRank.NEAR and other.answers:
                     mask &= ~other.gives(part, now)
         return mask

@@ -15,7 +15,7 @@ LEAST = 1000
 """Bytes a second: with less, a chunk would take minutes."""
 
 
-class Window(NamedTuple):
+class RateWindow(NamedTuple):
     """A rate that counts at some time of each day.
 
     :ivar start: minutes after midnight; ``end``: of the first minute that is
@@ -34,14 +34,14 @@ class Window(NamedTuple):
         return minute >= self.start or minute < self.end
 
 
-class Rates(NamedTuple):
+class RateSchedule(NamedTuple):
     """How many bytes a second may move.
 
     :ivar usual: when no window says otherwise; None: any number
     """
 
     usual: float | None = None
-    windows: Sequence[Window] = ()
+    windows: Sequence[RateWindow] = ()
 
     def at(self, minute: int) -> float | None:
         """Return the rate at a minute of the day; the first window counts."""
@@ -68,7 +68,7 @@ def _rate(text: str) -> float | None:
     return rate
 
 
-def parse(entries: Iterable[str]) -> Rates:
+def parse(entries: Iterable[str]) -> RateSchedule:
     """Return the rates that some entries say, such as ``20M`` and
     ``22:00-06:00 100M``.
 
@@ -91,13 +91,13 @@ def parse(entries: Iterable[str]) -> Rates:
         )
         if end > _DAY or start == end:
             raise ValueError(f'{found[0]!r} is no part of a day')
-        windows.append(Window(start, end, _rate(rate)))
+        windows.append(RateWindow(start, end, _rate(rate)))
     if len(usual) > 1:
         raise ValueError('several rates count all day')
-    return Rates(usual[0] if usual else None, windows)
+    return RateSchedule(usual[0] if usual else None, windows)
 
 
-def parse_by_site(entries: Iterable[str]) -> Mapping[str, Rates]:
+def parse_by_site(entries: Iterable[str]) -> Mapping[str, RateSchedule]:
     """Return site -> rates of entries that begin with the name of one, such as
     ``paris 2M``.
 

@@ -5,8 +5,8 @@ import dataclasses
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple, Protocol, overload
 
-from glance_geo.core.transfer.bitmaps import Parts
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.transfer.bitmaps import ChunkBitmaps
+from glance_geo.core.transfer.priority import Priority
 
 MOST = 4096
 """How many chunks a request may name."""
@@ -14,7 +14,7 @@ MOST = 4096
 _TELLING_SECONDS = 1.0
 
 
-class Base(Protocol):
+class DeltaBase(Protocol):
     """An image of which whoever asks has all: chunks that are like some of its
     own may come as the difference from them."""
 
@@ -32,7 +32,7 @@ class Base(Protocol):
         """
 
 
-class Crowd(NamedTuple):
+class SwarmInfo(NamedTuple):
     """What a provider tells of others that fetch an image at the moment.
 
     :ivar given: (node, part, mask): chunks that it gave to others
@@ -44,7 +44,7 @@ class Crowd(NamedTuple):
 
 
 @dataclasses.dataclass(frozen=True)
-class PlacedNames(Sequence[bytes]):
+class PositionedNames(Sequence[bytes]):
     """Names of chunks that also says where in the manifest they are. Whoever
     is asked may use either.
 
@@ -52,7 +52,7 @@ class PlacedNames(Sequence[bytes]):
     :ivar most: how many of the chunks are to be given at most
     :ivar without: nodes at which they are not to be had
     :ivar once: what others were given is not to be given again
-    :ivar seen: see ``Crowd``; None: nobody wants to know what others were
+    :ivar seen: see ``SwarmInfo``; None: nobody wants to know what others were
         given
     :ivar told: to be called with what the provider tells, if it does
     :ivar bases: returns images that are here, like this one, and at the
@@ -67,8 +67,8 @@ class PlacedNames(Sequence[bytes]):
     without: Collection[str]
     once: bool
     seen: int | None
-    told: Callable[[Crowd], None]
-    bases: Callable[[], Sequence[Base]] = tuple
+    told: Callable[[SwarmInfo], None]
+    bases: Callable[[], Sequence[DeltaBase]] = tuple
     held_back: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
@@ -85,7 +85,7 @@ class PlacedNames(Sequence[bytes]):
 
 
 @dataclasses.dataclass(frozen=True)
-class Opening:
+class FirstRequest:
     """What a read of a range needs to begin: the manifest, the segment there,
     and some of its chunks.
 
@@ -100,12 +100,12 @@ class Opening:
     start: int
     stop: int
     most: int
-    purpose: Purpose
+    purpose: Priority
     told: Callable[[int], None]
 
 
 @dataclasses.dataclass(eq=False)
-class Request:
+class ChunkRequest:
     """What is asked of one provider at once.
 
     :ivar most: how many of the chunks are to come
@@ -126,16 +126,16 @@ class Request:
     """
 
     provider: str
-    parts: Parts
+    parts: ChunkBitmaps
     most: int
     without: frozenset[str]
     began: float
     heard: float
-    left: Parts
-    purpose: Purpose
-    passed: Parts = dataclasses.field(default_factory=dict)
+    left: ChunkBitmaps
+    purpose: Priority
+    passed: ChunkBitmaps = dataclasses.field(default_factory=dict)
     came: int = 0
-    hedged: Parts = dataclasses.field(default_factory=dict)
+    hedged: ChunkBitmaps = dataclasses.field(default_factory=dict)
     was_silent: bool = False
     is_overtaken: bool = False
     is_held_back: bool = False

@@ -19,21 +19,21 @@ from collections.abc import Callable, Collection, Iterable
 
 from glance_geo.core.transfer.bitmaps import (
     PART,
-    Parts,
+    ChunkBitmaps,
     add,
     count,
     first_of,
     remove,
 )
-from glance_geo.core.transfer.demand import Wants
+from glance_geo.core.transfer.demand import ChunkDemand
 from glance_geo.core.transfer.hedges import Hedges
 from glance_geo.core.transfer.provider import (
     Provider,
     Providers,
-    Standing,
+    SourceRank,
     overdue,
 )
-from glance_geo.core.transfer.requests import MOST, Request
+from glance_geo.core.transfer.requests import MOST, ChunkRequest
 from glance_geo.core.transfer.stragglers import Stragglers, is_overdue
 
 # What would come later than the rest by so much is asked of another one too.
@@ -68,11 +68,11 @@ class Schedule:
 
     def __init__(self, chance: random.Random):
         self._chance = chance
-        self.wants = Wants()
+        self.wants = ChunkDemand()
         self.providers = Providers()
         self._hedges = Hedges(self.providers)
-        self._requests: dict[Request, None] = {}
-        self._flying: Parts = {}
+        self._requests: dict[ChunkRequest, None] = {}
+        self._flying: ChunkBitmaps = {}
         self._speed = 0.0
 
     def ahead(self) -> int:
@@ -87,9 +87,9 @@ class Schedule:
         )
         return int(min(_AHEAD_MOST, max(least, self._speed * _AHEAD_SECONDS)))
 
-    def lost(self, now: float) -> Parts:
+    def lost(self, now: float) -> ChunkBitmaps:
         """Return what is wanted, and nobody is left to be asked for."""
-        found: Parts = {}
+        found: ChunkBitmaps = {}
         for part, mask in self.wants.all().items():
             mask &= ~self._flying.get(part, 0)
             for its in self.providers:
@@ -105,7 +105,7 @@ class Schedule:
             name in (None, request.provider) for request in self._requests
         )
 
-    def next(self, name: str, most: int, now: float) -> Request | None:
+    def next(self, name: str, most: int, now: float) -> ChunkRequest | None:
         """Return what to ask somebody for; None: nothing, for now.
 
         :param most: how many chunks
@@ -114,13 +114,13 @@ class Schedule:
         its = self.providers[name]
         if now < its.again or its.silent:
             return None
-        if its.standing is Standing.PART:
+        if its.standing is SourceRank.PART:
             most = max(most, _MANY)
         # Or all connections of one provider would end and ask together, and
         # the link be idle meanwhile.
         most = round(most * self._chance.uniform(1 - _SPREAD, 1 + _SPREAD))
         offered = most
-        if self.providers.shared and its.standing is Standing.WHOLE:
+        if self.providers.shared and its.standing is SourceRank.WHOLE:
             offered = min(_OFFERED * most, MOST)
         without = {each.name for each in self.providers if not each.answers}
         stragglers = Stragglers(self.providers, self._under_way(), now)
@@ -160,7 +160,7 @@ class Schedule:
             without.update(
                 each.name for each in self.providers if each.lacks(part, mask)
             )
-        request = Request(
+        request = ChunkRequest(
             name,
             parts,
             most,
@@ -173,27 +173,29 @@ class Schedule:
         self._requests[request] = None
         return request
 
-    def _flying_but(self, these: Collection[Request]) -> Parts:
+    def _flying_but(self, these: Collection[ChunkRequest]) -> ChunkBitmaps:
         """Return what is on its way by other requests than these."""
         if not these:
             return self._flying
-        flying: Parts = {}
+        flying: ChunkBitmaps = {}
         for each in self._under_way():
             if each not in these:
                 for place in each.left.items():
                     add(flying, *place)
         return flying
 
-    def _share(self, left: Parts) -> int:
+    def _share(self, left: ChunkBitmaps) -> int:
         """Return how many chunks one connection is to bring, so that all end
         at about the same time (guided self-scheduling, Polychronopoulos and
         Kuck, 1987)."""
         return max(_FEWEST, math.ceil(count(left) / (len(self._requests) + 1)))
 
-    def _is_worth_it(self, its: Provider, parts: Parts, now: float) -> bool:
+    def _is_worth_it(
+        self, its: Provider, parts: ChunkBitmaps, now: float
+    ) -> bool:
         """Whether to ask somebody for so little now. One that fetches the
         image too has more a moment later, and tells what it has by then."""
-        if its.standing is not Standing.PART:
+        if its.standing is not SourceRank.PART:
             return bool(parts)
         if not self.wants:
             return False
@@ -205,11 +207,11 @@ class Schedule:
     def _pick(
         self,
         its: Provider,
-        left: Parts,
+        left: ChunkBitmaps,
         gives: Callable[[int], int],
         is_planned: bool,
         most: int,
-    ) -> Parts:
+    ) -> ChunkBitmaps:
         free = [
             (part, mask)
             for part, wanted in left.items()
@@ -217,7 +219,7 @@ class Schedule:
         ]
         if not free:
             return {}
-        if its.standing is Standing.PART:
+        if its.standing is SourceRank.PART:
             # What nobody else has first: then others can give it too.
             others = [
                 each for each in self.providers.members() if each is not its
@@ -267,7 +269,7 @@ class Schedule:
                     self._note_flying(each.left)
                     each.was_silent = True
 
-    def _under_way(self) -> list[Request]:
+    def _under_way(self) -> list[ChunkRequest]:
         """Return the requests of which something is expected."""
         return [
             each
@@ -286,7 +288,7 @@ class Schedule:
 
     def _hedge(
         self, speed: float, most: int, gives: Callable[[int], int], now: float
-    ) -> Parts:
+    ) -> ChunkBitmaps:
         # All is on its way: what comes late is divided among those that are
         # free, as the rest was.
         wanted = self.wants.all()
@@ -300,17 +302,17 @@ class Schedule:
 
     def _late(
         self, its: Provider, most: int, without: set[str], now: float
-    ) -> Parts:
+    ) -> ChunkBitmaps:
         """Return what one of the others that fetch the image has alone, and
         would give much later than the rest comes; add it to those without
         which that has to come."""
-        if its.standing is Standing.PART:
+        if its.standing is SourceRank.PART:
             return {}
         wanted = self.wants.all()
         for request in self._requests:
             # What is on its way comes twice, unless that way is very slow.
             if not (
-                self.providers[request.provider].standing is Standing.PART
+                self.providers[request.provider].standing is SourceRank.PART
                 and is_overdue(request, its.speed, now)
             ):
                 for part, mask in request.left.items():
@@ -330,7 +332,7 @@ class Schedule:
 
     # -- what comes -------------------------------------------------------
     def arrived(
-        self, request: Request, part: int, mask: int, now: float
+        self, request: ChunkRequest, part: int, mask: int, now: float
     ) -> bool:
         """Some chunks came of a request.
 
@@ -352,14 +354,14 @@ class Schedule:
         )
 
     def passed(
-        self, request: Request, part: int, mask: int, now: float
+        self, request: ChunkRequest, part: int, mask: int, now: float
     ) -> None:
         """Some chunks do not come of a request."""
         add(request.passed, part, mask)
         self._heard(request, part, mask, now)
 
     def _heard(
-        self, request: Request, part: int, mask: int, now: float
+        self, request: ChunkRequest, part: int, mask: int, now: float
     ) -> None:
         its = self.providers[request.provider]
         request.heard = its.heard = now
@@ -367,7 +369,7 @@ class Schedule:
         self._note_flying([part])
         self._set_silent(its, False)
 
-    def ended(self, request: Request, now: float, failed: bool) -> None:
+    def ended(self, request: ChunkRequest, now: float, failed: bool) -> None:
         """A request is over.
 
         :param failed: it was refused, or broke off

@@ -11,7 +11,7 @@ import itertools
 from collections.abc import Collection
 from typing import NamedTuple
 
-from glance_geo.core.transfer.bitmaps import Parts, add, first, remove
+from glance_geo.core.transfer.bitmaps import ChunkBitmaps, add, first, remove
 
 # Who asked for nothing for so long does not fetch any more.
 _FETCHING_SECONDS = 10.0
@@ -19,7 +19,7 @@ _TOLD = 512
 _REMEMBERED = 32768
 
 
-class Given(NamedTuple):
+class SentChunks(NamedTuple):
     """Chunks of one part that a node was given."""
 
     node: str
@@ -27,7 +27,7 @@ class Given(NamedTuple):
     mask: int
 
 
-class Ledger:
+class SeedingLog:
     """Of one manifest. Times are in seconds, and told.
 
     :param own: the name of this node
@@ -38,7 +38,7 @@ class Ledger:
         self._given: dict[int, dict[str, int]] = {}
         self._asked: dict[str, float] = {}
         # What was given, in order; what it had before has been forgotten.
-        self._log: list[Given] = []
+        self._log: list[SentChunks] = []
         self._forgotten = self._told = 0
 
     @property
@@ -62,11 +62,11 @@ class Ledger:
     def give(
         self,
         node: str,
-        wanted: Parts,
+        wanted: ChunkBitmaps,
         most: int,
         without: Collection[str],
         now: float,
-    ) -> tuple[Parts, list[Given]]:
+    ) -> tuple[ChunkBitmaps, list[SentChunks]]:
         """Return what a node is to be given of what it wants, and who has some
         of the rest.
 
@@ -74,13 +74,13 @@ class Ledger:
         :param without: nodes that it asked in vain, or may not ask
         """
         is_shared = self.begins(node, now) > 0
-        found: Parts = {}
-        elsewhere: list[Given] = []
+        found: ChunkBitmaps = {}
+        elsewhere: list[SentChunks] = []
         for part, mask in wanted.items():
             given = self._given.setdefault(part, {})
             for other, its in given.items() if is_shared else ():
                 if mask & its and other != node and other not in without:
-                    elsewhere.append(Given(other, part, mask & its))
+                    elsewhere.append(SentChunks(other, part, mask & its))
                     mask &= ~its
             mask = first(mask, most)
             if mask:
@@ -98,9 +98,9 @@ class Ledger:
         if self._log and self._forgotten + len(self._log) > self._told:
             last = self._log[-1]
             if last[:2] == (node, part):
-                self._log[-1] = Given(node, part, last.mask | mask)
+                self._log[-1] = SentChunks(node, part, last.mask | mask)
                 return
-        self._log.append(Given(node, part, mask))
+        self._log.append(SentChunks(node, part, mask))
         if len(self._log) > _REMEMBERED:
             self._forgotten += len(self._log) // 2
             del self._log[: len(self._log) // 2]
@@ -109,7 +109,7 @@ class Ledger:
         """Note that a node did not get what it was to be given."""
         remove(self._given.get(part, {}), node, mask)
 
-    def news(self, node: str, seen: int) -> tuple[list[Given], int]:
+    def news(self, node: str, seen: int) -> tuple[list[SentChunks], int]:
         """Return what others were given, and this one has, and how much of
         that the node has seen then.
 

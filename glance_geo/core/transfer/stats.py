@@ -16,7 +16,7 @@ _STEADY_SECONDS = 2.0
 _SOURCES_MAXIMUM = 1000
 
 
-class Movement(NamedTuple):
+class TransferStats(NamedTuple):
     """What came of an image to a node, from others.
 
     :ivar moved: bytes that crossed links for it, since its agent began
@@ -49,7 +49,7 @@ class Movement(NamedTuple):
         )
 
 
-class Meter:
+class RateMeter:
     """Bytes a second, of late.
 
     Times are in seconds, by any clock that goes forward.

@@ -19,15 +19,15 @@ import math
 from collections import Counter
 from collections.abc import Collection
 
-from glance_geo.core.transfer.provider import Provider, Providers, Standing
-from glance_geo.core.transfer.requests import Request
+from glance_geo.core.transfer.provider import Provider, Providers, SourceRank
+from glance_geo.core.transfer.requests import ChunkRequest
 from glance_geo.core.transfer.throughput import WINDOW_SECONDS
 
 # Who brings this share of what another one would, for a whole window, is slow.
 _OVERDUE_SHARE = 0.25
 
 
-def is_overdue(request: Request, speed: float, now: float) -> bool:
+def is_overdue(request: ChunkRequest, speed: float, now: float) -> bool:
     """Say whether a request has been seen to be slow.
 
     :param speed: of another connection
@@ -45,7 +45,10 @@ class Stragglers:
     """
 
     def __init__(
-        self, providers: Providers, requests: Collection[Request], now: float
+        self,
+        providers: Providers,
+        requests: Collection[ChunkRequest],
+        now: float,
     ):
         self._providers = providers
         self._requests = requests
@@ -55,7 +58,7 @@ class Stragglers:
             for each in requests
             if now - each.began > WINDOW_SECONDS
             and not each.is_held_back
-            and providers[each.provider].standing is not Standing.PART
+            and providers[each.provider].standing is not SourceRank.PART
         )
         self._rates = {
             name: providers[name].throughput.recent(now) for name in self._long
@@ -75,9 +78,9 @@ class Stragglers:
     def _lags(self, name: str, rate: float) -> bool:
         return self._rates.get(name, math.inf) < _OVERDUE_SHARE * rate
 
-    def behind(self, its: Provider) -> list[Request]:
+    def behind(self, its: Provider) -> list[ChunkRequest]:
         """Return the requests of others that somebody is to take over."""
-        if its.standing is Standing.PART:
+        if its.standing is SourceRank.PART:
             return []
         rate = self._rate(its)
         if not rate and all(
@@ -98,7 +101,7 @@ class Stragglers:
             for other in self._providers:
                 if (
                     other.answers
-                    and other.standing is not Standing.PART
+                    and other.standing is not SourceRank.PART
                     and self._lags(its.name, self._rate(other))
                 ):
                     mask |= self._providers.gives(other, part, self._now)

@@ -12,7 +12,7 @@ import itertools
 from collections import defaultdict
 from collections.abc import Mapping
 
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.transfer.priority import Priority
 
 SHARE = 0.05
 """Of a rate, what each purpose gets that others go before."""
@@ -35,7 +35,7 @@ class _Bucket:
     """
 
     def __init__(self, rate: float, now: float):
-        self.earned: dict[Purpose, float] = defaultdict(float)
+        self.earned: dict[Priority, float] = defaultdict(float)
         self._now = now
         self._set(rate)
         self.level = self._burst
@@ -58,11 +58,11 @@ class _Bucket:
         """Return how much there has to be for somebody to go on."""
         return min(wanted, max(self._burst / _STEPS, ATOM))
 
-    def owes(self, claim: 'Claim') -> bool:
+    def owes(self, claim: 'Ticket') -> bool:
         """Say whether somebody is to go before his turn."""
         return self.earned[claim.purpose] >= self.step(claim.wanted)
 
-    def take(self, claim: 'Claim', size: int, others: set[Purpose]) -> None:
+    def take(self, claim: 'Ticket', size: int, others: set[Priority]) -> None:
         self.level -= size
         for purpose in others:
             self.earned[purpose] = min(
@@ -74,7 +74,7 @@ class _Bucket:
             self.earned[claim.purpose] = 0.0
 
 
-class Claim:
+class Ticket:
     """Somebody who wants to move bytes, again and again.
 
     :param rates: names of the rates that he goes by
@@ -84,7 +84,7 @@ class Claim:
     """
 
     def __init__(
-        self, purpose: Purpose, rates: tuple[str, ...], image: str = ''
+        self, purpose: Priority, rates: tuple[str, ...], image: str = ''
     ):
         self.image = image
         self.purpose = purpose
@@ -92,14 +92,14 @@ class Claim:
         self.wanted = self.granted = 0
 
 
-class Budget:
+class TokenBuckets:
     """For one direction of all links of a node. Times are in seconds, and
     told; for one thread at a time."""
 
     def __init__(self) -> None:
         self._buckets: dict[str, _Bucket] = {}
         self._turns = itertools.count()
-        self._waiting: dict[Claim, int] = {}
+        self._waiting: dict[Ticket, int] = {}
 
     def set(self, rates: Mapping[str, float], now: float) -> None:
         """Change the rates, at any time.
@@ -114,7 +114,7 @@ class Budget:
             else:
                 self._buckets[name] = _Bucket(rate, now)
 
-    def ask(self, claim: Claim, wanted: int, now: float) -> int:
+    def ask(self, claim: Ticket, wanted: int, now: float) -> int:
         """Return how many bytes somebody may move now; 0: he has to wait, and
         keeps his place.
 
@@ -131,7 +131,7 @@ class Budget:
         granted, claim.granted = claim.granted, 0
         return granted
 
-    def wait(self, claim: Claim) -> tuple[float, str]:
+    def wait(self, claim: Ticket) -> tuple[float, str]:
         """Return in how many seconds it is worth asking again, and by which
         rate somebody waits for so long."""
         longest, name = max(
@@ -143,23 +143,23 @@ class Budget:
         )
         return min(max(longest, _SOONEST), _LONGEST), name
 
-    def moved(self, claim: Claim, more: int) -> None:
+    def moved(self, claim: Ticket, more: int) -> None:
         """Note that somebody moved more than he was to; less than 0: less."""
         for bucket in self._its(claim).values():
             bucket.level -= more
 
-    def leave(self, claim: Claim) -> None:
+    def leave(self, claim: Ticket) -> None:
         """Somebody wants nothing any more."""
         self._waiting.pop(claim, None)
         self.moved(claim, -claim.granted)
         claim.granted = 0
 
     @property
-    def waiting(self) -> Mapping[Claim, int]:
+    def waiting(self) -> Mapping[Ticket, int]:
         """Those who wait."""
         return self._waiting
 
-    def _its(self, claim: Claim) -> dict[str, _Bucket]:
+    def _its(self, claim: Ticket) -> dict[str, _Bucket]:
         return {
             name: self._buckets[name]
             for name in claim.rates
@@ -186,14 +186,14 @@ class Budget:
                 continue
             self._grant(claim, its)
 
-    def _turn(self, claim: Claim) -> tuple[bool, Purpose, int]:
+    def _turn(self, claim: Ticket) -> tuple[bool, Priority, int]:
         return (
             not any(each.owes(claim) for each in self._its(claim).values()),
             claim.purpose,
             self._waiting[claim],
         )
 
-    def _grant(self, claim: Claim, its: Mapping[str, _Bucket]) -> None:
+    def _grant(self, claim: Ticket, its: Mapping[str, _Bucket]) -> None:
         levels = (int(each.level) for each in its.values())
         size = min([claim.wanted, *levels])
         for name, bucket in its.items():

@@ -14,7 +14,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.backend import MetadataEngine
+from glance_geo.core.interfaces.backend import MetadataBackend
 
 NAMESPACE = 'glance_geo.metadata_engines'
 
@@ -26,7 +26,7 @@ def _known() -> dict[str, metadata.EntryPoint]:
     }
 
 
-def open_engine(url: str, **requirements: Any) -> MetadataEngine:
+def open_engine(url: str, **requirements: Any) -> MetadataBackend:
     """Open the engine at a URL.
 
     :param requirements: ``node``: the name of the node that opens it;

@@ -13,17 +13,17 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import (
     Entry,
-    MetadataEngine,
+    MetadataBackend,
     Position,
+    PutResult,
     Range,
     Repair,
-    Stored,
     Term,
     Trait,
 )
 
 
-class MemoryEngine(MetadataEngine):
+class MemoryEngine(MetadataBackend):
     """A dictionary and sorted lists under one lock."""
 
     traits = frozenset((Trait.COMPARE_AND_SET, Trait.CHANGE_FEED))
@@ -67,7 +67,7 @@ class MemoryEngine(MetadataEngine):
         terms: Iterable[Term],
         numbered: bool = False,
         generation: str | None = None,
-    ) -> Stored:
+    ) -> PutResult:
         with self._lock:
             self._check(key, token)
             if generation not in (None, self._generation):
@@ -87,7 +87,7 @@ class MemoryEngine(MetadataEngine):
                 )
                 self._terms[key].append((term.index, position[0]))
             self._lock.notify_all()
-            return Stored(number)
+            return PutResult(number)
 
     def _check(self, key: str, token: Any) -> None:
         present = self._entries.get(key)

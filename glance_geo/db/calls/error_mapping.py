@@ -14,7 +14,7 @@ _METADATA = 'Image metadata'
 _RETRY_AFTER_SECONDS = '5'
 # What Glance's callers are answered; all else that fails is 500.
 _ANSWERS = {
-    errors.EngineUnavailable: webob.exc.HTTPServiceUnavailable,
+    errors.BackendUnavailable: webob.exc.HTTPServiceUnavailable,
     errors.Unreachable: webob.exc.HTTPServiceUnavailable,
     errors.DiskFull: webob.exc.HTTPServiceUnavailable,
     errors.RecordTooLarge: webob.exc.HTTPRequestEntityTooLarge,
@@ -40,7 +40,7 @@ def refusal(
     if not (str(error) and text.startswith(str(error))):
         INCIDENTS.failed(
             _METADATA
-            if isinstance(error, errors.EngineUnavailable)
+            if isinstance(error, errors.BackendUnavailable)
             else f'{_METADATA}, {name}',
             error,
             logging.ERROR,

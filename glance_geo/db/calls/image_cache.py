@@ -65,7 +65,7 @@ class ImageCacheCalls(Calls):
                 return self._store(url, node, token)
             except errors.StaleToken:
                 continue
-        raise errors.EngineUnavailable(f'cache of {url} is contended')
+        raise errors.BackendUnavailable(f'cache of {url} is contended')
 
     def node_reference_get_by_url(self, context, node_reference_url):
         node, _ = self._node(node_reference_url)

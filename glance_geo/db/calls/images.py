@@ -203,7 +203,7 @@ class ImageCalls(Calls):
 
         try:
             record = self._home.update(image_id, change, whole=True)
-        except errors.EngineUnavailable:
+        except errors.BackendUnavailable:
             reading.forget()
             raise
         reading.knows(wanted, properties, locations)

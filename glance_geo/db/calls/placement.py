@@ -9,10 +9,10 @@ from typing import Any
 import webob.exc
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import defaults, policy, quota
-from glance_geo.core.placement.defaults import Default
-from glance_geo.core.placement.quota import Allowances, Counted
+from glance_geo.core.placement.defaults import DefaultPlacement
+from glance_geo.core.placement.quota import DemandCounter, ReplicaQuotas
 from glance_geo.core.records.families import PROPERTIES, TAGS
 from glance_geo.core.records.image_fields import (
     image_columns,
@@ -38,8 +38,8 @@ class Placing:
     :ivar allowances: how much projects may ask of other sites
     """
 
-    defaults: Sequence[Default] = ()
-    allowances: Allowances = Allowances()
+    defaults: Sequence[DefaultPlacement] = ()
+    allowances: ReplicaQuotas = ReplicaQuotas()
 
 
 ANYWHERE = Placing()
@@ -57,7 +57,7 @@ class _TooMuch(Exception):
         self.is_new = is_new
 
 
-def _triggers(rules: Sequence[Default]) -> set[str]:
+def _triggers(rules: Sequence[DefaultPlacement]) -> set[str]:
     """Return the fields whose change selects an image's default again."""
     fields = set(_ASKED_AGAIN)
     for rule in rules:
@@ -114,10 +114,10 @@ class ImagePlacement:
 
         :raises HTTPForbidden: the site is outside the image's ``geo_zones``
         """
-        placement = decisions.Placement(self._records, image_bits(record))
+        placement = decisions.Placement(self._records, read_image_info(record))
         try:
             placement.check_upload(self._records.site)
-        except errors.BitsElsewhere as error:
+        except errors.PlacementForbidden as error:
             raise webob.exc.HTTPForbidden(explanation=str(error)) from error
 
     def _check(
@@ -200,7 +200,7 @@ class ImagePlacement:
         wanted = decisions.asked(after)
         limit = self._placing.allowances.of(owner)
         if owner and limit and wanted != had:
-            counted = Counted(self._sites())
+            counted = DemandCounter(self._sites())
             more = counted.bytes(wanted) - counted.bytes(had)
             used = self._copies.add(owner, more, limit) if more > 0 else None
             if used is not None:
@@ -213,7 +213,7 @@ class ImagePlacement:
 
     def _asked(self, owner: str) -> int:
         """Return the bytes that a project's images ask for at other sites."""
-        counted = Counted(self._sites())
+        counted = DemandCounter(self._sites())
         return sum(
             counted.bytes(quota.of_term(term))
             for term, _ in self._records.engine.scan(

@@ -11,7 +11,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from glance_geo.core.images.location import Elsewhere
+from glance_geo.core.images.location import RemoteLocation
 from glance_geo.core.images.site_local_stores import own_locations
 from glance_geo.core.records.families import LOCATIONS, PROPERTIES
 from glance_geo.core.records.image_fields import (
@@ -131,7 +131,7 @@ def elsewhere(
             'id': int(LOCATIONS.name(own[0].field)),
             'metadata': {'store': None},
             'status': 'active',
-            'url': Elsewhere(scheme, image_id, tuple(places)).uri,
+            'url': RemoteLocation(scheme, image_id, tuple(places)).uri,
         }
     ]
 

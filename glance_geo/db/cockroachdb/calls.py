@@ -136,7 +136,7 @@ def unavailable(error: Exception) -> webob.exc.HTTPException:
         plain = 'it is unknown whether the change was stored'
         line = f'{plain} ({line})'
     return error_mapping.refusal(
-        'database', errors.EngineUnavailable(line, plain)
+        'database', errors.BackendUnavailable(line, plain)
     )
 
 

@@ -15,7 +15,7 @@ import sqlalchemy as sa
 from glance.db.sqlalchemy import models
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.backend import MetadataEngine
+from glance_geo.core.interfaces.backend import MetadataBackend
 from glance_geo.core.records import codec, image_fields
 from glance_geo.core.records.families import PROPERTIES
 from glance_geo.core.records.record import Context, Record, Unreadable, write
@@ -108,7 +108,7 @@ class SQLRecords(RecordStore):
     where nobody looks for them raises ConfigurationInvalid.
     """
 
-    def __init__(self, engine: MetadataEngine, site: str, source: SQLSource):
+    def __init__(self, engine: MetadataBackend, site: str, source: SQLSource):
         super().__init__(engine, site)
         self._source = source
         self._shown: dict[str, bytes] = {}

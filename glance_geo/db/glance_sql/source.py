@@ -105,7 +105,7 @@ class SQLSource:
                 return list(connection.execute(query).mappings())
         except (sa.exc.SQLAlchemyError, DBError) as error:
             # Its text may hold the statement; never the URL.
-            raise errors.EngineUnavailable(
+            raise errors.BackendUnavailable(
                 f'SQL database at {self._engine.url.host or "a file"}: '
                 f'{str(error).splitlines()[0]}'
             ) from error
@@ -188,7 +188,7 @@ class SQLSource:
         try:
             return made([id])
         except Exception as error:
-            if isinstance(error, errors.EngineUnavailable):
+            if isinstance(error, errors.BackendUnavailable):
                 self.rows(sa.select(1))  # it is not the row's fault
             self.unreadable[f'{kind}/{id}'] = str(error)
             return []

@@ -9,7 +9,7 @@ import logging
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.backend import MetadataEngine, Trait
+from glance_geo.core.interfaces.backend import MetadataBackend, Trait
 from glance_geo.core.records.record import Context
 from glance_geo.db.backends import open_engine
 from glance_geo.db.records.vectors import RecordVectors
@@ -21,7 +21,7 @@ class _NoWriter:
     """Stands where writes would get their dots; knows the site's name for
     those that are there, '' if there are none."""
 
-    def __init__(self, engine: MetadataEngine, site: str):
+    def __init__(self, engine: MetadataBackend, site: str):
         self.numbered = Trait.SIBLINGS not in engine.traits
         entry = engine.get(f'local/{site}/identity')
         self.incarnation = (

@@ -6,10 +6,10 @@ import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from glance_geo.core.interfaces.backend import MetadataEngine, Range
+from glance_geo.core.interfaces.backend import MetadataBackend, Range
 from glance_geo.core.records import digests, vectors
-from glance_geo.core.records.digests import Digested
-from glance_geo.core.records.pages import Page
+from glance_geo.core.records.digests import RecordDigest
+from glance_geo.core.records.pages import RecordPage
 from glance_geo.core.records.record import Context, Record, Unreadable, join
 from glance_geo.core.records.vectors import Vector
 from glance_geo.core.topology import incarnation_site, settled
@@ -25,7 +25,7 @@ class RecordPages(Rounds):
     """Gives records in pieces."""
 
     def __init__(
-        self, engine: MetadataEngine, site: str, fence_dir: str | None = None
+        self, engine: MetadataBackend, site: str, fence_dir: str | None = None
     ):
         super().__init__(engine, site, fence_dir)
         self._followed = Followed()
@@ -81,7 +81,7 @@ class RecordPages(Rounds):
 
     def newer_page(
         self, than: Mapping[str, int], limit: int, marked: bytes | None = None
-    ) -> Page:
+    ) -> RecordPage:
         """Begin a page of what is newer than a vector.
 
         :param limit: of records, about
@@ -91,7 +91,7 @@ class RecordPages(Rounds):
         # Read before the records: what is written meanwhile is sent, and
         # then sent once more; the other order would skip it.
         mine = self.vector() if than else self.whole_vector()
-        page = Page(mine)
+        page = RecordPage(mine)
         if self.numbered:
             page.found = self._page(page, Vector(than), limit, marked)
         else:
@@ -99,7 +99,7 @@ class RecordPages(Rounds):
         return page
 
     def _page(
-        self, page: Page, than: Context, limit: int, marked: bytes | None
+        self, page: RecordPage, than: Context, limit: int, marked: bytes | None
     ) -> Iterator[Record | Unreadable]:
         sent: set[str] = set()
         count = 0
@@ -182,7 +182,7 @@ class RecordPages(Rounds):
 
     def digested(
         self, index: str, after: bytes, until: bytes | None, limit: int
-    ) -> tuple[list[Digested], bytes | None]:
+    ) -> tuple[list[RecordDigest], bytes | None]:
         """Return the digests of an index's records after one position and
         up to another, at most so many; reads these records.
 
@@ -199,7 +199,7 @@ class RecordPages(Rounds):
         )
         batch: Sequence[Any] = self.engine.fetch(*asked)
         found = [
-            Digested(term, each.key, digests.digest(each))
+            RecordDigest(term, each.key, digests.digest(each))
             for (term, key, entry) in batch
             for each in self._decoded([(key, entry)])
         ]

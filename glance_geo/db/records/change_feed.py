@@ -5,7 +5,7 @@ import time
 from collections.abc import Iterator
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.backend import MetadataEngine
+from glance_geo.core.interfaces.backend import MetadataBackend
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.local_state import wall_ms
 
@@ -38,7 +38,7 @@ class Followed:
         self._next_spread = 0.0
 
     def pages(
-        self, engine: MetadataEngine, since: int | None
+        self, engine: MetadataBackend, since: int | None
     ) -> Iterator[list[str]]:
         """Yield keys of changed records, some at a time.
 
@@ -76,11 +76,11 @@ class Followed:
             self._next_pass = now + PASS_SECONDS
         self._spread(engine)
 
-    def _spread(self, engine: MetadataEngine) -> None:
+    def _spread(self, engine: MetadataBackend) -> None:
         if time.monotonic() < self._next_spread:
             return
         try:
             self._unspread = dict.fromkeys(engine.spread(list(self._unspread)))
-        except errors.EngineUnavailable:
+        except errors.BackendUnavailable:
             pass  # there is another attempt
         self._next_spread = time.monotonic() + SPREAD_SECONDS

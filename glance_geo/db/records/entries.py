@@ -5,14 +5,14 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.backend import Entry, MetadataEngine, Trait
+from glance_geo.core.interfaces.backend import Entry, MetadataBackend, Trait
 from glance_geo.core.records import (
     codec,
     deletion_markers,
     digests,
     validation,
 )
-from glance_geo.core.records.quarantine import REFUSED, Aside
+from glance_geo.core.records.quarantine import REFUSED, QuarantineEntry
 from glance_geo.core.records.record import (
     Context,
     Creation,
@@ -53,7 +53,7 @@ class RecordEntries:
         larger than a write may make one
     """
 
-    def __init__(self, engine: MetadataEngine, site: str):
+    def __init__(self, engine: MetadataBackend, site: str):
         self.engine = engine
         self.site = site
         self.numbered = Trait.SIBLINGS not in engine.traits
@@ -351,18 +351,18 @@ class RecordEntries:
         """Keep what made a record too large. Of very many the oldest go."""
         self._aside.keep_taken(key, why, value)
 
-    def pass_over(self, found: Aside) -> None:
+    def pass_over(self, found: QuarantineEntry) -> None:
         """Let go of something that was set aside."""
         self._aside.pass_over(found)
 
-    def aside(self, limit: int | None = None) -> Iterator[Aside]:
+    def aside(self, limit: int | None = None) -> Iterator[QuarantineEntry]:
         """Yield what is set aside and waits for somebody; not what came
         from elsewhere since."""
         for found in self._aside.all(limit):
             if found.what != REFUSED or not self._has_come(found):
                 yield found
 
-    def _has_come(self, found: Aside) -> bool:
+    def _has_come(self, found: QuarantineEntry) -> bool:
         try:
             record = codec.decode(found.value or b'')
         except UNREADABLE:

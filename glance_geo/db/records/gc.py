@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.backend import Entry, IndexChecked, Term
+from glance_geo.core.interfaces.backend import Entry, IndexCheckResult, Term
 from glance_geo.core.records import (
     codec,
     collisions,
@@ -101,18 +101,20 @@ class RecordUpkeep(RecordPages):
             and self.engine.get(f'image/{record.id}') is None
         )
 
-    def _page_of(self, single: Record) -> replica_index.Page | None:
+    def _page_of(self, single: Record) -> replica_index.IndexPage | None:
         """Return the page that may have taken a holding in."""
         owner = replica_index.owner_of(single.id)
         image = replica_index.image_of(single.id)
         return self._latest_page(replica_index.keys(owner, image))
 
-    def _latest_page(self, keys: Sequence[str]) -> replica_index.Page | None:
+    def _latest_page(
+        self, keys: Sequence[str]
+    ) -> replica_index.IndexPage | None:
         return replica_index.latest(
             found for found in self._states(keys) if isinstance(found, Record)
         )
 
-    def drop_taken(self, page: replica_index.Page) -> set[str]:
+    def drop_taken(self, page: replica_index.IndexPage) -> set[str]:
         """Remove the single holdings that a page took in last.
 
         :returns: the images that have one still: it was written since
@@ -236,7 +238,7 @@ class RecordUpkeep(RecordPages):
             )
 
     # -- index ------------------------------------------------------------
-    def check_index(self) -> IndexChecked:
+    def check_index(self) -> IndexCheckResult:
         """Hold the index against the entries, and bring it in line."""
         return index_check.check(self)
 

@@ -17,8 +17,8 @@ from typing import Protocol
 
 from glance_geo.core.interfaces.backend import (
     Entry,
-    IndexChecked,
-    MetadataEngine,
+    IndexCheckResult,
+    MetadataBackend,
     Posting,
     Repair,
     Term,
@@ -35,7 +35,7 @@ _TOLD = 20
 class Indexed(Protocol):
     """Records with an index."""
 
-    engine: MetadataEngine
+    engine: MetadataBackend
 
     def terms_at(self, key: str, entry: Entry) -> tuple[Term, ...] | None:
         """Return the terms of what is at a key; None: they are not known,
@@ -46,14 +46,14 @@ def _part(key: str) -> int:
     return hash(key) % _PARTS
 
 
-def check(records: Indexed) -> IndexChecked:
+def check(records: Indexed) -> IndexCheckResult:
     """Bring the index in line with the entries; reads all of both.
 
     May run beside everything else, be cut off, and be repeated.
 
     :raises EngineUnavailable: what was mended before stays so
     """
-    engine, done = records.engine, IndexChecked()
+    engine, done = records.engine, IndexCheckResult()
     left = array('q', bytes(8 * _PARTS))
     unknown = set()
     for key, entry in engine.entries():
@@ -118,7 +118,7 @@ def _repairs(records: Indexed, parts: Collection[int]) -> Iterator[Repair]:
             )
 
 
-def _note(repair: Repair, done: IndexChecked) -> None:
+def _note(repair: Repair, done: IndexCheckResult) -> None:
     if repair.lacking:
         done.hidden.append(repair.key)
     if repair.entry is None and _names(repair):
@@ -134,7 +134,7 @@ def _names(repair: Repair) -> bool:
     return (f'kind/{kind}', id.encode(errors='replace')) in repair.strays
 
 
-def _tell(done: IndexChecked) -> None:
+def _tell(done: IndexCheckResult) -> None:
     for keys, text in (
         (
             done.hidden,

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from glance_geo.core import errors, units
-from glance_geo.core.interfaces.backend import Entry, MetadataEngine
+from glance_geo.core.interfaces.backend import Entry, MetadataBackend
 from glance_geo.core.records import codec, limits
 from glance_geo.core.records.limits import Limits
 from glance_geo.core.records.record import Record
@@ -24,7 +24,7 @@ _OWN_RESERVE = RESERVE // 2
 _INDEX_BYTES = 6 * 1024
 
 
-def check_room_for(engine: MetadataEngine, count: int, size: int) -> None:
+def check_room_for(engine: MetadataBackend, count: int, size: int) -> None:
     """Return if a site that begins anew has room for what it gets.
 
     :param count: of the records
@@ -49,8 +49,8 @@ def check_room_for(engine: MetadataEngine, count: int, size: int) -> None:
         )
 
 
-def _full(reserve: int) -> errors.EngineUnavailable:
-    return errors.EngineUnavailable(
+def _full(reserve: int) -> errors.BackendUnavailable:
+    return errors.BackendUnavailable(
         f'the disk that it is on has less than {units.size(reserve)} left, '
         f'which are kept for deletions',
         'there is only room for deletions',
@@ -65,7 +65,7 @@ class Bounds:
 
     def __init__(
         self,
-        engine: MetadataEngine,
+        engine: MetadataBackend,
         given: Limits,
         now: Callable[[], float] = time.monotonic,
     ):
@@ -142,7 +142,7 @@ class Bounds:
             return
         used = self._projects.add(owner, more, self._limits.project)
         if used is not None:
-            raise errors.ProjectFull.to_all(
+            raise errors.MetadataQuotaExceeded.to_all(
                 f'project {owner} has {used} bytes of metadata here; at most '
                 f'{self._limits.project} can be stored. What was deleted '
                 f'counts until it is forgotten'

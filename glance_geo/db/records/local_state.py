@@ -12,7 +12,7 @@ import msgpack
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import (
     Entry,
-    MetadataEngine,
+    MetadataBackend,
     Term,
     Trait,
 )
@@ -71,7 +71,7 @@ class Notes:
     ``unite`` makes one of them. Without it the first one counts.
     """
 
-    def __init__(self, engine: MetadataEngine, site: str):
+    def __init__(self, engine: MetadataBackend, site: str):
         self._engine = engine
         self._site = site
 
@@ -144,4 +144,4 @@ class Notes:
                 if done.entry is None
                 else self.opened(name, done.entry, unite)
             )
-        raise errors.EngineUnavailable(f'{name} is contended')
+        raise errors.BackendUnavailable(f'{name} is contended')

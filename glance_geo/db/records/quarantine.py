@@ -14,8 +14,8 @@ from typing import Any
 from glance_geo import logs
 from glance_geo.core import errors
 from glance_geo.core.images.replica_reports import few_words
-from glance_geo.core.interfaces.backend import Entry, MetadataEngine, Term
-from glance_geo.core.records.quarantine import REFUSED, TAKEN, Aside
+from glance_geo.core.interfaces.backend import Entry, MetadataBackend, Term
+from glance_geo.core.records.quarantine import REFUSED, TAKEN, QuarantineEntry
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.local_state import Notes, unpack, wall_ms
 
@@ -51,7 +51,7 @@ def _is_awaited(note: Mapping[str, Any]) -> bool:
 class SetAside:
     """The part of a site's notes that people look at."""
 
-    def __init__(self, engine: MetadataEngine, site: str, notes: Notes):
+    def __init__(self, engine: MetadataBackend, site: str, notes: Notes):
         self._engine = engine
         self._site = site
         self._notes = notes
@@ -145,20 +145,20 @@ class SetAside:
             self.pass_over(found)
         self.keep(TAKEN, key, why, value)
 
-    def all(self, limit: int | None = None) -> Iterator[Aside]:
+    def all(self, limit: int | None = None) -> Iterator[QuarantineEntry]:
         """Yield what is set aside and nobody has passed over."""
         for _, key in self._engine.scan(index_terms.ASIDE, limit=limit):
             found = self.get(key.rpartition('/')[2])
             if found is not None:
                 yield found
 
-    def get(self, id: str) -> Aside | None:
+    def get(self, id: str) -> QuarantineEntry | None:
         """Return what is set aside under an id."""
         found: Mapping = self._notes.get(f'aside/{id}')
         return (
             None
             if not found or found.get('passed')
-            else Aside(
+            else QuarantineEntry(
                 id,
                 *(
                     found[name]
@@ -167,7 +167,7 @@ class SetAside:
             )
         )
 
-    def pass_over(self, found: Aside) -> None:
+    def pass_over(self, found: QuarantineEntry) -> None:
         """Let go of something that was set aside. What a peer sent may come
         again: that it does is not held against it."""
         if found.what != REFUSED:

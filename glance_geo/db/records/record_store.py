@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.backend import Entry, MetadataEngine, Trait
+from glance_geo.core.interfaces.backend import Entry, MetadataBackend, Trait
 from glance_geo.core.records import (
     codec,
     collisions,
@@ -54,7 +54,7 @@ class RecordStore(RecordUpkeep):
 
     def __init__(
         self,
-        engine: MetadataEngine,
+        engine: MetadataBackend,
         site: str,
         changed: Callable[[], None] = lambda: None,
         clock: HybridClock | None = None,
@@ -183,7 +183,7 @@ class RecordStore(RecordUpkeep):
                     continue
                 self.changed()
                 return stored
-        raise errors.EngineUnavailable(
+        raise errors.BackendUnavailable(
             f'{key}: {_ATTEMPTS} concurrent writers got in between'
         )
 
@@ -265,7 +265,7 @@ class RecordStore(RecordUpkeep):
                 return self._resolve(incoming)
             except errors.StaleToken:
                 continue
-        raise errors.EngineUnavailable(
+        raise errors.BackendUnavailable(
             f'{incoming.key}: {_ATTEMPTS} writers got in between'
         )
 
@@ -336,6 +336,6 @@ class RecordStore(RecordUpkeep):
                 self._terms(record),
             )
             self._touched(record.key)
-        except (errors.StaleToken, errors.EngineUnavailable) as error:
+        except (errors.StaleToken, errors.BackendUnavailable) as error:
             # The read has its answer; the next one tries again.
             LOG.info('%s: siblings stay for now: %s', record.key, error)

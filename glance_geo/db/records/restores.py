@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.backend import MetadataEngine
+from glance_geo.core.interfaces.backend import MetadataBackend
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context
 from glance_geo.core.records.vectors import Vector
@@ -47,7 +47,7 @@ class Restores(RecordVectors):
     """Notices that this site's data is an older copy."""
 
     def __init__(
-        self, engine: MetadataEngine, site: str, fence_dir: str | None = None
+        self, engine: MetadataBackend, site: str, fence_dir: str | None = None
     ):
         self._claims: dict[str, list[float]] = {}
         self._sought: dict[str, int] = {}

@@ -8,7 +8,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from glance_geo import forks
-from glance_geo.core.interfaces.backend import Entry, MetadataEngine, Stored
+from glance_geo.core.interfaces.backend import (
+    Entry,
+    MetadataBackend,
+    PutResult,
+)
 from glance_geo.core.records import codec, collisions
 from glance_geo.core.records.record import Record, merge
 from glance_geo.db.records import index_terms
@@ -60,7 +64,7 @@ class SiblingWriter:
     remember = 2000
     """How many records, before the next name."""
 
-    def __init__(self, engine: MetadataEngine, site: str):
+    def __init__(self, engine: MetadataBackend, site: str):
         self._engine = engine
         self._site = site
         # Two children of a fork must not write under one name.
@@ -108,7 +112,7 @@ class SiblingWriter:
         )
         return self.repair(after.key, done, after)
 
-    def repair(self, key: str, done: Stored, after: Record) -> Record:
+    def repair(self, key: str, done: PutResult, after: Record) -> Record:
         """Unite siblings at a key, and with them their index terms."""
         for _ in range(_ATTEMPTS):
             if done.entry is None or len(done.entry.values) < 2:

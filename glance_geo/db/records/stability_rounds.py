@@ -21,7 +21,11 @@ from glance_geo.core.interfaces.backend import Range
 from glance_geo.core.records import stability_rounds, vectors
 from glance_geo.core.records.record import Context, Record
 from glance_geo.core.records.resolution import shown
-from glance_geo.core.records.stability_rounds import Entry, Kept, Round
+from glance_geo.core.records.stability_rounds import (
+    Round,
+    RoundEntry,
+    RoundHistory,
+)
 from glance_geo.core.topology import incarnation_order, incarnation_site
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.local_state import wall_ms
@@ -57,7 +61,7 @@ class Rounds(Restores):
             stability_rounds.check_number(theirs, wall_ms() / 1000)
             self.heard(theirs.wrote, teller, passed_on=True)
         mine, beyond = self.vector(), self._beyond()
-        entry = Entry(
+        entry = RoundEntry(
             self.site,
             mine,
             {**beyond, **self._settling(mine, beyond)},
@@ -66,7 +70,7 @@ class Rounds(Restores):
         )
         sites = self._taking_part()
         now, ended = vectors.digest(entry.vector), self._ended_with_gaps(entry)
-        before = after = Kept()
+        before = after = RoundHistory()
 
         def change(present: dict[str, Any]) -> dict[str, Any]:
             nonlocal before, after
@@ -175,7 +179,7 @@ class Rounds(Restores):
             if not any(_is_settled_with(name, its) for name in unclosed)
         }
 
-    def _ended_with_gaps(self, entry: Entry) -> set[str]:
+    def _ended_with_gaps(self, entry: RoundEntry) -> set[str]:
         """Return the incarnations that ended, of those with gaps.
 
         Nobody writes under a name that this site has left, nor takes in
@@ -209,7 +213,7 @@ class Rounds(Restores):
             return []
 
     def _close(
-        self, done: Round, ended: Collection[str], entry: Entry
+        self, done: Round, ended: Collection[str], entry: RoundEntry
     ) -> None:
         """Close the incarnations of which all sites have the same.
 
@@ -268,7 +272,7 @@ def _is_settled_with(name: str, ended: Collection[str]) -> bool:
     )
 
 
-def _kept(note: Mapping[str, Any]) -> Kept:
+def _kept(note: Mapping[str, Any]) -> RoundHistory:
     """Return what a note tells of rounds."""
     going, done = (
         None
@@ -277,10 +281,10 @@ def _kept(note: Mapping[str, Any]) -> Kept:
         for which in (_GOING, _DONE)
     )
     number, starter, said = note.get(_ENTERED) or (0, '', b'')
-    return Kept(going, done, (number, starter), said)
+    return RoundHistory(going, done, (number, starter), said)
 
 
-def _note(kept: Kept) -> dict[str, Any]:
+def _note(kept: RoundHistory) -> dict[str, Any]:
     return {
         **{
             which: stability_rounds.document(its, {})

@@ -7,7 +7,7 @@ there.
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from glance_geo.core.interfaces.backend import Entry, MetadataEngine
+from glance_geo.core.interfaces.backend import Entry, MetadataBackend
 from glance_geo.core.records import stability_rounds, validation, vectors
 from glance_geo.core.records.record import Context, Record, covers, includes
 from glance_geo.core.records.record import join as union
@@ -37,7 +37,7 @@ class RecordVectors(RecordEntries):
     """
 
     def __init__(
-        self, engine: MetadataEngine, site: str, fence_dir: str | None = None
+        self, engine: MetadataBackend, site: str, fence_dir: str | None = None
     ):
         super().__init__(engine, site)
         self._known_members: dict[str, tuple[Sequence[bytes], bool]] = {}

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from glance_geo.core import errors, topology
-from glance_geo.core.interfaces.backend import Entry, MetadataEngine, Trait
+from glance_geo.core.interfaces.backend import Entry, MetadataBackend, Trait
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record, number, renumbered
 from glance_geo.db.records import index_terms
@@ -44,7 +44,7 @@ class NumberingWriter:
 
     def __init__(
         self,
-        engine: MetadataEngine,
+        engine: MetadataBackend,
         site: str,
         ended: Callable[[str, int], None],
         fence: Fence,
@@ -64,7 +64,7 @@ class NumberingWriter:
         if not fence.is_of_this_boot():
             try:
                 self._begin_boot()
-            except errors.EngineUnavailable as error:
+            except errors.BackendUnavailable as error:
                 # What is here can be read with nothing writable.
                 LOG.error(
                     'No write is taken before there is a new name for '
@@ -125,7 +125,7 @@ class NumberingWriter:
                 )
                 # Nor may they go back once more unnoticed.
                 self._engine.skip(noted)
-        raise errors.EngineUnavailable(
+        raise errors.BackendUnavailable(
             f'{self._key}: {_ATTEMPTS} writers got in between'
         )
 
@@ -206,7 +206,7 @@ class NumberingWriter:
                 continue
             self._identity = changed
             return
-        raise errors.EngineUnavailable(f'{self._key} is contended')
+        raise errors.BackendUnavailable(f'{self._key} is contended')
 
     def insist(self) -> None:
         """Write without what other sites have: an operator wants it."""
@@ -243,7 +243,7 @@ class NumberingWriter:
         if self._identity.waits:
             self.refresh()  # another process may have seen to it
         if self._identity.waits:
-            raise errors.SiteBehind(
+            raise errors.SiteStale(
                 f'site {self._site} has an older copy of its metadata '
                 f'({self._identity.behind}): it takes in what other sites '
                 f'have before it writes, and meanwhile what is here can be '
@@ -329,7 +329,7 @@ class NumberingWriter:
             except errors.StaleToken:
                 self.refresh()
                 entry = self._engine.get(key)
-        raise errors.EngineUnavailable(
+        raise errors.BackendUnavailable(
             f'{key}: {_ATTEMPTS} writers got in between'
         )
 
@@ -338,7 +338,7 @@ Writer = NumberingWriter | SiblingWriter
 
 
 def writer(
-    engine: MetadataEngine,
+    engine: MetadataBackend,
     site: str,
     ended: Callable[[str, int], None],
     mourned: Callable[[], bool] = lambda: False,

@@ -16,9 +16,9 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.images import site_local_stores
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.location import GeoLocation
-from glance_geo.core.interfaces.progress import Progress, silent
+from glance_geo.core.interfaces.progress import ProgressReporter, silent
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import acknowledged, shown
@@ -80,7 +80,7 @@ class Deleter:
         self,
         images: Collection[str] = (),
         dry_run: bool = False,
-        progress: Progress = silent,
+        progress: ProgressReporter = silent,
     ) -> Iterator[Outcome]:
         """Delete old copies, and yield what became of each.
 
@@ -131,7 +131,7 @@ class Deleter:
                 'the image is not in the geo store; run the command without '
                 '--delete-old first',
             )
-        asked = image_bits(record).properties.get('geo_materialize')
+        asked = read_image_info(record).properties.get('geo_materialize')
         if self.old.name == (asked or self.materialized_in):
             raise NotAdopted(
                 State.KEPT,

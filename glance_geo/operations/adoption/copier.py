@@ -9,8 +9,12 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.decisions import Placement
 from glance_geo.core.images import location
-from glance_geo.core.images.image_info import image_bits
-from glance_geo.core.interfaces.progress import Progress, silent, stepping
+from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.interfaces.progress import (
+    ProgressReporter,
+    silent,
+    stepping,
+)
 from glance_geo.core.placement import defaults
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Record
@@ -45,7 +49,7 @@ class Migrated:
 
 
 def migrate(
-    source: Source, records: RecordStore, progress: Progress = silent
+    source: Source, records: RecordStore, progress: ProgressReporter = silent
 ) -> Migrated:
     """Create the records that are not here yet; may be repeated.
 
@@ -123,7 +127,7 @@ class Copier:
         images: Collection[str] = (),
         deactivated: bool = False,
         dry_run: bool = False,
-        progress: Progress = silent,
+        progress: ProgressReporter = silent,
     ) -> Iterator[Outcome]:
         """Copy images, and yield what became of each.
 
@@ -148,14 +152,14 @@ class Copier:
         record = self.records.get('image', copy.image)
         if record is None:
             return copy.outcome(State.DELETED)
-        bits = image_bits(record)
+        bits = read_image_info(record)
         if source_store.geo_locations(record) and (
             bits.home == self.records.site or self.geo.is_complete(bits)
         ):
             return copy.outcome(State.PRESENT)
         try:
             Placement(self.records, bits).check_upload(self.records.site)
-        except errors.BitsElsewhere as error:
+        except errors.PlacementForbidden as error:
             return copy.outcome(State.FAILED, str(error))
         status = source_store.columns(record)['status']
         if status == 'deactivated' and not deactivated:
@@ -188,7 +192,7 @@ class Copier:
         record = self.records.update(
             'image', copy.image, lambda present: self._listing(present, new)
         )
-        listed = image_bits(record)
+        listed = read_image_info(record)
         if new not in listed.locations and manifest in listed.manifests:
             # Another site added the location first: this is a replica.
             self.geo.chunks.keep_part(copy.image, manifest)

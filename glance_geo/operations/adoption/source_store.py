@@ -8,10 +8,10 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.location import GeoLocation
 from glance_geo.core.images.site_local_stores import is_superseded
-from glance_geo.core.interfaces.progress import Progress
+from glance_geo.core.interfaces.progress import ProgressReporter
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Record
@@ -128,7 +128,9 @@ def geo_locations(record: Record | None) -> list[GeoLocation]:
         return []
     values = shown(record)
     active = {values[field]['url'] for field in location_scope.shared(values)}
-    return [new for new in image_bits(record).locations if new.uri in active]
+    return [
+        new for new in read_image_info(record).locations if new.uri in active
+    ]
 
 
 def _of_image(record: Record, site: str, old: OldStore) -> Iterator[OldCopy]:
@@ -185,7 +187,7 @@ def work_through(
     copies: Sequence[OldCopy],
     work: Callable[[OldCopy, Advance], Outcome],
     what: str,
-    progress: Progress,
+    progress: ProgressReporter,
 ) -> Iterator[Outcome]:
     """Yield the outcome of some work on each copy; progress is in bytes."""
     total, done = sum(copy.size for copy in copies), 0

@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import (
-    ImageBits,
+    ImageInfo,
     chunk_project,
-    image_bits,
+    read_image_info,
 )
 from glance_geo.core.images.location import GeoLocation
 from glance_geo.core.records.record import Record
@@ -116,7 +116,7 @@ class GeoStore(NamedTuple):
         :raises NotAdopted: they are not the image's; nothing is kept
         :raises StoreFull: nothing is kept
         """
-        bits, wanted = image_bits(record), recorded(record)
+        bits, wanted = read_image_info(record), recorded(record)
         try:
             stored = upload(
                 self.chunks,
@@ -135,7 +135,7 @@ class GeoStore(NamedTuple):
             raise _damaged(f'has another {wanted.algorithm} hash')
         return stored.manifest, Digest(wanted.algorithm, stored.multihash)
 
-    def is_complete(self, bits: ImageBits) -> bool:
+    def is_complete(self, bits: ImageInfo) -> bool:
         """Return True if the index lists every chunk of an image."""
         counts = (
             self.chunks.view(bits.names, manifest).held()
@@ -158,6 +158,6 @@ class GeoStore(NamedTuple):
         try:
             blocks = counting(reader.read()[0], advance)
             found = computed(wanted.algorithm, blocks)
-        except (errors.BitsUnavailable, errors.ManifestInvalid):
+        except (errors.ImageDataUnavailable, errors.ManifestInvalid):
             return False
         return wanted.value in (None, found.value)

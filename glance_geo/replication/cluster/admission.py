@@ -21,7 +21,7 @@ from collections.abc import (
 from typing import Any
 
 from glance_geo.core import errors, overlay, topology
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.topology import Address
@@ -52,7 +52,7 @@ def invited_by(record: Record | None) -> Iterable[str]:
     return () if record is None else shown(record).get(_INVITED) or ()
 
 
-def name(log: RecordLog, own: str, *sites: str) -> None:
+def name(log: SiteRecords, own: str, *sites: str) -> None:
     """Let sites in, at all that let this one in. May be repeated.
 
     :param own: this site
@@ -147,7 +147,7 @@ def to_name(
 
 
 def take_over(
-    log: RecordLog, own: str, site: str, named: Collection[str]
+    log: SiteRecords, own: str, site: str, named: Collection[str]
 ) -> list[str]:
     """Let those sites in that another one alone lets in, which is about to be
     retired: or they were shut out with it. May be repeated.
@@ -189,7 +189,7 @@ def check_certificate(record: Record | None, its: Certificate) -> None:
         raise errors.PeerRefused(certificates.ended(its))
 
 
-def check_peer(log: RecordLog, peer: Certificate) -> None:
+def check_peer(log: SiteRecords, peer: Certificate) -> None:
     """Check the certificate of a site that was called.
 
     :raises PeerRefused: it does not count any more
@@ -219,7 +219,7 @@ class Admission:
 
     def __init__(
         self,
-        log: RecordLog,
+        log: SiteRecords,
         site: str,
         named: Iterable[str],
         clock: Callable[[], float] = time.monotonic,

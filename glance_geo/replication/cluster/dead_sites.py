@@ -6,8 +6,8 @@ import threading
 import time
 from collections.abc import Callable, Collection, Mapping
 
-from glance_geo.core.failure_detector import Absences
-from glance_geo.core.interfaces.records import SiteNotes
+from glance_geo.core.failure_detector import DowntimeTracker
+from glance_geo.core.interfaces.records import LocalState
 from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.sync.peer_sync import PeerSync
 
@@ -42,7 +42,7 @@ class AbsentSites:
 
     def __init__(
         self,
-        notes: SiteNotes,
+        notes: LocalState,
         syncs: PeerSyncs,
         reached_by: Callable[[PeerSync], str | None],
     ):
@@ -50,7 +50,7 @@ class AbsentSites:
         self._syncs = syncs
         self._reached_by = reached_by
         self._lock = threading.Lock()
-        self._found: Absences | None = None
+        self._found: DowntimeTracker | None = None
         self._noted: Mapping[str, int] = {}
         self._looked = 0.0
         self.patience = PATIENCE_SECONDS
@@ -64,7 +64,7 @@ class AbsentSites:
         with self._lock:
             if self._found is None:
                 self._noted = self._notes.get(_NOTE)
-                self._found = Absences(_seconds(self._noted))
+                self._found = DowntimeTracker(_seconds(self._noted))
             now, last = time.monotonic(), self._looked
             self._looked = now
             self._found.look(

@@ -12,8 +12,8 @@ import time
 from collections.abc import Callable, Mapping
 
 from glance_geo.core import coordinates
-from glance_geo.core.coordinates import Measured, Position
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.coordinates import Position, RTTSample
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.replication.sync.peer_sync import PeerSync
@@ -46,7 +46,7 @@ class Distances:
     """
 
     def __init__(
-        self, site: str, log: RecordLog, syncs: Mapping[str, PeerSync]
+        self, site: str, log: SiteRecords, syncs: Mapping[str, PeerSync]
     ):
         self._site = site
         self._log = log
@@ -90,7 +90,7 @@ class Distances:
         found = coordinates.better(
             positions.get(self._site),
             [
-                Measured(sync.peer.rtt, positions[site])
+                RTTSample(sync.peer.rtt, positions[site])
                 for site, sync in syncs
                 if sync.peer.rtt and site in positions
             ],

@@ -10,7 +10,7 @@ itself. So a site that has had to begin anew also asks a peer.
 from collections.abc import Callable, Iterable, Iterator
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.topology import Address, NodeName, incarnation_order
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.rpc.node_clients import Connect
@@ -26,7 +26,7 @@ class Twins:
     """
 
     def __init__(
-        self, log: RecordLog, site: str, node: NodeName, connect: Connect
+        self, log: SiteRecords, site: str, node: NodeName, connect: Connect
     ):
         self._log = log
         self._site = site

@@ -11,7 +11,7 @@ import time
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import REVOKED, Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.replication.cluster import admission, membership
@@ -26,7 +26,7 @@ token was, which tells one token from another; ``ends``, when the token does,
 both in microseconds since 1970; and ``sealed``, what it gets."""
 
 
-def check_new(log: RecordLog, site: str) -> None:
+def check_new(log: SiteRecords, site: str) -> None:
     """Check that no site has a name yet, as far as is known here.
 
     :raises PeerRefused: one has
@@ -58,7 +58,7 @@ def _check_unused(record: Record | None, its: Certificate) -> None:
 class Invitations:
     """The invitations of one site. Safe for several threads, and nodes."""
 
-    def __init__(self, site: str, log: RecordLog, admission: Admission):
+    def __init__(self, site: str, log: SiteRecords, admission: Admission):
         self._site = site
         self._log = log
         self._admission = admission

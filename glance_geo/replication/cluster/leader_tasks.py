@@ -11,7 +11,7 @@ what is there with what comes.
 from collections.abc import Callable, Mapping
 from typing import Any, cast
 
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
 from glance_geo.replication.cluster.site_keys import SiteKeys
 from glance_geo.replication.cluster.site_status import Standing
@@ -29,7 +29,7 @@ class LedRecords:
     engine that refuses no write keeps both, and they are united.
     """
 
-    def __init__(self, log: RecordLog, leads: Callable[[], bool]):
+    def __init__(self, log: SiteRecords, leads: Callable[[], bool]):
         self._log = log
         self._leads = leads
 
@@ -56,9 +56,9 @@ class LedRecords:
         return self._leads() and self._log.bury(record, token)
 
 
-def led(log: RecordLog, leads: Callable[[], bool]) -> RecordLog:
+def led(log: SiteRecords, leads: Callable[[], bool]) -> SiteRecords:
     """Return the records as ``LedRecords`` has them."""
-    return cast(RecordLog, LedRecords(log, leads))
+    return cast(SiteRecords, LedRecords(log, leads))
 
 
 class SiteWork:
@@ -72,7 +72,7 @@ class SiteWork:
     def __init__(
         self,
         site: str,
-        log: RecordLog,
+        log: SiteRecords,
         syncs: PeerSyncs,
         standing: Standing,
         location_keys: SiteKeys,

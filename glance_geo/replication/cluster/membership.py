@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from glance_geo.core import errors, topology
-from glance_geo.core.interfaces.records import RecordLog, RecordReader
+from glance_geo.core.interfaces.records import RecordReader, SiteRecords
 from glance_geo.core.records.record import REVOKED, Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.topology import (
@@ -117,7 +117,7 @@ def leaving(record: Record | None) -> bool:
     return record is not None and bool(shown(record).get('leaving'))
 
 
-def set_leaving(log: RecordLog, site: str, leaves: bool) -> bool:
+def set_leaving(log: SiteRecords, site: str, leaves: bool) -> bool:
     """Say at this site that it is about to leave, or not any more; return
     whether that is new."""
     if leaving(log.get('site', site)) is leaves:
@@ -126,7 +126,7 @@ def set_leaving(log: RecordLog, site: str, leaves: bool) -> bool:
     return True
 
 
-def learn(log: RecordLog, encoded: bytes) -> bool:
+def learn(log: SiteRecords, encoded: bytes) -> bool:
     """Take in what a peer that refuses this site has of its record.
 
     By merging: a peer that has not heard yet that the site was taken back
@@ -139,7 +139,7 @@ def learn(log: RecordLog, encoded: bytes) -> bool:
     return take_one(log, encoded, f'site/{own}')
 
 
-def farewell(log: RecordLog, site: str, since: Mapping[str, Any]) -> str:
+def farewell(log: SiteRecords, site: str, since: Mapping[str, Any]) -> str:
     """Say what to do at a site that was retired."""
     return (
         f'site {site} was retired at site {since["by"]} and takes no more '
@@ -148,7 +148,7 @@ def farewell(log: RecordLog, site: str, since: Mapping[str, Any]) -> str:
     )
 
 
-def mark(log: RecordLog, site: str, marker: Path) -> None:
+def mark(log: SiteRecords, site: str, marker: Path) -> None:
     """Say in a file whether a site may take writes: it is there if not, and
     says what to do."""
     since = retired(log.get('site', site))
@@ -168,7 +168,7 @@ def mark(log: RecordLog, site: str, marker: Path) -> None:
     fresh.replace(marker)
 
 
-def refusal(log: RecordLog, site: str, since: Mapping[str, Any]) -> str:
+def refusal(log: SiteRecords, site: str, since: Mapping[str, Any]) -> str:
     """Say to a retired site why it is not answered."""
     return (
         f'site {site} was retired at site {since["by"]}. '
@@ -176,7 +176,7 @@ def refusal(log: RecordLog, site: str, since: Mapping[str, Any]) -> str:
     )
 
 
-def way_back(log: RecordLog, site: str, since: Mapping[str, Any]) -> str:
+def way_back(log: SiteRecords, site: str, since: Mapping[str, Any]) -> str:
     """Say how a retired site comes back."""
     admitted = since.get('admitted')
     by = (admitted or since)['by']
@@ -199,7 +199,7 @@ def way_back(log: RecordLog, site: str, since: Mapping[str, Any]) -> str:
     )
 
 
-def admit(log: RecordLog, site: str, by: str) -> bool:
+def admit(log: SiteRecords, site: str, by: str) -> bool:
     """Let a retired site come back: it may begin anew, with new keys.
 
     May be repeated.
@@ -237,7 +237,7 @@ def admit(log: RecordLog, site: str, by: str) -> bool:
     return not log.replicates
 
 
-def revoke(log: RecordLog, current: Certificate) -> None:
+def revoke(log: SiteRecords, current: Certificate) -> None:
     """Revoke a site's certificates from before its current one: whoever has
     a copy of those keys is refused. May be repeated.
 
@@ -253,7 +253,7 @@ def revoke(log: RecordLog, current: Certificate) -> None:
     )
 
 
-def take_back(log: RecordLog, site: str) -> None:
+def take_back(log: SiteRecords, site: str) -> None:
     """Let a site take part again that begins anew.
 
     :raises SiteRetired: it was retired, and nobody has admitted it

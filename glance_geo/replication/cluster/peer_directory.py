@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from glance_geo.core.interfaces.nodes import Node, SiteNodes
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.topology import Address, NodeName
 from glance_geo.replication import status
 from glance_geo.replication.cluster import leader_tasks
@@ -48,7 +48,7 @@ class Contacts:
         self,
         site: str,
         node: str,
-        log: RecordLog,
+        log: SiteRecords,
         peers: Sequence[PeerClient],
         address: Callable[[], Address | None],
         connect: Connect | None,

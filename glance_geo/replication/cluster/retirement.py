@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import holdings, image_bits
+from glance_geo.core.images.image_info import holdings, read_image_info
 from glance_geo.core.images.replica_reports import ended, few_words
-from glance_geo.core.interfaces.records import RecordLog, RecordReader
+from glance_geo.core.interfaces.records import RecordReader, SiteRecords
 from glance_geo.core.records import replica_index, validation, vectors
 from glance_geo.core.records.record import REVOKED, Context, Record
 from glance_geo.core.records.resolution import shown
-from glance_geo.core.replicas import Copies, have_parts, of_image
+from glance_geo.core.replicas import ReplicaMap, have_parts, of_image
 from glance_geo.core.topology import settled
 from glance_geo.replication.cluster.membership import nodes_at, retired
 
@@ -62,10 +62,10 @@ def _only_copies(
     members = {record.id for record in staying}
     images = [
         bits
-        for bits in map(image_bits, records_of('image'))
+        for bits in map(read_image_info, records_of('image'))
         if bits.ready and not bits.served_outside
     ]
-    copies = Copies(log, images, records_of('holding'))
+    copies = ReplicaMap(log, images, records_of('holding'))
     nodes = nodes_at(staying)
     found = []
     for bits in images:
@@ -102,7 +102,11 @@ def also_holds(lost: Sequence[OnlyCopy]) -> str:
 
 
 def retire(
-    log: RecordLog, site: str, by: str, force: bool, has: Context | None = None
+    log: SiteRecords,
+    site: str,
+    by: str,
+    force: bool,
+    has: Context | None = None,
 ) -> list[OnlyCopy]:
     """Release a site from all that waits for it; its holdings end.
 
@@ -166,7 +170,7 @@ def lacking(site: str, wrote: Context, seen: Context) -> list[str]:
     ]
 
 
-def release(log: RecordLog, site: str, by: str, vector: object) -> None:
+def release(log: SiteRecords, site: str, by: str, vector: object) -> None:
     """Retire a site that asks for it, where nothing is lost with it.
 
     :param vector: what it has
@@ -175,7 +179,7 @@ def release(log: RecordLog, site: str, by: str, vector: object) -> None:
     retire(log, site, by, False, validation.vector(vector))
 
 
-def end_holdings(log: RecordLog, of: str, name: str) -> None:
+def end_holdings(log: SiteRecords, of: str, name: str) -> None:
     """Write that nothing is at a site, or a node, any more.
 
     :param of: ``site``, or ``node``

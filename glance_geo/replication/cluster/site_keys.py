@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.resolution import shown
 from glance_geo.replication.cluster import membership
 
@@ -51,7 +51,7 @@ def difference(own: Prints, theirs: Prints | None) -> dict[str, Any]:
 class SiteKeys:
     """Says which keys this site accepts, and knows what others say."""
 
-    def __init__(self, site: str, log: RecordLog, keys: Keys):
+    def __init__(self, site: str, log: SiteRecords, keys: Keys):
         self._site = site
         self._log = log
         self._keys = keys

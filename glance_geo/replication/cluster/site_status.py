@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from glance_geo.core.interfaces.nodes import Node
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.placement import capacity
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record
@@ -49,7 +49,7 @@ class Standing:
         self,
         site: str,
         node: str,
-        log: RecordLog,
+        log: SiteRecords,
         peers: Collection[str],
         address: Callable[[], Address | None] = lambda: None,
         nodes: Callable[[], Mapping[NodeName, Node]] = dict,

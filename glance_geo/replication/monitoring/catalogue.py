@@ -10,7 +10,7 @@ import itertools
 import threading
 from typing import NamedTuple
 
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import collisions, image_fields, validation
 from glance_geo.core.records.limits import called
 from glance_geo.core.records.record import Record
@@ -46,7 +46,7 @@ class Catalogue:
         300 bytes for each image, and only the status page needs it
     """
 
-    def __init__(self, log: RecordLog):
+    def __init__(self, log: SiteRecords):
         self._log = log
         self.lists_images = False
         self._lock = threading.RLock()

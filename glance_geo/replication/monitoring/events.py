@@ -8,9 +8,13 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from glance_geo.core.images.image_info import ImageBits
+from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.progress import PULLS, State
-from glance_geo.core.images.replica_reports import Holding, is_good, is_whole
+from glance_geo.core.images.replica_reports import (
+    ReplicaReport,
+    is_good,
+    is_whole,
+)
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import conflicts
 from glance_geo.replication.replicas.watcher import Holder
@@ -34,7 +38,7 @@ class Event(NamedTuple):
     site: str | None
 
 
-def _state(holding: Holding) -> State:
+def _state(holding: ReplicaReport) -> State:
     if is_good(holding):
         return State.COMPLETE if is_whole(holding) else State.SHARD
     told = (holding.get('pull') or {}).get('state')
@@ -66,7 +70,7 @@ class Events(Holder):
     def workers(self) -> Sequence[Worker]:
         return ()
 
-    def image_changed(self, record: Record, bits: ImageBits) -> None:
+    def image_changed(self, record: Record, bits: ImageInfo) -> None:
         if not self._is_news():
             return
         state = bits.deleted or hash(
@@ -78,7 +82,7 @@ class Events(Holder):
                 f'image.{"deleted" if bits.deleted else live}', record.id, None
             )
 
-    def holding_changed(self, holding: Holding | None) -> None:
+    def holding_changed(self, holding: ReplicaReport | None) -> None:
         if not holding or not self._is_news():
             return
         state = _state(holding)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Every metric of the agent. A test holds doc/source/metrics.rst to it."""
 
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.monitoring import samples as read
 from glance_geo.replication.monitoring.samples import Family, at
 from glance_geo.replication.transfer.rate_limiter import FAILURES
@@ -223,7 +223,7 @@ ALL = (
             read.each_way('bytes.*.*'),
             read.WAYS,
             None,
-            [each.label for each in Purpose],
+            [each.label for each in Priority],
         ),
         'Bytes of image data received from or sent to the peer site.',
     ),

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.replica_reports import Holding
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.images.replica_reports import ReplicaReport
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.sql_events import SQLEvent
 from glance_geo.replication.monitoring import healthz, metrics, overview
 from glance_geo.replication.monitoring.board import Board
@@ -33,9 +33,9 @@ class Monitor:
     def __init__(
         self,
         site: str,
-        log: RecordLog,
+        log: SiteRecords,
         status: Callable[[], dict[str, Any]],
-        live: Callable[[str], Iterable[Holding]],
+        live: Callable[[str], Iterable[ReplicaReport]],
     ):
         self._site = site
         self._log = log

@@ -55,7 +55,7 @@ class Probe:
             return latest.result(patience)
         except (TimeoutError, futures.CancelledError):
             why = f'the agent gave no status within {self._patience:g} s'
-        except errors.EngineUnavailable:
+        except errors.BackendUnavailable:
             why = 'the metadata engine does not answer'
         except Exception:
             why = 'the agent can not take its status'

@@ -10,10 +10,10 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.progress import PULLS, State
-from glance_geo.core.images.replica_reports import Holding
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.images.replica_reports import ReplicaReport
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import PROPERTIES
 from glance_geo.core.records.record import Record
@@ -62,9 +62,9 @@ class Rows:
 
     def __init__(
         self,
-        log: RecordLog,
+        log: SiteRecords,
         catalogue: Catalogue,
-        live: Callable[[str], Iterable[Holding]],
+        live: Callable[[str], Iterable[ReplicaReport]],
     ):
         self._log = log
         self._catalogue = catalogue
@@ -81,7 +81,7 @@ class Rows:
             self._catalogue.forget(image)
             self._catalogue.settled(image, news)
             return {'name': '(deleted)', 'cells': []}
-        bits = image_bits(record)
+        bits = read_image_info(record)
         found = _furthest(
             replica_status.of_image(
                 self._log, bits, self.nodes, self._live(image)

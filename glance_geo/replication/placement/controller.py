@@ -22,11 +22,16 @@ from typing import Any, NamedTuple
 
 from glance_geo import logs
 from glance_geo.core import coordinates, decisions, errors
-from glance_geo.core.images.image_info import ImageBits, image_bits
-from glance_geo.core.images.replica_reports import Holding
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
+from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.placement import replica_set
-from glance_geo.core.placement.planner import Image, Plan, Planner, Site
-from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.core.placement.planner import (
+    Plan,
+    Planner,
+    PlannerImage,
+    PlannerSite,
+)
+from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.replication.cluster import distances, membership
@@ -52,7 +57,7 @@ _UNKNOWN_SECONDS = 0.1
 _NEAR_SECONDS = 0.02
 
 
-def _asks(bits: ImageBits) -> bool:
+def _asks(bits: ImageInfo) -> bool:
     """Say whether sites are to be chosen for an image."""
     return bits.asks_for_copies and not bits.deleted
 
@@ -92,7 +97,7 @@ class Decider(Holder):
         return bool(self._homes)
 
     # -- news -------------------------------------------------------------
-    def image_changed(self, record: Record, bits: ImageBits) -> None:
+    def image_changed(self, record: Record, bits: ImageInfo) -> None:
         if record.sealed:
             return
         with self._lock:
@@ -130,7 +135,7 @@ class Decider(Holder):
         self.absent = absent
         self._look_at_all()
 
-    def holding_changed(self, holding: Holding | None) -> None:
+    def holding_changed(self, holding: ReplicaReport | None) -> None:
         """Choose another site if an image does not fit at one."""
         image = (holding or {}).get('image')
         if holding and image in self._homes and self._refusals.told(holding):
@@ -187,7 +192,7 @@ class Decider(Holder):
         for record in self._log.states(mine):
             if not isinstance(record, Record) or record.sealed:
                 continue  # what it asks for is not known
-            bits = image_bits(record)
+            bits = read_image_info(record)
             if not _asks(bits):
                 self._write(bits.image, None)
                 self._plan_room(bits.image, ())
@@ -216,7 +221,7 @@ class Decider(Holder):
                 self._syncs[home].ask_soon()
 
     def _plan(
-        self, images: Iterable[ImageBits], sites: Mapping[str, Record]
+        self, images: Iterable[ImageInfo], sites: Mapping[str, Record]
     ) -> int:
         """Plan some images; return how many decisions are new."""
         planner = self._measured(sites)
@@ -245,7 +250,7 @@ class Decider(Holder):
             its.bits.image, its.bits.home, sites
         )
 
-    def _follow(self, image: Image, plan: Plan) -> bool:
+    def _follow(self, image: PlannerImage, plan: Plan) -> bool:
         """Write what was planned, if it is another decision."""
         if not self._write(image.id, _chosen(image, plan)):
             return False
@@ -272,7 +277,7 @@ class Decider(Holder):
             elif site not in sites:
                 planned.pop(image, None)
 
-    def _write(self, image: str, found: Chosen | None) -> bool:
+    def _write(self, image: str, found: ReplicaSet | None) -> bool:
         """Write a decision, if it is another one; None: none is needed."""
         is_new = False
 
@@ -323,7 +328,7 @@ class Decider(Holder):
         self._planner = _Measured(planner, places, now + _LOOK_SECONDS)
         return planner
 
-    def _standing(self, record: Record) -> Site:
+    def _standing(self, record: Record) -> PlannerSite:
         """Return a site as the planner has it. A site that has not reported
         its free space is given no replicas."""
         free = (shown(record).get('site') or {}).get('free') or 0
@@ -331,7 +336,7 @@ class Decider(Holder):
         if told != free:
             planned = {}  # it is among what the site has taken by now
         self._planned[record.id] = free, planned
-        return Site(
+        return PlannerSite(
             record.id,
             decisions.zone_of(record) or record.id,
             0
@@ -379,8 +384,8 @@ class _Measured(NamedTuple):
     ends: float
 
 
-def _chosen(image: Image, plan: Plan) -> Chosen:
-    return Chosen(
+def _chosen(image: PlannerImage, plan: Plan) -> ReplicaSet:
+    return ReplicaSet(
         plan.sites,
         plan.why,
         image.rule.copies,

@@ -5,7 +5,7 @@ silent."""
 import dataclasses
 from collections.abc import Callable, Collection, Mapping
 
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.placement import replica_set
 from glance_geo.core.records.record import Record
 from glance_geo.replication.cluster import membership
@@ -23,7 +23,7 @@ class Coordinator:
     """
 
     site: str
-    log: RecordLog
+    log: SiteRecords
     syncs: Mapping[str, PeerSync]
     leads: Callable[[], bool]
     written: Callable[[], None]

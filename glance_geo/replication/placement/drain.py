@@ -26,15 +26,15 @@ from typing import Any
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images import progress
-from glance_geo.core.images.image_info import ImageBits, image_bits
-from glance_geo.core.images.replica_reports import Holding
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
+from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.chunks import ChunkCounts
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import validation
 from glance_geo.core.records.record import Record
 from glance_geo.core.replicas import of_image
 from glance_geo.core.topology import NodeName
-from glance_geo.core.transfer.stats import Meter
+from glance_geo.core.transfer.stats import RateMeter
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.placement.drain_progress import HandingOn
 from glance_geo.replication.placement.handoff import Heirs, Stuck, Waits
@@ -84,7 +84,7 @@ class Departure:
     def __init__(
         self,
         site: str,
-        log: RecordLog,
+        log: SiteRecords,
         store: ChunkCounts,
         syncs: PeerSyncs,
         nodes: NodeClients,
@@ -103,7 +103,7 @@ class Departure:
             site, log, store, syncs, written, evictor.shares.promised
         )
         self._promises = Promises()
-        self._meter = Meter(_RATE_SECONDS)
+        self._meter = RateMeter(_RATE_SECONDS)
         self._all_due = 0.0
         self._in_vain = 0
         # Counts who began or cancelled it: what was found before is old then.
@@ -249,14 +249,14 @@ class Departure:
         )
 
     # -- images -----------------------------------------------------------
-    def _all_here(self, sites: Iterable[Record]) -> Iterator[ImageBits]:
+    def _all_here(self, sites: Iterable[Record]) -> Iterator[ImageInfo]:
         """Yield the images of which something would go with this site."""
         own = membership.nodes_at(
             record for record in sites if record.id == self._site
         )
         copies = self._store.copies()
         for record in self._log.listed('image'):
-            bits = image_bits(record)
+            bits = read_image_info(record)
             if not bits.deleted and (
                 bits.home == self._site
                 or self._is_rejected(record)
@@ -277,11 +277,11 @@ class Departure:
             and bool(validation.invalid_fields(record))
         )
 
-    def _still_left(self, known: HandingOn) -> Iterator[ImageBits]:
+    def _still_left(self, known: HandingOn) -> Iterator[ImageInfo]:
         """Yield the images that are left as they are now."""
         for image in [*known.left]:
             record = self._log.get('image', image)
-            bits = None if record is None else image_bits(record)
+            bits = None if record is None else read_image_info(record)
             if bits is None or bits.deleted:
                 known.end(image)
             else:
@@ -289,7 +289,7 @@ class Departure:
 
     def _hand_on(
         self,
-        images: Sequence[ImageBits],
+        images: Sequence[ImageInfo],
         found: HandingOn,
         sites: Sequence[Record],
     ) -> None:
@@ -314,7 +314,7 @@ class Departure:
 
     def _hand_on_some(
         self,
-        images: Iterable[ImageBits],
+        images: Iterable[ImageInfo],
         found: HandingOn,
         nodes: Sequence[NodeName],
         staying: Set[str],
@@ -326,7 +326,7 @@ class Departure:
         """
         copies: dict[str, list[Copy]] = {}
 
-        def hand_on(bits: ImageBits) -> None:
+        def hand_on(bits: ImageInfo) -> None:
             if self.worker.stopping:
                 return
             if self._is_rejected(self._log.get('image', bits.image)):
@@ -366,8 +366,8 @@ class Departure:
         }
 
     def _held(
-        self, bits: ImageBits, nodes: Iterable[NodeName]
-    ) -> list[Holding]:
+        self, bits: ImageInfo, nodes: Iterable[NodeName]
+    ) -> list[ReplicaReport]:
         """Return what some nodes hold of an image; also of those that have
         nothing, but say why."""
         return [
@@ -378,8 +378,8 @@ class Departure:
 
     def _left(
         self,
-        bits: ImageBits,
-        held: Iterable[Holding],
+        bits: ImageInfo,
+        held: Iterable[ReplicaReport],
         staying: Collection[str],
     ) -> int:
         """Return how many bytes of an image no site has that stays."""

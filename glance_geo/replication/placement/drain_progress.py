@@ -7,7 +7,7 @@ import itertools
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from glance_geo.core.images.image_info import ImageBits
+from glance_geo.core.images.image_info import ImageInfo
 
 # How many images are told.
 _TOLD = 100
@@ -42,7 +42,7 @@ class HandingOn:
     error: str | None = None
 
     @classmethod
-    def of(cls, images: Iterable[ImageBits]) -> 'HandingOn':
+    def of(cls, images: Iterable[ImageInfo]) -> 'HandingOn':
         """Return that nothing of some images was handed on yet."""
         left = {bits.image: bits.size or 0 for bits in images}
         return cls(len(left), sum(left.values()), left)

@@ -11,7 +11,7 @@ import time
 from typing import NamedTuple
 
 from glance_geo.core.images.progress import State
-from glance_geo.core.images.replica_reports import Holding
+from glance_geo.core.images.replica_reports import ReplicaReport
 
 # For so long a site is not chosen again for what did not fit there. A disk may
 # be full for a moment only, so it is short at first, and doubles each time.
@@ -42,7 +42,7 @@ class Refusals:
         # Site -> until when it gets nothing new.
         self._given_up: dict[str, float] = {}
 
-    def told(self, holding: Holding) -> bool:
+    def told(self, holding: ReplicaReport) -> bool:
         """Take note if a node told that an image does not fit there; say
         whether it did."""
         pull = holding.get('pull') or {}

@@ -16,17 +16,17 @@ from collections.abc import (
 from typing import NoReturn
 
 from glance_geo.core.decisions import Placement
-from glance_geo.core.images.image_info import ImageBits
+from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.progress import State
 from glance_geo.core.images.replica_reports import (
-    Holding,
+    ReplicaReport,
     fill,
     is_good,
     is_whole,
 )
 from glance_geo.core.interfaces.chunks import ChunkCounts
-from glance_geo.core.interfaces.records import RecordLog
-from glance_geo.core.placement.replica_set import Chosen
+from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records.resolution import FILLING, shown
 from glance_geo.replication.replicas.leases import Copy
 from glance_geo.replication.replicas.shards import spread
@@ -66,11 +66,11 @@ class Heirs:
     def __init__(
         self,
         site: str,
-        log: RecordLog,
+        log: SiteRecords,
         store: ChunkCounts,
         syncs: Mapping[str, PeerSync],
         written: Callable[[], None],
-        ask_shares: Callable[[ImageBits, bytes, Chosen], object],
+        ask_shares: Callable[[ImageInfo, bytes, ReplicaSet], object],
     ):
         self._site = site
         self._log = log
@@ -79,7 +79,7 @@ class Heirs:
         self._written = written
         self._ask_shares = ask_shares
         # (Image, manifest) -> by which decision all promised their shares.
-        self._promised: dict[tuple[str, bytes], Chosen] = {}
+        self._promised: dict[tuple[str, bytes], ReplicaSet] = {}
         self.leaving: Collection[str] = ()
         # Image -> site -> until when it counts as full for that.
         self._full: dict[str, dict[str, float]] = {}
@@ -101,7 +101,7 @@ class Heirs:
         )
 
     def hand_on(
-        self, bits: ImageBits, held: Sequence[Holding], members: Set[str]
+        self, bits: ImageInfo, held: Sequence[ReplicaReport], members: Set[str]
     ) -> list[Copy]:
         """Return if an image can do without this site; else do what can be
         done for that now. May be repeated.
@@ -171,7 +171,7 @@ class Heirs:
         return copies
 
     def _check_shares(
-        self, bits: ImageBits, found: Chosen, held: Sequence[Holding]
+        self, bits: ImageInfo, found: ReplicaSet, held: Sequence[ReplicaReport]
     ) -> None:
         """Return if other sites keep all of an image that is spread.
 
@@ -189,7 +189,7 @@ class Heirs:
                 self._promised[bits.image, manifest] = found
 
     def _is_whole_here(
-        self, bits: ImageBits, manifest: bytes, held: Iterable[Holding]
+        self, bits: ImageInfo, manifest: bytes, held: Iterable[ReplicaReport]
     ) -> bool:
         """Say whether a node of this site has all of an image's data."""
         holder = self._store.holder(bits.names, manifest)
@@ -207,7 +207,7 @@ class Heirs:
             for holding in held
         )
 
-    def _give_home(self, bits: ImageBits) -> None:
+    def _give_home(self, bits: ImageInfo) -> None:
         """Let another site take the upload of an image without data."""
         record = self._log.get('image', bits.image)
         values = {} if record is None else shown(record)
@@ -234,7 +234,10 @@ class Heirs:
         self._written()
 
     def _find_heir(
-        self, bits: ImageBits, others: Sequence[Holding], members: Set[str]
+        self,
+        bits: ImageInfo,
+        others: Sequence[ReplicaReport],
+        members: Set[str],
     ) -> NoReturn:
         """Have another site want an image that only this one has.
 
@@ -269,7 +272,7 @@ class Heirs:
         raise Waits(f'it is on its way to site {heir}')
 
     def _full_for(
-        self, image: str, others: Sequence[Holding], wanted: Set[str]
+        self, image: str, others: Sequence[ReplicaReport], wanted: Set[str]
     ) -> set[str]:
         """Return the sites where an image does not fit. One that does not
         want it any more says nothing of it: what it said is remembered."""

@@ -18,8 +18,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 
 from glance_geo.core import errors, units
-from glance_geo.core.images.image_info import ImageBits, image_bits
-from glance_geo.core.images.replica_reports import Holding
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
+from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.placement import policy
 from glance_geo.core.records.record import Record
 from glance_geo.replication.cluster import membership
@@ -91,7 +91,7 @@ class CopyKeeper(Holder):
         return [self.worker]
 
     # -- news -------------------------------------------------------------
-    def image_changed(self, record: Record, bits: ImageBits) -> None:
+    def image_changed(self, record: Record, bits: ImageInfo) -> None:
         properties = bits.properties
         if (
             properties.get('geo_policy') in policy.AT_SEVERAL
@@ -103,7 +103,7 @@ class CopyKeeper(Holder):
             self._watched.pop(bits.image, None)
             self._missing.pop(bits.image, None)
 
-    def holding_changed(self, holding: Holding | None) -> None:
+    def holding_changed(self, holding: ReplicaReport | None) -> None:
         image = (holding or {}).get('image')
         if image in self._watched:
             self._due[str(image)] = None
@@ -150,13 +150,13 @@ class CopyKeeper(Holder):
             for site, record in self._coordinator.sites().items()
         }
 
-    def _placed(self, image: str) -> ImageBits | None:
+    def _placed(self, image: str) -> ImageInfo | None:
         """Return an image that should have copies now; None: it need not."""
         try:
             record = self._log.get('image', image)
         except (errors.RecordCorrupt, errors.RecordTooNew):
             return None  # said where it was found; it holds up no other
-        bits = None if record is None else image_bits(record)
+        bits = None if record is None else read_image_info(record)
         return (
             bits
             if bits is not None

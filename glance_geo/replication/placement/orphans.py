@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.image_info import ImageBits
+from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.placement import replica_set
 from glance_geo.core.records.families import STAGED
 from glance_geo.core.records.record import REMOVED, Record
@@ -63,7 +63,7 @@ class StrayDecisions(Holder):
         else:
             self._strays.setdefault(record.id, time.monotonic())
 
-    def image_changed(self, record: Record, bits: ImageBits) -> None:
+    def image_changed(self, record: Record, bits: ImageInfo) -> None:
         self._strays.pop(record.id, None)
 
     def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:

@@ -5,10 +5,10 @@ import dataclasses
 from collections.abc import Collection, Iterable
 
 from glance_geo.core import decisions, replicas
-from glance_geo.core.images.image_info import ImageBits
+from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.replica_reports import is_whole
-from glance_geo.core.interfaces.records import RecordLog
-from glance_geo.core.placement.planner import Image
+from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.placement.planner import PlannerImage
 from glance_geo.core.placement.rules import rule_of
 from glance_geo.core.records.record import Record
 from glance_geo.replication.cluster import membership
@@ -20,19 +20,19 @@ class Planned:
     :ivar before: what was decided; None: nothing
     """
 
-    def __init__(self, bits: ImageBits, log: RecordLog):
+    def __init__(self, bits: ImageInfo, log: SiteRecords):
         self.bits = bits
         self.before = decisions.Placement(log, bits).chosen
-        self._image: Image | None = None
+        self._image: PlannerImage | None = None
 
     def as_decided(
         self, sites: Collection[str], unfit: frozenset[str], stays: bool
-    ) -> Image:
+    ) -> PlannerImage:
         """Return it as if those sites had it that were chosen."""
         bits = self.bits
         # Its home has it, or will, and never gives it up.
         home = bits.home if bits.home in sites else None
-        self._image = Image(
+        self._image = PlannerImage(
             bits.image,
             bits.size or 0,
             bits.home,
@@ -45,7 +45,9 @@ class Planned:
         )
         return self._image
 
-    def with_holdings(self, log: RecordLog, sites: Iterable[Record]) -> Image:
+    def with_holdings(
+        self, log: SiteRecords, sites: Iterable[Record]
+    ) -> PlannerImage:
         """Return it as all nodes tell that it is."""
         assert self._image is not None
         whole = [

@@ -16,7 +16,7 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.image_info import ImageBits, image_bits
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.records.families import STAGED
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.replication.placement.coordinator import Coordinator
@@ -84,7 +84,7 @@ class Stager(Holder):
             if due is not None:
                 self._due[record.id] = due
 
-    def image_changed(self, record: Record, bits: ImageBits) -> None:
+    def image_changed(self, record: Record, bits: ImageInfo) -> None:
         if not (record.is_marker or bits.deleted):
             return
         with self._lock:
@@ -110,7 +110,7 @@ class Stager(Holder):
         sites = self._coordinator.sites()
         silent = self._coordinator.silent(sites)
         known = {
-            record.id: (image_bits(record), record.is_marker)
+            record.id: (read_image_info(record), record.is_marker)
             for record in self._log.states([f'image/{each}' for each in over])
             if isinstance(record, Record)
         }

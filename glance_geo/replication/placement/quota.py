@@ -13,9 +13,13 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.image_info import ImageBits
+from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.placement import quota
-from glance_geo.core.placement.quota import Allowances, Asked, Counted
+from glance_geo.core.placement.quota import (
+    DemandCounter,
+    ReplicaDemand,
+    ReplicaQuotas,
+)
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.replication.placement.coordinator import Coordinator
@@ -36,21 +40,21 @@ class Allower(Holder):
     """
 
     def __init__(self, coordinator: Coordinator):
-        self.allowances = Allowances()
+        self.allowances = ReplicaQuotas()
         self._coordinator = coordinator
         self._log = coordinator.log
         self._lock = threading.Lock()
         # Image -> its project, and what it asks for.
-        self._asked: dict[str, tuple[str, Asked]] = {}
+        self._asked: dict[str, tuple[str, ReplicaDemand]] = {}
         # The same of those that get nothing, and their home.
-        self._refused: dict[str, tuple[str, Asked, str | None]] = {}
+        self._refused: dict[str, tuple[str, ReplicaDemand, str | None]] = {}
         self.worker = Worker('quotas', self._run, first=_LOOK_SECONDS)
 
     @property
     def workers(self) -> Sequence[Worker]:
         return [self.worker]
 
-    def image_changed(self, record: Record, bits: ImageBits) -> None:
+    def image_changed(self, record: Record, bits: ImageInfo) -> None:
         asked = (
             None
             if bits.deleted or not (bits.refused or self.allowances.bind)
@@ -80,7 +84,7 @@ class Allower(Holder):
         if not refused:
             return 0
         sites = decisions.zones(self._log.list('site'))
-        counted = Counted(sites)
+        counted = DemandCounter(sites)
         used = {owner: 0 for owner, _, _ in refused.values()}
         for owner, each in asked.values():
             if owner in used:

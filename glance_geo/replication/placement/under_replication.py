@@ -8,9 +8,13 @@ from typing import Any
 
 from glance_geo.core import replicas, units
 from glance_geo.core.decisions import Placement
-from glance_geo.core.images.image_info import ImageBits
+from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.progress import State
-from glance_geo.core.images.replica_reports import Holding, few_words, is_good
+from glance_geo.core.images.replica_reports import (
+    ReplicaReport,
+    few_words,
+    is_good,
+)
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
 from glance_geo.core.topology import NodeName
@@ -60,7 +64,7 @@ class Missing:
 
 def missing(
     log: RecordReader,
-    bits: ImageBits,
+    bits: ImageInfo,
     nodes: Nodes,
     absent: Mapping[str, float],
     now: int,
@@ -121,11 +125,11 @@ def missing(
 
 
 def _told(
-    log: RecordReader, bits: ImageBits, nodes: Nodes, sites: Iterable[str]
-) -> dict[str, replicas.Told]:
+    log: RecordReader, bits: ImageInfo, nodes: Nodes, sites: Iterable[str]
+) -> dict[str, replicas.TimedReport]:
     """Return what sites told of an image: of several nodes, what that one did
     which has most."""
-    found: dict[str, replicas.Told] = {}
+    found: dict[str, replicas.TimedReport] = {}
     for told in replicas.of_image(
         log, bits, [node for site in sites for node in nodes[site]]
     ):
@@ -137,12 +141,12 @@ def _told(
     return found
 
 
-def _rank(holding: Holding) -> tuple[bool, int]:
+def _rank(holding: ReplicaReport) -> tuple[bool, int]:
     return is_good(holding), holding['here']
 
 
 def _good(
-    told: Mapping[str, replicas.Told], absent: Collection[str]
+    told: Mapping[str, replicas.TimedReport], absent: Collection[str]
 ) -> set[str]:
     return {
         site
@@ -151,12 +155,12 @@ def _good(
     }
 
 
-def _pull(told: replicas.Told | None) -> Mapping[str, Any]:
+def _pull(told: replicas.TimedReport | None) -> Mapping[str, Any]:
     """Return what a node told of how an image comes to it."""
     return (told and told.holding.get('pull')) or {}
 
 
-def _why(told: replicas.Told | None, absent: float | None) -> str:
+def _why(told: replicas.TimedReport | None, absent: float | None) -> str:
     """Return why a site has no good copy, in few words."""
     if absent is not None:
         return 'silent for long'
@@ -166,7 +170,9 @@ def _why(told: replicas.Told | None, absent: float | None) -> str:
     return few_words(f'{state} ({error})' if error else state)
 
 
-def _since(told: replicas.Told | None, absent: float | None, now: int) -> int:
+def _since(
+    told: replicas.TimedReport | None, absent: float | None, now: int
+) -> int:
     """Return since when a site has no good copy, in microseconds since
     1970."""
     if absent is not None:

@@ -8,12 +8,12 @@ and leave uploads without room.
 import time
 
 from glance_geo.core import errors, units
-from glance_geo.core.images.image_info import ImageBits
+from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.manifest import Coverage
 from glance_geo.core.images.replica_reports import is_whole
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
-from glance_geo.core.placement.capacity import Room, stored_size
+from glance_geo.core.placement.capacity import Capacity, stored_size
 from glance_geo.core.replicas import of_image
 from glance_geo.replication.cluster import membership
 
@@ -36,7 +36,7 @@ class Fitting:
         self._due = 0.0
 
     def check(
-        self, bits: ImageBits, manifest: bytes, part: float = 1.0
+        self, bits: ImageInfo, manifest: bytes, part: float = 1.0
     ) -> None:
         """Return if there is room for what is missing of an image.
 
@@ -60,10 +60,10 @@ class Fitting:
             self.lacking.pop(bits.image, None)
             return
         self.lacking[bits.image] = need
-        raise errors.DoesNotFit(_text(need, room))
+        raise errors.InsufficientSpace(_text(need, room))
 
     def _needed(
-        self, bits: ImageBits, manifest: bytes
+        self, bits: ImageInfo, manifest: bytes
     ) -> tuple[int, Coverage, int | None]:
         """Return how many bytes what is missing of an image takes, as far as
         is known; what is here; and what all takes elsewhere."""
@@ -72,7 +72,7 @@ class Fitting:
         return stored_size(found.missing, found.data, stored), found, stored
 
     def check_free(
-        self, bits: ImageBits | None = None, manifest: bytes = b''
+        self, bits: ImageInfo | None = None, manifest: bytes = b''
     ) -> None:
         """Return if no other copy has to make room: for what is missing of an
         image, or for what is here by now.
@@ -82,12 +82,12 @@ class Fitting:
         need = 0 if bits is None else self._needed(bits, manifest)[0]
         room = self._store.room()
         if need > room.free:
-            raise errors.DoesNotFit(
+            raise errors.InsufficientSpace(
                 f'other copies would have to make room for it: {_taken(room)}'
             )
 
     def _stored_elsewhere(
-        self, bits: ImageBits, manifest: bytes
+        self, bits: ImageInfo, manifest: bytes
     ) -> int | None:
         """Return the stored bytes of an image where it is whole; None if
         nobody tells."""
@@ -141,14 +141,14 @@ class Fitting:
         self.lacking.pop(image, None)
 
 
-def _text(need: int, room: Room) -> str:
+def _text(need: int, room: Capacity) -> str:
     return (
         f'it takes {units.size(need)} more, and there is room for '
         f'{units.size(max(0, room.copies))} of copies: {_taken(room)}'
     )
 
 
-def _taken(room: Room) -> str:
+def _taken(room: Capacity) -> str:
     return (
         f'the store takes {units.size(room.used)} of {units.size(room.most)}, '
         f'of which {units.size(room.reserve)} are kept for uploads'

@@ -12,10 +12,10 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import ImageBits, chunk_project
-from glance_geo.core.images.replica_reports import Holding
+from glance_geo.core.images.image_info import ImageInfo, chunk_project
+from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.chunks import LocalChunks
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
 from glance_geo.replication.replicas.capacity import Fitting
 from glance_geo.replication.replicas.chunk_counts import HeldCounts
@@ -75,13 +75,13 @@ class ChunkHolder(Holder):
         self,
         site: str,
         node: str,
-        log: RecordLog,
+        log: SiteRecords,
         store: LocalChunks,
         fetcher: ImageFetcher,
         evictor: Evictor,
         rules: HoldingRules,
         swarm: Swarm,
-        check_holders: Callable[[ImageBits, bytes], None] = (
+        check_holders: Callable[[ImageInfo, bytes], None] = (
             lambda bits, manifest: None
         ),
     ):
@@ -188,10 +188,10 @@ class ChunkHolder(Holder):
         return {'stored': stored}
 
     # -- following --------------------------------------------------------
-    def holding_changed(self, holding: Holding | None) -> None:
+    def holding_changed(self, holding: ReplicaReport | None) -> None:
         self.puller.holding_changed(holding)
 
-    def image_changed(self, record: Record, bits: ImageBits) -> None:
+    def image_changed(self, record: Record, bits: ImageInfo) -> None:
         try:
             self._follow(bits)
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
@@ -199,7 +199,7 @@ class ChunkHolder(Holder):
             INCIDENTS.failed(f'Image {record.id}', error)
             self._releaser.postpone(bits.names)
 
-    def _follow(self, bits: ImageBits) -> None:
+    def _follow(self, bits: ImageInfo) -> None:
         for name in bits.names:
             self._releaser.release(name)
         if not bits.deleted:
@@ -217,7 +217,7 @@ class ChunkHolder(Holder):
         for name in bits.names:
             self.collector.note_spare(name)
 
-    def _incomplete(self, bits: ImageBits, manifest: bytes) -> None:
+    def _incomplete(self, bits: ImageInfo, manifest: bytes) -> None:
         """Some of what was here is not any more."""
         if self.puller.wants(bits):
             self.puller.want(bits, manifest, is_news=False)

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import ImageBits
+from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
@@ -49,7 +49,7 @@ class InterruptedDeletions(Holder):
     def workers(self) -> Sequence[Worker]:
         return ()
 
-    def image_changed(self, record: Record, bits: ImageBits) -> None:
+    def image_changed(self, record: Record, bits: ImageInfo) -> None:
         if _completion(record) is not None:
             # Only Glance writes to its own SQL database, and a retired site
             # does not write at all.

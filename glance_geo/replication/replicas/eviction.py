@@ -26,11 +26,11 @@ from typing import Any
 from glance_geo import logs
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
-    ImageBits,
-    image_bits,
+    ImageInfo,
+    read_image_info,
     with_manifest,
 )
-from glance_geo.core.interfaces.chunks import KeptCopy, LocalChunks
+from glance_geo.core.interfaces.chunks import LocalChunks, StoredReplica
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
 from glance_geo.replication.cluster import membership
@@ -102,7 +102,7 @@ class Evictor:
         """Stop the thread that verifies replicas for lease requests."""
         self._verifier.stop()
 
-    def note_spread(self, bits: ImageBits) -> None:
+    def note_spread(self, bits: ImageInfo) -> None:
         """Note whether this site keeps a share of an image: what it has of the
         rest goes first when there is no room."""
         if (
@@ -114,7 +114,9 @@ class Evictor:
         else:
             self.spread.discard(bits.image)
 
-    def evictable(self, images: Iterable[str] | None = None) -> list[KeptCopy]:
+    def evictable(
+        self, images: Iterable[str] | None = None
+    ) -> list[StoredReplica]:
         """Return the copies that could go, in the order in which they should:
         those that are too many first, then the least recently read.
 
@@ -134,7 +136,9 @@ class Evictor:
         ]
         return [copy for *_, copy in sorted(found, key=lambda its: its[:2])]
 
-    def _spare(self, copy: KeptCopy, wanted: bool = False) -> ImageBits | None:
+    def _spare(
+        self, copy: StoredReplica, wanted: bool = False
+    ) -> ImageInfo | None:
         """Return the image of a copy that may go; None: it may not.
 
         :param wanted: whether placement wants it here
@@ -156,7 +160,7 @@ class Evictor:
             return None
         return bits
 
-    def _parts(self, images: Collection[str]) -> list[KeptCopy]:
+    def _parts(self, images: Collection[str]) -> list[StoredReplica]:
         """Return what came of images that are wanted and do not fit."""
         return [
             copy
@@ -227,12 +231,14 @@ class Evictor:
             record = self._log.get('image', image)
             if record is None:
                 return 0
-            bits = image_bits(record)
+            bits = read_image_info(record)
             decision = decisions.decide(self._log, bits, self._site)
             if bits.home == self._site:
-                raise errors.CopyNeeded(f'{stays}: its home always keeps it')
+                raise errors.ReplicaRequired(
+                    f'{stays}: its home always keeps it'
+                )
             if decision.wanted:
-                raise errors.CopyNeeded(
+                raise errors.ReplicaRequired(
                     f'{stays}: it is wanted here ({decision.why}). Change its '
                     f'placement first, or "glance-geo prefetch cancel" its pull'
                 )
@@ -242,12 +248,12 @@ class Evictor:
                     for copy in self.evictable(bits.names)
                     if copy.manifest in bits.manifests
                 )
-            except errors.BitsUnavailable as error:
-                raise errors.CopyNeeded(
+            except errors.ImageDataUnavailable as error:
+                raise errors.ReplicaRequired(
                     f'{stays}: {error}. Try again when they have it and answer'
                 ) from error
 
-    def evict(self, copy: KeptCopy) -> int:
+    def evict(self, copy: StoredReplica) -> int:
         """Give a copy up once enough other sites keep theirs.
 
         :returns: stored bytes that it took
@@ -273,7 +279,7 @@ class Evictor:
         self.evicted(copy.image)
         return size
 
-    def _keepers(self, copy: KeptCopy, is_whole: bool) -> list[str]:
+    def _keepers(self, copy: StoredReplica, is_whole: bool) -> list[str]:
         """Have as many other sites as must have an image promise to keep it,
         before this one gives its copy up; return their names.
 
@@ -284,7 +290,7 @@ class Evictor:
         if bits is not None and found is not None:
             if self._site in found.sites:
                 # The others promise to keep their shares, and not this one's.
-                raise errors.BitsUnavailable(
+                raise errors.ImageDataUnavailable(
                     f'site {self._site} keeps its share of image {bits.image}'
                 )
             if decisions.decide(self._log, bits, self._site).allowed:
@@ -297,7 +303,7 @@ class Evictor:
         )
         return self._promised(copy, least)
 
-    def _promised(self, copy: KeptCopy, least: int) -> list[str]:
+    def _promised(self, copy: StoredReplica, least: int) -> list[str]:
         """Have so many sites promise to keep a copy; return their names.
 
         :raises BitsUnavailable: there are fewer
@@ -324,7 +330,7 @@ class Evictor:
             if keepers
             else 'no other site promises to keep it: '
         )
-        raise errors.BitsUnavailable(
+        raise errors.ImageDataUnavailable(
             few + ('; '.join(causes) or 'no other site is configured')
         )
 

@@ -17,14 +17,14 @@ from collections.abc import Callable, Iterator
 from glance_geo import logs
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
-    ImageBits,
-    image_bits,
+    ImageInfo,
+    read_image_info,
     with_manifest,
 )
 from glance_geo.core.images.progress import State
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.replicas.attempts import Attempts
 from glance_geo.replication.replicas.capacity import Fitting
 from glance_geo.replication.replicas.chunk_counts import HeldCounts
@@ -88,7 +88,7 @@ class Filler:
         # Manifest -> image, of those that come now.
         self._filled: dict[bytes, str] = {}
         self.usual = policy.DEFAULT_FILL
-        self.comes_beside: Callable[[ImageBits, bytes], bool] = (
+        self.comes_beside: Callable[[ImageInfo, bytes], bool] = (
             lambda bits, manifest: False
         )
         self.queue: WorkQueue[str, tuple[bytes, bool]] = WorkQueue(
@@ -99,17 +99,17 @@ class Filler:
     # -- news -------------------------------------------------------------
     @contextlib.contextmanager
     def reading(
-        self, image: str, manifest: bytes, purpose: Purpose
+        self, image: str, manifest: bytes, purpose: Priority
     ) -> Iterator[None]:
         """Note that somebody reads an image, of which something was not here;
         while he waits for that."""
-        if purpose > Purpose.READ:  # a repair, say
+        if purpose > Priority.READ:  # a repair, say
             yield
             return
         with self._lock:
             read = self._reads.setdefault((image, manifest), _Read())
             read.asking += 1
-            read.is_of_all |= purpose is Purpose.READ
+            read.is_of_all |= purpose is Priority.READ
         try:
             yield
         finally:
@@ -159,7 +159,7 @@ class Filler:
 
     # -- the rest ---------------------------------------------------------
     def _wanted(
-        self, bits: ImageBits, manifest: bytes, is_of_all: bool
+        self, bits: ImageInfo, manifest: bytes, is_of_all: bool
     ) -> str | None:
         """Return the ``geo_fill`` by which all of an image is to come here;
         None: it is not.
@@ -180,11 +180,11 @@ class Filler:
 
     def _look(
         self, image: str, manifest: bytes, is_of_all: bool
-    ) -> tuple[ImageBits, str] | None:
+    ) -> tuple[ImageInfo, str] | None:
         """Return an image as it is now, and by which ``geo_fill`` it is to
         come; None: it is not any more."""
         record = self._log.get('image', image)
-        bits = None if record is None else image_bits(record)
+        bits = None if record is None else read_image_info(record)
         if bits is None or manifest not in bits.manifests:
             return None
         fill = self._wanted(bits, manifest, is_of_all)
@@ -216,7 +216,7 @@ class Filler:
                 manifest,
                 stopped,
                 lambda: self._fitting.check_free(bits, manifest),
-                Purpose.PREFETCH,
+                Priority.PREFETCH,
             )
             here, total, _ = self._counts.count(bits.names, manifest)
         except Exception as error:
@@ -232,7 +232,7 @@ class Filler:
                 'Image %s is whole at this node, as geo_fill=%s wants it: %s',
                 image,
                 fill,
-                self._fetcher.movements.end(bits.read_as, Purpose.PREFETCH)
+                self._fetcher.movements.end(bits.read_as, Priority.PREFETCH)
                 or 'the rest was here',
             )
         self._end(image, manifest)

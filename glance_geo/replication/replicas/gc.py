@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import ImageBits, image_bits
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.images.manifest import NAME_BYTES
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.replication.replicas.capacity import Fitting
@@ -69,7 +69,7 @@ class Collector:
         held: HeldImages,
         releaser: Releaser,
         released: Callable[[], None],
-        incomplete: Callable[[ImageBits, bytes], None],
+        incomplete: Callable[[ImageInfo, bytes], None],
     ):
         self._store = store
         self._fetcher = fetcher
@@ -152,7 +152,7 @@ class Collector:
         """Look for all that is kept under an id, and ask for what is not there
         and should be: where it should be may have changed meanwhile."""
         self._held.verify(name)
-        for bits in map(image_bits, self._held.images_of(name)):
+        for bits in map(read_image_info, self._held.images_of(name)):
             for manifest in bits.manifests:
                 if not self._held.report(bits, manifest):
                     self._incomplete(bits, manifest)

@@ -8,16 +8,16 @@ from typing import Any
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
-    ImageBits,
-    image_bits,
+    ImageInfo,
+    read_image_info,
     with_manifest,
 )
 from glance_geo.core.images.manifest import NAME_BYTES
 from glance_geo.core.images.replica_reports import is_empty
 from glance_geo.core.interfaces.chunks import LocalChunks
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.placement import policy
-from glance_geo.core.placement.shards import Share, mark
+from glance_geo.core.placement.shards import Shard, mark
 from glance_geo.core.records.record import Record
 from glance_geo.replication.replicas.attempts import Attempts
 from glance_geo.replication.replicas.chunk_counts import Held, HeldCounts
@@ -54,7 +54,7 @@ class HeldImages:
         self,
         site: str,
         node: str,
-        log: RecordLog,
+        log: SiteRecords,
         store: LocalChunks,
         counts: HeldCounts,
         attempts: Sequence[Attempts],
@@ -67,7 +67,7 @@ class HeldImages:
         self._counts = counts
         self._attempts = attempts
         self._changed = changed
-        self.is_beside: Callable[[ImageBits, bytes], bool] = (
+        self.is_beside: Callable[[ImageInfo, bytes], bool] = (
             lambda bits, manifest: False
         )
         self._telling = Telling(log, node)
@@ -75,7 +75,7 @@ class HeldImages:
         self._sources: dict[bytes, str] = {}
         # (Image, manifest) -> the share that was here, how much had been
         # damaged by then, and how many chunks there were.
-        self._shares: dict[tuple[str, bytes], tuple[Share, int, int]] = {}
+        self._shares: dict[tuple[str, bytes], tuple[Shard, int, int]] = {}
         self._touched: set[tuple[str, bytes]] = set()
         self._reported: set[bytes] = set()
         self.damaged: dict[str, str] = {}
@@ -93,14 +93,14 @@ class HeldImages:
             del self._sources[next(iter(self._sources))]
 
     # -- what is here -----------------------------------------------------
-    def is_held(self, bits: ImageBits, manifest: bytes) -> bool:
+    def is_held(self, bits: ImageInfo, manifest: bytes) -> bool:
         """Say whether the store keeps a manifest under an id of an image."""
         return self._store.holder(bits.names, manifest) is not None
 
     def holdings(self, image: str) -> list[dict[str, Any]]:
         """Return what is here of an image at this moment."""
         record = self._log.get('image', image)
-        bits = None if record is None else image_bits(record)
+        bits = None if record is None else read_image_info(record)
         return (
             []
             if bits is None
@@ -111,7 +111,7 @@ class HeldImages:
         )
 
     def _holding(
-        self, bits: ImageBits, manifest: bytes, held: Held
+        self, bits: ImageInfo, manifest: bytes, held: Held
     ) -> dict[str, Any]:
         """Return what there is to tell of an image at this node."""
         here, total, stored = held
@@ -141,7 +141,7 @@ class HeldImages:
             **({} if pull is None else {'pull': pull}),
         }
 
-    def has_share(self, bits: ImageBits, manifest: bytes) -> bool:
+    def has_share(self, bits: ImageInfo, manifest: bytes) -> bool:
         """Say whether all is here that this site keeps of an image that is
         spread, and no more was asked for."""
         return (
@@ -154,8 +154,8 @@ class HeldImages:
         )
 
     def _share(
-        self, bits: ImageBits, manifest: bytes, held: Held
-    ) -> Share | None:
+        self, bits: ImageInfo, manifest: bytes, held: Held
+    ) -> Shard | None:
         """Return the share of an image that this site keeps, if all of that is
         here.
 
@@ -183,7 +183,7 @@ class HeldImages:
 
     # -- reports ----------------------------------------------------------
     def report(
-        self, bits: ImageBits, manifest: bytes, count: Count | None = None
+        self, bits: ImageInfo, manifest: bytes, count: Count | None = None
     ) -> bool:
         """Write this node's holding of an image, if it changed.
 
@@ -233,7 +233,7 @@ class HeldImages:
                     self._touched.add((image, manifest))
         self._telling.tell_on()
 
-    def report_again(self) -> Iterator[tuple[ImageBits, bytes]]:
+    def report_again(self) -> Iterator[tuple[ImageInfo, bytes]]:
         """Report all that is held once more, and yield what is not whole.
 
         Only what may have changed is counted anew.
@@ -246,7 +246,7 @@ class HeldImages:
                 record = self._log.get('image', image)
             except (errors.RecordCorrupt, errors.RecordTooNew):
                 continue  # said where it was found; it holds up no other
-            bits = None if record is None else image_bits(record)
+            bits = None if record is None else read_image_info(record)
             if bits is None or manifest not in bits.manifests:
                 self._reported.discard(key)
             elif not self.report(bits, manifest):
@@ -266,7 +266,7 @@ class HeldImages:
             return found
 
         for record in self.images_of(name):
-            bits = image_bits(record)
+            bits = read_image_info(record)
             for manifest in bits.manifests:
                 if _packed(bits.image, manifest) in self._reported:
                     self.report(bits, manifest, count)
@@ -282,7 +282,7 @@ class HeldImages:
         """Write that an image, known by any of its ids, is not here."""
         for record in self._log.images_of(image):
             self.withdraw(record.id)
-            for manifest in image_bits(record).manifests:
+            for manifest in read_image_info(record).manifests:
                 self.touched(record.id, manifest)
 
     def withdraw(self, image: str, manifest: bytes | None = None) -> None:

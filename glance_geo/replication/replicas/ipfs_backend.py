@@ -11,7 +11,7 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core.interfaces.sources import Candidate, ChunkProvider
-from glance_geo.core.transfer.provider import Standing
+from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.replication.replicas.attempts import Attempt
 from glance_geo.replication.replicas.pins import PinHolder
 from glance_geo.replication.replicas.publisher import Publisher
@@ -118,7 +118,7 @@ class Swarm:
         if self._chunks is None:
             return peers
         # Peers are asked for what a preferred swarm has not.
-        standing = Standing.NEAR if self._prefer else None
+        standing = SourceRank.NEAR if self._prefer else None
         own = Candidate(self._chunks.label, self._chunks, standing)
         return [own, *peers] if self._prefer else [*peers, own]
 

@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from glance_geo import logs
 from glance_geo.core import errors, replicas
-from glance_geo.core.images.image_info import ImageBits, image_bits
-from glance_geo.core.images.replica_reports import Holding, is_whole
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
+from glance_geo.core.images.replica_reports import ReplicaReport, is_whole
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.records.site_properties import is_locked
@@ -46,7 +46,7 @@ class _Lacking(NamedTuple):
     :ivar is_locked: an import at this site works on it
     """
 
-    bits: ImageBits
+    bits: ImageInfo
     store: str
     is_locked: bool
 
@@ -66,7 +66,7 @@ class Materializer(Holder):
     """
 
     def __init__(
-        self, coordinator: Coordinator, wants: Callable[[ImageBits], bool]
+        self, coordinator: Coordinator, wants: Callable[[ImageInfo], bool]
     ):
         self._site = coordinator.site
         self._log = coordinator.log
@@ -86,7 +86,7 @@ class Materializer(Holder):
         return self._queue.workers
 
     # -- news -------------------------------------------------------------
-    def image_changed(self, record: Record, bits: ImageBits) -> None:
+    def image_changed(self, record: Record, bits: ImageInfo) -> None:
         if not self.stores:
             return
         if self._lacks(bits) is None:
@@ -95,7 +95,7 @@ class Materializer(Holder):
             self._lacking.add(bits.image)
             self._queue.ask(bits.image, None)
 
-    def holding_changed(self, holding: Holding | None) -> None:
+    def holding_changed(self, holding: ReplicaReport | None) -> None:
         if (
             holding
             and holding['image'] in self._lacking
@@ -105,7 +105,7 @@ class Materializer(Holder):
             self._queue.put(holding['image'], None)
 
     # -- the work ---------------------------------------------------------
-    def _lacks(self, bits: ImageBits) -> str | None:
+    def _lacks(self, bits: ImageInfo) -> str | None:
         """Return the store into which an image is to come, and has not."""
         store = bits.properties.get(_PROPERTY) or self.usual
         if (
@@ -120,13 +120,13 @@ class Materializer(Holder):
     def _look(self, image: str) -> _Lacking | None:
         """Return what is to be done for an image; None: nothing."""
         record = self._log.get('image', image)
-        bits = None if record is None else image_bits(record)
+        bits = None if record is None else read_image_info(record)
         store = None if bits is None else self._lacks(bits)
         if record is None or bits is None or store is None:
             return None
         return _Lacking(bits, store, is_locked(shown(record), self._site))
 
-    def _is_whole_here(self, bits: ImageBits) -> bool:
+    def _is_whole_here(self, bits: ImageInfo) -> bool:
         # Glance would read the rest from other sites, before all that waits.
         site = self._log.get('site', self._site)
         nodes = membership.nodes_at([site] if site else [])

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from glance_geo.core.images.image_info import ImageBits, image_bits
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records.record import Record
 from glance_geo.replication.replicas.watcher import Holder
@@ -53,7 +53,7 @@ class NodeFiles(Holder):
     def workers(self) -> Sequence[Worker]:
         return ()
 
-    def image_changed(self, record: Record, bits: ImageBits) -> None:
+    def image_changed(self, record: Record, bits: ImageInfo) -> None:
         # Ids come from other sites too: only what is one becomes a path.
         if bits.deleted and _is_uuid(record.id):
             for folder in self._folders:
@@ -76,7 +76,7 @@ class NodeFiles(Holder):
                     [f'image/{path.name}' for path in some]
                 )
                 if isinstance(found, Record)
-                and (found.is_marker or image_bits(found).deleted)
+                and (found.is_marker or read_image_info(found).deleted)
             }
             for path in some:
                 if path.name in deleted:

@@ -16,10 +16,10 @@ from typing import Any
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
-    ImageBits,
+    ImageInfo,
     bits_under_id,
     holding_id,
-    image_bits,
+    read_image_info,
 )
 from glance_geo.core.images.location import IPFSLocation
 from glance_geo.core.images.progress import State
@@ -101,7 +101,7 @@ class PinHolder(Holder):
         return [('Telling what is pinned', self.tell_on)]
 
     # -- following --------------------------------------------------------
-    def image_changed(self, record: Record, bits: ImageBits) -> None:
+    def image_changed(self, record: Record, bits: ImageInfo) -> None:
         # Others are of no file store.
         if self._ours(bits.files | bits.removed):
             self._queue.put(bits.image, None)
@@ -123,7 +123,7 @@ class PinHolder(Holder):
         if record is None:
             self.attempts.end(image)
             return True
-        bits = image_bits(record)
+        bits = read_image_info(record)
         for name in {
             image,
             *(each.image for each in self._ours(bits.files | bits.removed)),
@@ -186,7 +186,7 @@ class PinHolder(Holder):
         for record in self._log.images_of(ref.image):
             self._report(record.id, ref.cid, None)
 
-    def _follow(self, bits: ImageBits) -> None:
+    def _follow(self, bits: ImageInfo) -> None:
         """Pin, or give up, what placement says; report what is held."""
         decision = decisions.decide(self._log, bits, self._site)
         here = False
@@ -219,7 +219,7 @@ class PinHolder(Holder):
             if ref.cid == each.cid
         }
 
-    def _keep(self, bits: ImageBits, ref: PinReference) -> None:
+    def _keep(self, bits: ImageInfo, ref: PinReference) -> None:
         size, began = bits.size or 0, time.monotonic()
         self.attempts.begin(bits.image)
 
@@ -254,7 +254,7 @@ class PinHolder(Holder):
         self._refs.setdefault(ref.image, set()).add(ref)
 
     # -- holdings ---------------------------------------------------------
-    def _home_holds(self, bits: ImageBits, cid: str) -> bool:
+    def _home_holds(self, bits: ImageInfo, cid: str) -> bool:
         """Say whether the image's home, which never gives it up, has it."""
         if not bits.home or bits.home == self._site:
             return False

@@ -10,12 +10,12 @@ from typing import Any
 
 from glance_geo.core import decisions
 from glance_geo.core.images import progress
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.progress import State
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import prefetch
 from glance_geo.core.records.record import Record
-from glance_geo.core.transfer.stats import Movement
+from glance_geo.core.transfer.stats import TransferStats
 from glance_geo.replication.replicas.attempts import Attempt
 from glance_geo.replication.replicas.chunk_backend import ChunkHolder
 from glance_geo.replication.replicas.ipfs_backend import Swarm
@@ -61,7 +61,7 @@ class Underway:
 
     def _moving(self, holding: dict[str, Any]) -> dict[str, Any]:
         found = self._movements.of(bytes.fromhex(holding['manifest']))
-        return {**holding, 'movement': (found or Movement())._asdict()}
+        return {**holding, 'movement': (found or TransferStats())._asdict()}
 
     def status(self) -> dict[str, Any]:
         """Return how many images that placement wants are in which state, how
@@ -140,7 +140,7 @@ class Underway:
         missing = dict.fromkeys(coming, 0)
         for record in self._log.states([f'image/{each}' for each in missing]):
             if isinstance(record, Record):
-                bits = image_bits(record)
+                bits = read_image_info(record)
                 held = max(
                     (its.get('data', 0) for its in self.holdings(record.id)),
                     default=0,
@@ -180,7 +180,7 @@ class Underway:
             record = self._log.get('image', image)
             if record is None:
                 continue
-            bits = image_bits(record)
+            bits = read_image_info(record)
             now = time.time_ns() // 1000
             for holding in self.holdings(image):
                 if holding.get('pull'):

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.image_info import ImageBits, image_bits
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.chunks import ChunkReader
 from glance_geo.core.interfaces.pins import ChunkPublisher
 from glance_geo.core.interfaces.records import RecordReader
@@ -54,7 +54,7 @@ class Publisher(Holder):
     def workers(self) -> Sequence[Worker]:
         return self._queue.workers
 
-    def image_changed(self, record: Record, bits: ImageBits) -> None:
+    def image_changed(self, record: Record, bits: ImageInfo) -> None:
         self.held(bits.image)
 
     def held(self, image: str) -> None:
@@ -88,7 +88,7 @@ class Publisher(Holder):
         """Bring what is offered of an image in line with its record."""
         assert self._published is not None
         record = self._log.get('image', image)
-        bits = None if record is None else image_bits(record)
+        bits = None if record is None else read_image_info(record)
         wanted = (
             set()
             if bits is None
@@ -112,14 +112,14 @@ class Publisher(Holder):
                 assert bits is not None
                 self._publish(bits, manifest)
 
-    def _may_offer(self, bits: ImageBits, manifest: bytes) -> bool:
+    def _may_offer(self, bits: ImageInfo, manifest: bytes) -> bool:
         elsewhere = decisions.decide(self._log, bits, _ELSEWHERE, staged=False)
         if not bits.ready or not elsewhere.allowed:
             return False
         here, total, _ = self._store.view(bits.names, manifest).held()
         return bool(total) and here == total
 
-    def _publish(self, bits: ImageBits, manifest: bytes) -> None:
+    def _publish(self, bits: ImageInfo, manifest: bytes) -> None:
         try:
             self._publisher.publish(
                 bits.image,

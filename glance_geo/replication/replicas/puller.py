@@ -8,14 +8,14 @@ from collections.abc import Callable
 
 from glance_geo import logs
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.image_info import ImageBits, image_bits
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.images.manifest import all_of
 from glance_geo.core.images.progress import State
-from glance_geo.core.images.replica_reports import Holding, is_whole
+from glance_geo.core.images.replica_reports import ReplicaReport, is_whole
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement.policy import Decision
-from glance_geo.core.placement.shards import Share
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.placement.shards import Shard
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.replicas.attempts import Attempts
 from glance_geo.replication.replicas.capacity import Fitting
 from glance_geo.replication.replicas.chunk_counts import HeldCounts
@@ -40,7 +40,7 @@ def _work(image: str) -> str:
     return f'Pull of image {image}'
 
 
-def _is_over(holding: Holding) -> bool:
+def _is_over(holding: ReplicaReport) -> bool:
     """Say whether a node has an image, or does not get it."""
     state = (holding.get('pull') or {}).get('state')
     return is_whole(holding) or state in (State.FAILED, State.DOES_NOT_FIT)
@@ -72,7 +72,7 @@ class Puller:
         fetcher: ImageFetcher,
         counts: HeldCounts,
         fitting: Fitting,
-        check_holders: Callable[[ImageBits, bytes], None],
+        check_holders: Callable[[ImageInfo, bytes], None],
         touched: Callable[[str, bytes], None],
         lacks_room: Callable[[], None],
     ):
@@ -94,7 +94,7 @@ class Puller:
             lambda image: image in self._large and not self.is_held_up(image),
         )
         self.is_held_up: Callable[[str], bool] = lambda image: False
-        self.has_share: Callable[[ImageBits, bytes], bool] = (
+        self.has_share: Callable[[ImageInfo, bytes], bool] = (
             lambda bits, manifest: False
         )
         self.is_staged: Callable[[str], bool] = lambda image: True
@@ -121,17 +121,17 @@ class Puller:
         return list(self._pulled)
 
     # -- what is wanted ---------------------------------------------------
-    def wants(self, bits: ImageBits) -> bool:
+    def wants(self, bits: ImageInfo) -> bool:
         """Say whether placement wants an image at this site."""
         return bits.ready and self._decision(bits).wanted
 
-    def _decision(self, bits: ImageBits) -> Decision:
+    def _decision(self, bits: ImageInfo) -> Decision:
         return decisions.decide(
             self._log, bits, self._site, self.is_staged(bits.image)
         )
 
     def want(
-        self, bits: ImageBits, manifest: bytes, is_news: bool = True
+        self, bits: ImageInfo, manifest: bytes, is_news: bool = True
     ) -> None:
         """Pull an image soon; if it failed, and nothing is new, when it is
         time for that."""
@@ -157,7 +157,7 @@ class Puller:
         if image is not None:
             self.attempts.came(image)
 
-    def holding_changed(self, holding: Holding | None) -> None:
+    def holding_changed(self, holding: ReplicaReport | None) -> None:
         """Try an image again that nobody had, if another node has some."""
         image = holding.get('image') if holding else None
         if (
@@ -187,7 +187,7 @@ class Puller:
     def _pull(self, image: str, manifest: bytes) -> bool:
         """Pull one image; False asks for another try later."""
         record = self._log.get('image', image)
-        bits = None if record is None else image_bits(record)
+        bits = None if record is None else read_image_info(record)
         if (
             bits is None
             or manifest not in bits.manifests
@@ -225,7 +225,7 @@ class Puller:
         self._touched(image, manifest)
         return True
 
-    def _check_turn(self, bits: ImageBits, manifest: bytes) -> None:
+    def _check_turn(self, bits: ImageInfo, manifest: bytes) -> None:
         """Return if an image may be fetched now.
 
         :raises ComesLater: it is tried again when a link is free
@@ -235,11 +235,11 @@ class Puller:
             try:
                 self._check_holders(bits, manifest)
                 if first := self.queue.kept_waiting_by(bits.image):
-                    raise errors.ComesLater(
+                    raise errors.FetchDeferred(
                         f'image {bits.image}: image {first} is due before it',
                         f'image {first} comes first',
                     )
-            except errors.ComesLater:
+            except errors.FetchDeferred:
                 self._later[bits.image] = None
                 raise
 
@@ -253,7 +253,7 @@ class Puller:
                 self.queue.hurry(image, at_once=image in due[:1])
 
     def _bring(
-        self, bits: ImageBits, manifest: bytes, share: Share | None
+        self, bits: ImageInfo, manifest: bytes, share: Shard | None
     ) -> str:
         """Fetch an image, if it fits; raises as ``ImageFetcher.pull`` does.
 
@@ -274,7 +274,7 @@ class Puller:
                 check,
                 keeps=share.has if share else all_of,
             )
-        except errors.DoesNotFit:
+        except errors.InsufficientSpace:
             raise
         except errors.StoreFull:
             check()  # something else took the room meanwhile
@@ -283,14 +283,14 @@ class Puller:
             with self._turns:
                 self.ended(bits.read_as)
                 self._try_those_behind()
-        return self._fetcher.movements.end(bits.read_as, Purpose.PLACEMENT)
+        return self._fetcher.movements.end(bits.read_as, Priority.PLACEMENT)
 
     def _failed(self, image: str, error: Exception) -> None:
-        if isinstance(error, errors.ComesBeside):
+        if isinstance(error, errors.FetchedByOtherNode):
             self._beside.add(image)
             self.attempts.fail(image, State.WAITING, error)
             return
-        if isinstance(error, errors.ComesLater):
+        if isinstance(error, errors.FetchDeferred):
             self.attempts.fail(image, State.WAITING, error)
             return
         self._try_those_behind()

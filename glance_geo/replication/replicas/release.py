@@ -11,10 +11,10 @@ from collections.abc import Collection, Iterable, Iterator
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import (
-    ImageBits,
+    ImageInfo,
     bits_under_id,
-    image_bits,
     listed_under,
+    read_image_info,
 )
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
@@ -68,7 +68,7 @@ class Releaser:
         """Look at some ids with the next round: a record can't be read."""
         self._due.update(names)
 
-    def release(self, name: str) -> list[ImageBits]:
+    def release(self, name: str) -> list[ImageInfo]:
         """Release what metadata has given up of the images under an id.
 
         :returns: those images
@@ -95,7 +95,8 @@ class Releaser:
                     self._held.withdraw(bits.image)
         # These are given up by the passing of time alone.
         if any(
-            not (bits.ready or bits.deleted) and image_bits(record).deleted
+            not (bits.ready or bits.deleted)
+            and read_image_info(record).deleted
             for record, bits in zip(records, found, strict=True)
         ):
             if name not in self._in_trash:

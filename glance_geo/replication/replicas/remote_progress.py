@@ -12,11 +12,11 @@ from concurrent import futures
 from typing import Any, NamedTuple
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import image_bits
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.progress import PULLS, State
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records import fields
-from glance_geo.core.transfer.stats import Movement
+from glance_geo.core.transfer.stats import TransferStats
 from glance_geo.replication.cluster.membership import NODES_MAXIMUM
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.progress import Underway
@@ -151,7 +151,7 @@ class Watching:
         lately = time.time_ns() // 1000 - _LATELY_SECONDS * 1_000_000
         for place in replica_status.of_image(
             self._log,
-            image_bits(record),
+            read_image_info(record),
             replica_status.members(self._log, self._syncs),
         ):
             its = place.progress
@@ -219,7 +219,7 @@ class Watching:
 def _rests(holding: Mapping[str, Any]) -> bool:
     """Say whether nothing comes, nor is about to: it is asked of those alone
     who want an image, or have some of it."""
-    movement = Movement.told(holding.get('movement'))
+    movement = TransferStats.told(holding.get('movement'))
     state = (holding.get('pull') or {}).get('state')
     return not (movement and movement.sources) and (
         state in (State.FAILED, State.DOES_NOT_FIT)

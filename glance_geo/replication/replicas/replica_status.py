@@ -8,9 +8,9 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from glance_geo.core import replicas
 from glance_geo.core.decisions import Placement
 from glance_geo.core.images import progress, replica_reports
-from glance_geo.core.images.image_info import ImageBits, image_bits
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.images.progress import Progress, State
-from glance_geo.core.images.replica_reports import Holding
+from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
 from glance_geo.core.topology import NodeName
@@ -37,7 +37,7 @@ class Place:
     why: str
     node: NodeName | None = None
     is_one_of_several: bool = False
-    holding: Holding | None = None
+    holding: ReplicaReport | None = None
     told: int | None = None
 
     @property
@@ -68,9 +68,9 @@ def members(
 
 def of_image(
     log: RecordReader,
-    bits: ImageBits,
+    bits: ImageInfo,
     nodes: Mapping[str, Collection[NodeName]],
-    live: Iterable[Holding] = (),
+    live: Iterable[ReplicaReport] = (),
 ) -> Iterator[Place]:
     """Yield the places of an image, node by node.
 
@@ -111,11 +111,11 @@ def of_image(
 
 
 def _place(
-    bits: ImageBits,
+    bits: ImageInfo,
     decision: policy.Decision,
     site: str,
     store: str | None,
-    holding: Holding | None = None,
+    holding: ReplicaReport | None = None,
     told: int | None = None,
 ) -> Place:
     # What a node told before placement wanted it there counts no more.
@@ -143,9 +143,9 @@ def _place(
 
 def _told(
     log: RecordReader,
-    bits: ImageBits,
+    bits: ImageInfo,
     nodes: Mapping[str, Collection[NodeName]],
-) -> dict[tuple[str, str | None], tuple[Holding, int | None]]:
+) -> dict[tuple[str, str | None], tuple[ReplicaReport, int | None]]:
     """Return (node, store) -> what it told, and when."""
     return {
         (told.holding['node'], _store_of(bits, told.holding)): (
@@ -158,7 +158,7 @@ def _told(
     }
 
 
-def _store_of(bits: ImageBits, holding: Holding) -> str | None:
+def _store_of(bits: ImageInfo, holding: ReplicaReport) -> str | None:
     """Return the store whose bits of an image a holding is of."""
     for each in bits.files:
         if holding.get('cid') == each.cid and holding['store'] == each.store:
@@ -175,9 +175,9 @@ def _store_of(bits: ImageBits, holding: Holding) -> str | None:
 
 def complete_at(log: RecordReader) -> dict[str, frozenset[str]]:
     """Return image -> the sites that have all of it."""
-    return replicas.Copies(
+    return replicas.ReplicaMap(
         log,
-        map(image_bits, log.list('image')),
+        map(read_image_info, log.list('image')),
         log.list('holding'),
         counts=lambda holding: True,
     ).whole()
@@ -185,7 +185,7 @@ def complete_at(log: RecordReader) -> dict[str, frozenset[str]]:
 
 def missing_at(
     log: RecordReader,
-    bits: ImageBits,
+    bits: ImageInfo,
     whole: Collection[str],
     sites: Collection[str],
     staged: bool = True,

@@ -14,11 +14,11 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import holding_id
-from glance_geo.core.images.replica_reports import Holding
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.images.replica_reports import ReplicaReport
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import replica_index, report_compaction
 from glance_geo.core.records.record import Context, Record, includes
-from glance_geo.core.records.replica_index import FIELD, FILES, Page
+from glance_geo.core.records.replica_index import FIELD, FILES, IndexPage
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.records.vectors import Vector
 from glance_geo.core.replicas import holding_of
@@ -43,7 +43,7 @@ class Gatherer:
     :param node: its name; '': none, what others gathered is removed here
     """
 
-    def __init__(self, log: RecordLog, node: str):
+    def __init__(self, log: SiteRecords, node: str):
         self._log = log
         # Owner of pages -> image -> whether what is told of it has settled.
         self._singles: dict[str, dict[str, bool]] = (
@@ -57,7 +57,7 @@ class Gatherer:
         self._round = time.monotonic() + _FIRST_SECONDS
 
     # -- news -------------------------------------------------------------
-    def told(self, record: Record) -> Iterator[Holding | None]:
+    def told(self, record: Record) -> Iterator[ReplicaReport | None]:
         """Take note of a holding, or of a page; remove what counts no more.
 
         May be repeated.
@@ -74,7 +74,7 @@ class Gatherer:
         elif not replica_index.is_page(record.id):
             yield from self._told_singly(record)
 
-    def _gathered(self, page: Page) -> Iterator[Holding]:
+    def _gathered(self, page: IndexPage) -> Iterator[ReplicaReport]:
         """Remove the single holdings that a page took in."""
         mine = self._singles.get(page.owner, {})
         left = self._log.drop_taken(page)
@@ -85,7 +85,7 @@ class Gatherer:
             if whole is not None:
                 yield holding_of(page.owner, image, whole, {'manifest': ''})
 
-    def _told_singly(self, single: Record) -> Iterator[Holding | None]:
+    def _told_singly(self, single: Record) -> Iterator[ReplicaReport | None]:
         owner = replica_index.owner_of(single.id)
         if owner not in self._has_pages:
             # A page that was split is there still, as one that has ended.
@@ -173,7 +173,9 @@ class Gatherer:
                 self._parts[owner] |= set(
                     self._split(
                         page
-                        or Page(owner, report_compaction.value_of({}, {})),
+                        or IndexPage(
+                            owner, report_compaction.value_of({}, {})
+                        ),
                         part,
                     )
                 )
@@ -264,7 +266,7 @@ class Gatherer:
                 noted.pop(replica_index.image_of(single.id), None)
         self._log.note_page(id, noted)
 
-    def _split_if_long(self, page: Page, part: str) -> Iterator[str]:
+    def _split_if_long(self, page: IndexPage, part: str) -> Iterator[str]:
         """Split a page if it is too long; yield the parts of what there is
         then."""
         if part and len(page) <= report_compaction.UNITE:
@@ -277,7 +279,7 @@ class Gatherer:
         else:
             yield from self._split(page, part)
 
-    def _split(self, page: Page, part: str) -> Iterator[str]:
+    def _split(self, page: IndexPage, part: str) -> Iterator[str]:
         """Split a page; yield the parts of what there is then.
 
         The smaller ones are written first, and tell the same: whoever meets
@@ -296,7 +298,7 @@ class Gatherer:
                 },
             )
             self._write(smaller, value)
-            yield from self._split_if_long(Page(page.owner, value), its)
+            yield from self._split_if_long(IndexPage(page.owner, value), its)
         self._write(id, None)
         self._log.note_page(id, {})
 
@@ -343,12 +345,12 @@ class Gatherer:
             noted |= self._log.noted_page(each.id)
         self._log.note_page(id, noted)
         self._write(id, value)
-        page = Page(owner, value)
+        page = IndexPage(owner, value)
         self._end_united(page, part)
         self._parts[owner] -= parts
         self._parts[owner] |= set(self._split_if_long(page, part))
 
-    def _end_united(self, page: Page, part: str) -> None:
+    def _end_united(self, page: IndexPage, part: str) -> None:
         """End the smaller pages that one was written in the place of."""
         for each in self._smaller(page.owner, part):
             if replica_index.of(each) is not None and page.has_united(each):

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from glance_geo.core import replicas
 from glance_geo.core.images import replica_reports
 from glance_geo.core.images.image_info import holding_id
-from glance_geo.core.images.replica_reports import Worth
+from glance_geo.core.images.replica_reports import ReportUrgency
 from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records import replica_index
 from glance_geo.core.records.record import Record
@@ -21,7 +21,7 @@ from glance_geo.replication.replicas.chunk_counts import Budget
 _BURST = 30
 _SECONDS = 30.0
 # What steps of a transfer leave of that to what becomes of others.
-_KEPT = {Worth.A_STEP: 10, Worth.NEWS: 0}
+_KEPT = {ReportUrgency.A_STEP: 10, ReportUrgency.NEWS: 0}
 # Each step is an exchange at every site, and takes the processors and links
 # that a crowd needs for the image. Who watches a transfer asks its agent; so a
 # step is told now and then, and when the transfer rests.
@@ -36,7 +36,7 @@ class _Untold(NamedTuple):
     :ivar since: when it became so, by the monotonic clock
     """
 
-    worth: Worth
+    worth: ReportUrgency
     holding: dict[str, Any]
     since: float
 
@@ -78,7 +78,7 @@ class Telling:
                 return None
             new = _with_source(holding, told)
             worth = replica_reports.worth(told, new)
-            if worth is Worth.NOTHING:
+            if worth is ReportUrgency.NOTHING:
                 return None
             if worth in _KEPT and not self._takes_turn(image, worth, since):
                 self._untold[image] = _Untold(worth, holding, since)
@@ -87,9 +87,11 @@ class Telling:
 
         self._log.update('holding', self._id(image), change)
 
-    def _takes_turn(self, image: str, worth: Worth, since: float) -> bool:
+    def _takes_turn(
+        self, image: str, worth: ReportUrgency, since: float
+    ) -> bool:
         """Say whether a change may be told now; then it counts as told."""
-        if worth is not Worth.A_STEP:
+        if worth is not ReportUrgency.A_STEP:
             return self._budget.take(_KEPT[worth])
         now = time.monotonic()
         if now < min(self._next_step.get(image, now), since + _REST_SECONDS):

@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from glance_geo.core.interfaces.chunks import LocalChunks
-from glance_geo.core.interfaces.records import RecordLog
-from glance_geo.core.interfaces.sources import Reading
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.interfaces.sources import ReadPosition
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication import status
 from glance_geo.replication.cluster.peer_directory import Contacts
 from glance_geo.replication.monitoring.events import Events
@@ -60,7 +60,7 @@ class Storage:
         contacts: Contacts,
         exchange: SiteExchange,
         transfers: Transfers,
-        log: RecordLog,
+        log: SiteRecords,
         store: LocalChunks,
         rules: HoldingRules,
         swarm: Swarm,
@@ -174,8 +174,8 @@ class Storage:
         manifest: bytes,
         names: Sequence[bytes],
         kept: bool = True,
-        purpose: Purpose = Purpose.READ,
-        reading: Reading | None = None,
+        purpose: Priority = Priority.READ,
+        reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
         """Bring chunks for this node's glance-api; see ``ChunkSource``."""
         # Who only tells where he reads waits for nothing.

@@ -16,15 +16,15 @@ from typing import Any
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
-    ImageBits,
-    image_bits,
+    ImageInfo,
+    read_image_info,
     with_manifest,
 )
 from glance_geo.core.interfaces.chunks import ChunkView, LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
-from glance_geo.core.placement.replica_set import Chosen
-from glance_geo.core.placement.shards import Share, copies_of_each
+from glance_geo.core.placement.replica_set import ReplicaSet
+from glance_geo.core.placement.shards import Shard, copies_of_each
 from glance_geo.core.records import fields
 from glance_geo.replication.replicas.verifier import (
     WAIT_SECONDS,
@@ -44,17 +44,17 @@ Key = tuple[str, bytes]
 """(id under which it is kept, manifest)"""
 
 
-def spread(log: RecordReader, bits: ImageBits) -> Chosen | None:
+def spread(log: RecordReader, bits: ImageInfo) -> ReplicaSet | None:
     """Return which sites keep a share of an image; None: it is not spread."""
     return decisions.Placement(log, bits, staged=False).spread
 
 
-def _surplus(view: ChunkView, share: Share) -> int:
+def _surplus(view: ChunkView, share: Shard) -> int:
     """Return the stored bytes of what is here and not in a share."""
     return view.held()[2] - view.held(share.has)[2]
 
 
-def check_copies(bits: ImageBits, found: Chosen) -> None:
+def check_copies(bits: ImageInfo, found: ReplicaSet) -> None:
     """Return if as many sites keep each chunk of an image as its owner asked
     for. Where there are few sites, or some have no room, there are fewer: then
     who has more than his share keeps it.
@@ -66,7 +66,7 @@ def check_copies(bits: ImageBits, found: Chosen) -> None:
     # Who names two sites that share an image wants one copy of each part.
     least = copies_of_each(asked, len(named)) if named else asked
     if found.each < least:
-        raise errors.BitsUnavailable(
+        raise errors.ImageDataUnavailable(
             f'each part of image {bits.image} should be at {least} sites, and '
             f'is to be at {found.each}: {found.why}'
         )
@@ -97,7 +97,7 @@ class Shares:
         self._lock = lock
         self._leaving: set[Key] = set()
         self._verifier = verifier
-        self.given_up: dict[Key, Share] = {}
+        self.given_up: dict[Key, Shard] = {}
         # What could not be freed, in stored bytes, and until when that counts.
         self._stays: dict[Key, tuple[int, float]] = {}
 
@@ -111,11 +111,11 @@ class Shares:
         """
         freed = 0
         record = self._log.get('image', image)
-        bits = None if record is None else image_bits(record)
+        bits = None if record is None else read_image_info(record)
         found = None if bits is None else spread(self._log, bits)
         if bits is None or found is None or self._site not in found.sites:
             return 0
-        share = Share(self._site, found.sites, found.each)
+        share = Shard(self._site, found.sites, found.each)
         for manifest in bits.manifests:
             holder = self._store.holder(bits.names, manifest)
             view = self._store.view(bits.names, manifest)
@@ -134,7 +134,7 @@ class Shares:
             freed += surplus
         return freed
 
-    def freed(self, given_up: Mapping[Key, Share]) -> None:
+    def freed(self, given_up: Mapping[Key, Shard]) -> None:
         """Note that a collection has freed what was given up, but for what
         other images here have, too."""
         for (holder, manifest), share in given_up.items():
@@ -165,7 +165,7 @@ class Shares:
         return key in self._leaving or key in self.given_up
 
     def promised(
-        self, bits: ImageBits, manifest: bytes, found: Chosen
+        self, bits: ImageInfo, manifest: bytes, found: ReplicaSet
     ) -> list[str]:
         """Have all other sites promise to keep their shares; return their
         names.
@@ -193,7 +193,7 @@ class Shares:
                 left.remove(peer.site)
         if left:
             site = min(left)
-            raise errors.BitsUnavailable(
+            raise errors.ImageDataUnavailable(
                 f'site {site} does not promise to keep its share of image '
                 f'{bits.image}: {causes.get(site, "it can not be asked")}'
             )
@@ -212,7 +212,7 @@ class Shares:
             raise errors.PeerRefused(
                 f'site {self._site} does not list that data'
             )
-        share = Share(self._site, sites, each)
+        share = Shard(self._site, sites, each)
         reads_well = result(
             self._verifier.begin(bits.names, manifest, share),
             time.monotonic() + WAIT_SECONDS,

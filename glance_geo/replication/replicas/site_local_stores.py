@@ -14,8 +14,8 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import ImageBits, image_bits
-from glance_geo.core.images.site_local_stores import OwnLocation, owing
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
+from glance_geo.core.images.site_local_stores import SiteLocalLocation, owing
 from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import acknowledged, shown
@@ -61,7 +61,7 @@ class OwnStores(Holder):
     def workers(self) -> Sequence[Worker]:
         return self._queue.workers
 
-    def image_changed(self, record: Record, bits: ImageBits) -> None:
+    def image_changed(self, record: Record, bits: ImageInfo) -> None:
         self._queue_if_due(record)
 
     def _queue_if_due(self, record: Record) -> None:
@@ -79,14 +79,14 @@ class OwnStores(Holder):
             else:
                 self._queue_if_due(record)
 
-    def _due(self, record: Record) -> list[OwnLocation]:
+    def _due(self, record: Record) -> list[SiteLocalLocation]:
         owed = owing(record, (self._site,))
         if not owed:
             return []
         since = time.time_ns() // 1000 - self._trash_us
-        if image_bits(record, since).deleted:
+        if read_image_info(record, since).deleted:
             return owed
-        if image_bits(record).deleted:
+        if read_image_info(record).deleted:
             self._later.add(record.id)
         return []
 
@@ -113,7 +113,7 @@ class OwnStores(Holder):
         self.failed.pop(image, None)
         return True
 
-    def _freed(self, image: str, own: OwnLocation) -> None:
+    def _freed(self, image: str, own: SiteLocalLocation) -> None:
         LOG.info('Image %s was deleted: freed in store %s', image, own.store)
 
         def change(present: Any) -> Mapping[str, Any] | None:

@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import ImageBits
+from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.progress import State
 from glance_geo.core.images.replica_reports import (
-    Holding,
+    ReplicaReport,
     fill,
     is_good,
     is_whole,
@@ -19,7 +19,7 @@ from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.replicas import of_image
 from glance_geo.core.topology import NodeName
-from glance_geo.core.transfer.provider import Standing
+from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync.peer_sync import PeerSync
@@ -100,8 +100,8 @@ class Holders:
                 yield _Node(name, peer, distance, False, is_silent, is_down)
 
     def _held(
-        self, nodes: Iterable[NodeName], bits: ImageBits, manifest: bytes
-    ) -> dict[NodeName, Holding]:
+        self, nodes: Iterable[NodeName], bits: ImageInfo, manifest: bytes
+    ) -> dict[NodeName, ReplicaReport]:
         """Return what some nodes say that they have of an image's data."""
         return {
             told.holding['node']: told.holding
@@ -109,7 +109,7 @@ class Holders:
             if told.holding['manifest'] == manifest.hex()
         }
 
-    def _rank(self, bits: ImageBits, manifest: bytes) -> dict[NodeName, int]:
+    def _rank(self, bits: ImageInfo, manifest: bytes) -> dict[NodeName, int]:
         rank = {
             node.name: _HOME if node.peer.site == bits.home else _UNKNOWN
             for node in self._others()
@@ -121,7 +121,7 @@ class Holders:
         return rank
 
     def _recent_rank(
-        self, bits: ImageBits, manifest: bytes
+        self, bits: ImageInfo, manifest: bytes
     ) -> dict[NodeName, int]:
         """Return the same as a moment ago, while parts of one image come."""
         wanted, until, rank = self._last
@@ -134,28 +134,28 @@ class Holders:
             )
         return rank
 
-    def order(self, bits: ImageBits, manifest: bytes) -> list[PeerClient]:
+    def order(self, bits: ImageInfo, manifest: bytes) -> list[PeerClient]:
         """Return the peers that may have an image's bits, best first."""
         return [each.peer for each in self._ranked(bits, manifest)]
 
-    def candidates(self, bits: ImageBits, manifest: bytes) -> list[Candidate]:
+    def candidates(self, bits: ImageInfo, manifest: bytes) -> list[Candidate]:
         """Return the same, and how much each has."""
         rank = self._recent_rank(bits, manifest)
 
-        def standing(node: _Node) -> Standing | None:
+        def standing(node: _Node) -> SourceRank | None:
             if node.is_down:
                 return None
             if node.is_beside:
-                return Standing.NEAR
+                return SourceRank.NEAR
             has_all = rank.get(node.name) in (_WHOLE, _HOME)
-            return Standing.WHOLE if has_all else None
+            return SourceRank.WHOLE if has_all else None
 
         return [
             Candidate(each.name, each.peer, standing(each))
             for each in self._ranked(bits, manifest)
         ]
 
-    def _ranked(self, bits: ImageBits, manifest: bytes) -> list[_Node]:
+    def _ranked(self, bits: ImageInfo, manifest: bytes) -> list[_Node]:
         """Return the nodes that may have an image's bits, best first.
 
         The nodes of this site; then those that hold it whole, the nearest
@@ -184,7 +184,7 @@ class Holders:
         ]
         return [node for node in found if node not in strangers[_STRANGERS:]]
 
-    def check(self, bits: ImageBits, manifest: bytes) -> None:
+    def check(self, bits: ImageInfo, manifest: bytes) -> None:
         """Return unless all sites that are known to have some of an image are
         away. Asks nobody: who waits for many images would ask in vain, and
         others would wait behind it.
@@ -203,7 +203,7 @@ class Holders:
             for node in likely
         ):
             away = sorted({node.peer.site for node in likely})
-            raise errors.BitsUnavailable(
+            raise errors.ImageDataUnavailable(
                 f'image {bits.image} is at no site that can be reached: '
                 f'{", ".join(away)}',
                 '; '.join(f'site {site} is unreachable' for site in away),
@@ -211,7 +211,7 @@ class Holders:
 
     def check_links(
         self,
-        bits: ImageBits,
+        bits: ImageInfo,
         manifest: bytes,
         copy_by: Callable[[str], str | None],
     ) -> None:
@@ -230,14 +230,14 @@ class Holders:
         }
         first = next(iter(taken.values()), None)
         if first and first not in bits.names and all(taken.values()):
-            raise errors.ComesLater(
+            raise errors.FetchDeferred(
                 f'image {bits.image}: image {first} comes first, by the link '
                 f'to site {next(iter(taken))}',
                 f'image {first} comes first',
             )
 
     # -- the nodes of this site -------------------------------------------
-    def is_beside(self, bits: ImageBits, manifest: bytes) -> bool:
+    def is_beside(self, bits: ImageInfo, manifest: bytes) -> bool:
         """Say whether another node of this site has all of an image."""
         return any(
             map(
@@ -246,7 +246,7 @@ class Holders:
             )
         )
 
-    def comes_beside(self, bits: ImageBits, manifest: bytes) -> bool:
+    def comes_beside(self, bits: ImageInfo, manifest: bytes) -> bool:
         """Say whether another node of this site has all of an image that
         nobody has to have, or brings it. Of several that would, the first by
         its name does."""
@@ -262,7 +262,7 @@ class Holders:
             for node, its in self._held(beside, bits, manifest).items()
         )
 
-    def check_turn(self, bits: ImageBits, manifest: bytes) -> None:
+    def check_turn(self, bits: ImageInfo, manifest: bytes) -> None:
         """Return if this node is to bring an image to its site, or can have
         it from another one of it: it comes over the links once.
 
@@ -286,7 +286,7 @@ class Holders:
             return
         held = self._held([first], bits, manifest).get(first, {})
         if (held.get('pull') or {}).get('state') not in _STUCK:
-            raise errors.ComesBeside(
+            raise errors.FetchedByOtherNode(
                 f'image {bits.image}: node {first} fetches it first, for all '
                 f'nodes of this site',
                 f'node {first} fetches it first',

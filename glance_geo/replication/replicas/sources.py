@@ -3,7 +3,7 @@
 
 from glance_geo.core import decisions, errors, user_messages
 from glance_geo.core.images.image_info import (
-    ImageBits,
+    ImageInfo,
     chunk_project,
     with_manifest,
 )
@@ -29,10 +29,10 @@ class Sources:
         self._holders = holders
         self._site_wide = site_wide
 
-    def _bits(self, image: str, manifest: bytes) -> ImageBits:
+    def _bits(self, image: str, manifest: bytes) -> ImageInfo:
         bits = with_manifest(self._log.images_of(image), manifest)
         if bits is None:
-            raise errors.BitsUnavailable(
+            raise errors.ImageDataUnavailable(
                 f'image {image} lists no such data at site {self._site}',
                 'it lists no such data',
             )

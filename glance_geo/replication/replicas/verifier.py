@@ -9,7 +9,7 @@ from concurrent.futures import TimeoutError as FutureTimeout
 
 from glance_geo.core.images.manifest import all_of
 from glance_geo.core.interfaces.chunks import LocalChunks
-from glance_geo.core.placement.shards import Share
+from glance_geo.core.placement.shards import Shard
 
 # A promise is made on bytes that were read, at most so long ago.
 _FRESH_SECONDS = 600.0
@@ -17,7 +17,7 @@ _REMEMBERED = 1000
 # How long whoever asks waits for them to be read.
 WAIT_SECONDS = 3.0
 
-_Read = tuple[str, bytes, Share | None]
+_Read = tuple[str, bytes, Shard | None]
 
 
 class Verifier:
@@ -35,7 +35,7 @@ class Verifier:
         self,
         names: Collection[str],
         manifest: bytes,
-        share: Share | None = None,
+        share: Shard | None = None,
     ) -> Future[bool] | None:
         """Begin to read all of an image, if that was not done of late; None:
         too much is being read, or the verifier was stopped.

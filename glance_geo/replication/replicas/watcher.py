@@ -10,9 +10,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from glance_geo.core.images.image_info import ImageBits, image_bits
-from glance_geo.core.images.replica_reports import Holding
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
+from glance_geo.core.images.replica_reports import ReplicaReport
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, Record
 from glance_geo.replication.replicas.report_compaction import Gatherer
@@ -33,14 +33,14 @@ class Holder(ABC):
         """What works for it; the follower starts and stops them."""
 
     @abstractmethod
-    def image_changed(self, record: Record, bits: ImageBits) -> None:
+    def image_changed(self, record: Record, bits: ImageInfo) -> None:
         """An image's record is new, or changed: do what follows, or leave it
         to a worker. May be repeated; raises nothing of one image alone."""
 
     def begin(self) -> None:  # noqa: B027
         """Prepare what the workers do first."""
 
-    def holding_changed(self, holding: Holding | None) -> None:  # noqa: B027
+    def holding_changed(self, holding: ReplicaReport | None) -> None:  # noqa: B027
         """A node told what it holds of an image. May be repeated."""
 
     def record_changed(self, record: Record) -> None:  # noqa: B027
@@ -63,7 +63,7 @@ class ImageFollower:
 
     def __init__(
         self,
-        log: RecordLog,
+        log: SiteRecords,
         holders: Sequence[Holder],
         gatherer: Gatherer | None = None,
     ):
@@ -144,6 +144,6 @@ class ImageFollower:
         return seen
 
     def _show(self, image: Record) -> None:
-        bits = image_bits(image)
+        bits = read_image_info(image)
         for holder in self._holders:
             holder.image_changed(image, bits)

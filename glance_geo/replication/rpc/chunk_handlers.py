@@ -18,13 +18,13 @@ import webob
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images import chunker
-from glance_geo.core.images.image_info import ImageBits, with_manifest
+from glance_geo.core.images.image_info import ImageInfo, with_manifest
 from glance_geo.core.interfaces.chunks import ChunkReader, ChunkView
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.topology import site_of
 from glance_geo.core.transfer import bitmaps
-from glance_geo.core.transfer.bitmaps import Parts
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.transfer.bitmaps import ChunkBitmaps
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.delta_encoder import Differences
 from glance_geo.replication.transfer.delta_bases import Base
@@ -54,7 +54,7 @@ class _Asked(NamedTuple):
     site: str
     image: str
     manifest: bytes
-    bits: ImageBits
+    bits: ImageInfo
     view: ChunkView
     level: int
     told: Callable[[Iterator[bytes]], Iterator[bytes]] = iter
@@ -123,7 +123,7 @@ class Bits:
                     asked.manifest,
                     tables,
                     self._bases(site_of(caller), document),
-                    Purpose.told(document.get('purpose')) <= Purpose.READ,
+                    Priority.told(document.get('purpose')) <= Priority.READ,
                 )
             )
         if 'start' in document:
@@ -163,7 +163,7 @@ class Bits:
         without = messages.texts(document, 'without')
         seen = messages.number(document, 'seen')
         most = messages.number(document, 'most')
-        here: Parts = {}
+        here: ChunkBitmaps = {}
         placement = decisions.Placement(self._log, asked.bits, staged=False)
         for part, bit, name in wanted:
             if name is not None:
@@ -206,7 +206,7 @@ class Bits:
         caller: str,
         asked: _Asked,
         wanted: Sequence[_Named],
-        given: Parts,
+        given: ChunkBitmaps,
     ) -> Iterator[bytes]:
         """Yield chunks; what does not go out was not given."""
         left = dict(given)
@@ -293,7 +293,7 @@ class Bits:
         return _Asked(site, image, manifest, bits, view, level)
 
 
-def _named(tables: Tables, wanted: Parts) -> list[_Named]:
+def _named(tables: Tables, wanted: ChunkBitmaps) -> list[_Named]:
     """Return the names at some places.
 
     :raises PeerMisbehaved: the manifest has no such place

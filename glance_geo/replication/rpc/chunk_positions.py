@@ -7,14 +7,21 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.records import fields
 from glance_geo.core.transfer import bitmaps
-from glance_geo.core.transfer.requests import MOST, Base, Crowd, PlacedNames
+from glance_geo.core.transfer.requests import (
+    MOST,
+    DeltaBase,
+    PositionedNames,
+    SwarmInfo,
+)
 from glance_geo.replication.rpc import framing
 
 # Each costs more to take in than to send: twice what is told of one request.
 _GIVEN_MAXIMUM = 2 * MOST
 
 
-def asked(names: PlacedNames, bases: Sequence[Base] = ()) -> dict[str, Any]:
+def asked(
+    names: PositionedNames, bases: Sequence[DeltaBase] = ()
+) -> dict[str, Any]:
     """Return what a request says of the chunks that it wants.
 
     :param bases: images that are here, and may be used to tell them
@@ -29,7 +36,7 @@ def asked(names: PlacedNames, bases: Sequence[Base] = ()) -> dict[str, Any]:
     return found
 
 
-def crowd(last: bytes) -> Crowd:
+def crowd(last: bytes) -> SwarmInfo:
     """Return what the last frame of an answer tells.
 
     :raises PeerMisbehaved: it is malformed
@@ -47,7 +54,7 @@ def crowd(last: bytes) -> Crowd:
         or type(seen) is not int
     ):
         raise errors.PeerMisbehaved('what was given to others is malformed')
-    return Crowd([(node, part, mask) for node, part, mask in given], seen)
+    return SwarmInfo([(node, part, mask) for node, part, mask in given], seen)
 
 
 def others(last: bytes) -> int:

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from glance_geo.core import errors
 from glance_geo.core.images import deltas
-from glance_geo.core.images.deltas import Resemblance
+from glance_geo.core.images.deltas import SimilarityIndex
 from glance_geo.core.images.manifest import NAME_BYTES
 from glance_geo.replication.rpc import delta_frames
 from glance_geo.replication.transfer.delta_bases import Base
@@ -52,7 +52,7 @@ class _Index:
     """
 
     def __init__(self) -> None:
-        self.chunks = Resemblance[_Place](0)
+        self.chunks = SimilarityIndex[_Place](0)
         self.made = threading.Event()
         self.used = time.monotonic()
         self.until = self.used + _MADE_SECONDS
@@ -68,7 +68,7 @@ class _Index:
             names = list(itertools.islice(_unknown(base, known), room))
             own.append((base, names))
             room -= len(names)
-        self.chunks = Resemblance(_CHUNKS - room)
+        self.chunks = SimilarityIndex(_CHUNKS - room)
         for base, names in own:
             for start in range(0, len(names), _LOADED):
                 self._add(base, dict(names[start : start + _LOADED]))

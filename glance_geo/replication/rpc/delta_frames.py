@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 
 from glance_geo.core import errors
 from glance_geo.core.images import deltas
-from glance_geo.core.transfer.requests import Base
+from glance_geo.core.transfer.requests import DeltaBase
 from glance_geo.replication.rpc import framing
 
 Place = tuple[int, int, int]
@@ -37,7 +37,9 @@ class Joined:
     :raises PeerMisbehaved: a frame is none, or tells by what was not named
     """
 
-    def __init__(self, frames: framing.FrameReader, bases: Sequence[Base]):
+    def __init__(
+        self, frames: framing.FrameReader, bases: Sequence[DeltaBase]
+    ):
         self._frames = frames
         self._bases = bases
 
@@ -71,4 +73,4 @@ class Joined:
                 'a difference from a chunk that was not named'
             ) from error
         except (errors.ChunkMissing, errors.StoreUnusable) as error:
-            raise errors.BaseMissing(str(error)) from error
+            raise errors.DeltaBaseMissing(str(error)) from error

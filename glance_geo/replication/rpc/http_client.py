@@ -43,7 +43,7 @@ _TEXT_SHOWN = 500
 
 _REFUSALS: dict[int, type[errors.PeerRefused]] = {
     404: errors.UnknownToPeer,
-    409: errors.VectorForgotten,
+    409: errors.VectorNotCached,
     410: errors.SiteRetired,
 }
 

@@ -19,9 +19,9 @@ import webob.dec
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.interfaces.sources import ChunkSource, Reading
+from glance_geo.core.interfaces.sources import ChunkSource, ReadPosition
 from glance_geo.core.sql_events import SQLEvent
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.connection_pool import KeptConnections
 from glance_geo.replication.transfer import read_stats
@@ -37,9 +37,9 @@ _ANSWER_MAXIMUM = 256 * 1024 * 1024
 _ERROR = 'x-geo-error'
 # What a read may meet beside bits that nobody gives.
 _OF_READS = (
-    errors.BitsElsewhere,
-    errors.BitsUnavailable,
-    errors.EngineUnavailable,
+    errors.PlacementForbidden,
+    errors.ImageDataUnavailable,
+    errors.BackendUnavailable,
     errors.ManifestInvalid,
     errors.PeerRefused,
     errors.StoreFull,
@@ -153,13 +153,13 @@ class LocalAgent:
         try:
             answer = self._http.post(path, content=framing.pack(document))
         except httpx.TransportError as error:
-            raise errors.AgentAbsent(
+            raise errors.AgentUnavailable(
                 f'glance-geo-agent does not answer on {self._path}: {error}'
             ) from error
         if answer.status_code == 200:
             return framing.unpack(answer.content, _ANSWER_MAXIMUM)
         if _ERROR not in answer.headers:  # no call was answered
-            raise errors.AgentAbsent(answer.text.strip())
+            raise errors.AgentUnavailable(answer.text.strip())
         # One of an agent of another release may have a name unknown here.
         kind = errors.named(answer.headers[_ERROR]) or errors.GeoError
         raise kind(*framing.unpack(answer.content))
@@ -172,7 +172,7 @@ class LocalAgent:
         while True:
             try:
                 return self.call(path, document)
-            except errors.AgentAbsent:
+            except errors.AgentUnavailable:
                 # The agent may have worked on the call for long when it ended.
                 until = min(until, time.monotonic() + patience)
                 if time.monotonic() >= until:
@@ -185,8 +185,8 @@ class LocalAgent:
         manifest: bytes,
         names: Sequence[bytes],
         kept: bool = True,
-        purpose: Purpose = Purpose.READ,
-        reading: Reading | None = None,
+        purpose: Priority = Priority.READ,
+        reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
         waits = bool(names) and reading is not None and reading.has_begun
         try:
@@ -202,8 +202,8 @@ class LocalAgent:
                 },
                 self._patience if waits else 0.0,
             )
-        except errors.AgentAbsent as error:
-            raise errors.BitsUnavailable(
+        except errors.AgentUnavailable as error:
+            raise errors.ImageDataUnavailable(
                 f'image {image_id}: {len(names)} chunks are not at this '
                 f'node, and {error}',
                 'no agent runs at this site',
@@ -211,7 +211,7 @@ class LocalAgent:
         except _OF_READS:
             raise
         except errors.GeoError as error:
-            raise errors.BitsUnavailable(
+            raise errors.ImageDataUnavailable(
                 f'image {image_id}: {len(names)} chunks are not at this '
                 f'node, and its agent did not get them: {error}'
             ) from error
@@ -287,8 +287,8 @@ class LocalServer:
                         document['manifest'],
                         document['names'],
                         document.get('kept', True),
-                        Purpose.told(document.get('purpose')),
-                        reading and Reading(*reading),
+                        Priority.told(document.get('purpose')),
+                        reading and ReadPosition(*reading),
                     )
                 )
             }

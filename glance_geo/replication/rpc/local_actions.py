@@ -5,7 +5,7 @@ import dataclasses
 from typing import Any
 
 from glance_geo.core import errors, progress_context
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.replication.cluster.liveness import Reach
 from glance_geo.replication.cluster.site_keys import SiteKeys
 from glance_geo.replication.placement.drain import Departure
@@ -23,7 +23,7 @@ class Actions:
     def __init__(
         self,
         site: str,
-        log: RecordLog,
+        log: SiteRecords,
         syncs: PeerSyncs,
         index: IndexWatch,
         location_keys: SiteKeys,

@@ -13,8 +13,12 @@ from glance_geo.core.records import stability_rounds, validation, vectors
 from glance_geo.core.records.record import Context
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.topology import Address
-from glance_geo.core.transfer.priority import Purpose
-from glance_geo.core.transfer.requests import Base, Opening, PlacedNames
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.requests import (
+    DeltaBase,
+    FirstRequest,
+    PositionedNames,
+)
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.credentials import TLS
 from glance_geo.replication.rpc import chunk_positions, framing
@@ -99,7 +103,7 @@ class PeerClient(Exchanges):
                 frames = stack.enter_context(
                     self._records({**self._heard.question(vector), **rest})
                 )
-            except errors.VectorForgotten:
+            except errors.VectorNotCached:
                 if self._heard.vector is None:
                     raise
                 self._heard.vector = None
@@ -153,7 +157,7 @@ class PeerClient(Exchanges):
         base = self._heard.vector or {}
         try:
             answer = self._round(mine, base)
-        except errors.VectorForgotten:
+        except errors.VectorNotCached:
             base = {}
             answer = self._round(mine, base)
         found = answer.get('round')
@@ -188,7 +192,7 @@ class PeerClient(Exchanges):
         image: str,
         manifest: bytes,
         names: Sequence[bytes],
-        purpose: Purpose = Purpose.READ,
+        purpose: Priority = Priority.READ,
     ) -> Iterator[framing.FrameReader | Joined]:
         """Ask for chunks of an image.
 
@@ -197,13 +201,13 @@ class PeerClient(Exchanges):
 
         :raises BaseMissing: the rest has to be asked for without ``bases``
         """
-        bases: Sequence[Base] = ()
+        bases: Sequence[DeltaBase] = ()
         asked: dict[str, Any] = {
             'image': image,
             'manifest': manifest,
             'purpose': int(purpose),
         }
-        if isinstance(names, PlacedNames):
+        if isinstance(names, PositionedNames):
             if not names.once:
                 # It fetches the image too, and gives it to several.
                 asked['level'] = min(
@@ -224,11 +228,11 @@ class PeerClient(Exchanges):
                     f'{self.label} told of {frames.count} chunks where '
                     f'{len(names)} were asked for'
                 )
-            if isinstance(names, PlacedNames) and frames.last:
+            if isinstance(names, PositionedNames) and frames.last:
                 names.told(chunk_positions.crowd(frames.last))
 
     @contextmanager
-    def opening(self, asked: Opening) -> Iterator[framing.FrameReader]:
+    def opening(self, asked: FirstRequest) -> Iterator[framing.FrameReader]:
         """Ask for what a read needs to begin."""
         with self._give(
             framing.PARTS,

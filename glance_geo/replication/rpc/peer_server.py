@@ -22,9 +22,9 @@ from glance_geo import logs
 from glance_geo.core import errors, topology
 from glance_geo.core.images.replica_reports import few_words
 from glance_geo.core.interfaces.chunks import LocalChunks
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import codec, stability_rounds, validation
-from glance_geo.core.records.pages import Page
+from glance_geo.core.records.pages import RecordPage
 from glance_geo.core.records.record import Context, Record, Unreadable
 from glance_geo.core.topology import Address, node_name
 from glance_geo.replication.cluster import invitations, liveness, membership
@@ -133,7 +133,7 @@ class PeerServer:
     def __init__(
         self,
         site: str,
-        log: RecordLog,
+        log: SiteRecords,
         store: LocalChunks,
         hinted: Callable[[str, Context | None], None],
         promise: Callable[[str, str, bytes], None],
@@ -233,9 +233,9 @@ class PeerServer:
             answer = webob.exc.HTTPBadRequest(str(error))
         except errors.SiteRetired as error:
             answer = webob.exc.HTTPGone(str(error))
-        except errors.VectorForgotten as error:
+        except errors.VectorNotCached as error:
             answer = webob.exc.HTTPConflict(str(error))
-        except (errors.PeerRefused, errors.BitsElsewhere) as error:
+        except (errors.PeerRefused, errors.PlacementForbidden) as error:
             answer = webob.exc.HTTPForbidden(str(error))
         except webob.exc.HTTPException as error:
             answer = error
@@ -324,12 +324,12 @@ class PeerServer:
 
     def _page(
         self, peer: str, vector: Context, document: dict[str, Any]
-    ) -> Page:
+    ) -> RecordPage:
         """Return what is newer here than a peer's vector."""
         mine = self._log.vector()
         # A replicating engine has brought the records already.
         if self._log.replicates:
-            return Page(mine)
+            return RecordPage(mine)
         if vector != mine:
             self._log.heard(vector, peer)
         # Who is new here can't know what is long gone.
@@ -349,7 +349,7 @@ class PeerServer:
         :raises SiteBehind: what is here is an older copy itself
         """
         if self._log.behind:
-            raise errors.SiteBehind(
+            raise errors.SiteStale(
                 f'the metadata of site {self._site} is an older copy '
                 f'({self._log.behind}), and nobody begins anew from that: '
                 f'use another site, or wait until it has synced in'

@@ -12,7 +12,7 @@ import webob
 
 from glance_geo.core import errors
 from glance_geo.core.topology import site_of
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.transfer.rate_limiter import Flow
 
 Call = Callable[[str, dict[str, Any]], webob.Response]
@@ -41,7 +41,7 @@ class _PacedBody:
         body: Iterable[bytes],
         flow: Flow,
         site: str,
-        purpose: Purpose,
+        purpose: Priority,
         check: Callable[[], None],
     ):
         self._body = body
@@ -103,7 +103,7 @@ class Giving:
                 response.app_iter,
                 self._flow,
                 peer,
-                Purpose.told(document.get('purpose')),
+                Priority.told(document.get('purpose')),
                 check,
             )
             return response

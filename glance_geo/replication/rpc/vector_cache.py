@@ -90,5 +90,5 @@ class Told:
         with self._lock:
             told = self._vectors.get(digest)
         if told is None:
-            raise errors.VectorForgotten('the vector is to be named in full')
+            raise errors.VectorNotCached('the vector is to be named in full')
         return told

@@ -19,9 +19,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import digests, validation
-from glance_geo.core.records.digests import Digested
+from glance_geo.core.records.digests import RecordDigest
 from glance_geo.core.records.record import Record
 from glance_geo.core.topology import incarnation_site
 from glance_geo.replication.rpc.peer_client import PeerClient
@@ -66,7 +66,7 @@ class Audit:
     """
 
     def __init__(
-        self, log: RecordLog, peer: PeerClient, ask: Ask = lambda site: None
+        self, log: SiteRecords, peer: PeerClient, ask: Ask = lambda site: None
     ):
         self._ask = ask
         self._log = log
@@ -145,7 +145,7 @@ class Audit:
         return until
 
 
-def conclude(log: RecordLog, peer: PeerClient, done: Audited) -> None:
+def conclude(log: SiteRecords, peer: PeerClient, done: Audited) -> None:
     """End an audit: say what it changed here."""
     done.unreadable = len(log.unreadable)
     if done.merged or done.dropped:
@@ -157,11 +157,13 @@ def conclude(log: RecordLog, peer: PeerClient, done: Audited) -> None:
         )
 
 
-def _up_to(found: list[Digested] | Any, until: bytes | None) -> list[Digested]:
+def _up_to(
+    found: list[RecordDigest] | Any, until: bytes | None
+) -> list[RecordDigest]:
     return [each for each in found if until is None or each.position <= until]
 
 
-def audit(log: RecordLog, peer: PeerClient) -> Audited:
+def audit(log: SiteRecords, peer: PeerClient) -> Audited:
     """Compare all of this site's records with a peer's; see ``Audit``.
 
     :raises Unreachable: what was healed before stays so
@@ -172,7 +174,7 @@ def audit(log: RecordLog, peer: PeerClient) -> Audited:
     return whole.done
 
 
-def answer(log: RecordLog, document: Mapping[str, Any]) -> dict[str, Any]:
+def answer(log: SiteRecords, document: Mapping[str, Any]) -> dict[str, Any]:
     """Answer a peer that compares its records with those here.
 
     :raises PeerMisbehaved: the question is malformed
@@ -234,7 +236,7 @@ def total(peer: PeerClient, indexes: object) -> int:
 
 
 def heal(
-    log: RecordLog,
+    log: SiteRecords,
     peer: PeerClient,
     here: Mapping[str, bytes],
     there: Mapping[str, bytes],

@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterator
 from typing import IO, Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.progress import Progress, silent
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.progress import ProgressReporter, silent
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import codec, vectors
 from glance_geo.core.records.record import (
     Context,
@@ -83,7 +83,7 @@ class Fetched:
 
 
 def fetch(
-    peer: PeerClient, file: IO[bytes], progress: Progress = silent
+    peer: PeerClient, file: IO[bytes], progress: ProgressReporter = silent
 ) -> Fetched:
     """Bring all that a peer has into a file, page by page. The peer does not
     take this site back yet.
@@ -145,7 +145,7 @@ def _pages(paging: Paging) -> Iterator[bytes]:
             time.sleep(pause)
 
 
-def unseen(log: RecordLog, seen: Context) -> list[Record]:
+def unseen(log: SiteRecords, seen: Context) -> list[Record]:
     """Return the records with writes that a site has not seen.
 
     Only what beginning anew would lose: to be put aside first. What can't be
@@ -164,10 +164,10 @@ def unseen(log: RecordLog, seen: Context) -> list[Record]:
 
 
 def run(
-    log: RecordLog,
+    log: SiteRecords,
     peer: PeerClient,
     begin: Callable[[Context], Any] = lambda seen: None,
-    progress: Progress = silent,
+    progress: ProgressReporter = silent,
     folder: str | None = None,
     check_room: Callable[[int, int], Any] = lambda count, size: None,
 ) -> anti_entropy.Audited:

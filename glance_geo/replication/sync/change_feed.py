@@ -3,7 +3,7 @@
 
 from collections.abc import Callable, Sequence
 
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.replication.runtime.worker import Worker
 
 _FEED_SECONDS = 10.0
@@ -15,7 +15,7 @@ class Feed:
     :param written: called when there were some
     """
 
-    def __init__(self, log: RecordLog, written: Callable[[], None]):
+    def __init__(self, log: SiteRecords, written: Callable[[], None]):
         self._log = log
         self._written = written
         self._fed = 0

@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import digests, vectors
 from glance_geo.core.records.digest_tree import DigestTree
 from glance_geo.core.records.record import Context, Record, Unreadable
@@ -57,7 +57,7 @@ class OwnDigests:
 
     def __init__(
         self,
-        log: RecordLog,
+        log: SiteRecords,
         interval: float = 0.0,
         found: Callable[[], None] = lambda: None,
     ):

@@ -19,7 +19,7 @@ from typing import Any
 
 from glance_geo.core import errors, overlay, progress_context
 from glance_geo.core.failure_detector import GRACE_SECONDS
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.rpc.peer_client import PeerClient
@@ -71,7 +71,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
     def __init__(
         self,
         site: str,
-        log: RecordLog,
+        log: SiteRecords,
         peers: Sequence[PeerClient],
         intervals: Intervals,
         changed: Callable[[], None],

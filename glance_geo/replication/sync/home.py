@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.records.site_properties import is_locked
@@ -16,7 +16,7 @@ from glance_geo.replication.sync.ingest import take_one
 LOG = logging.getLogger(__name__)
 
 
-def hand_over(log: RecordLog, site: str, image: str, to: str) -> Record:
+def hand_over(log: SiteRecords, site: str, image: str, to: str) -> Record:
     """Make another site the home of a queued image; return its record.
 
     May be repeated.
@@ -48,7 +48,7 @@ def hand_over(log: RecordLog, site: str, image: str, to: str) -> Record:
 
 
 def claim(
-    log: RecordLog, peers: Mapping[str, PeerClient], site: str, image_id: str
+    log: SiteRecords, peers: Mapping[str, PeerClient], site: str, image_id: str
 ) -> None:
     """Ask a queued image's home to hand it over to this site.
 

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.backend import IndexChecked
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.backend import IndexCheckResult
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.replication.runtime.worker import Worker
 
 # How much of a long list is told in a status.
@@ -29,7 +29,7 @@ class IndexWatch:
 
     def __init__(
         self,
-        log: RecordLog,
+        log: SiteRecords,
         interval: float,
         leads: Callable[[], bool] = lambda: True,
     ):
@@ -37,7 +37,7 @@ class IndexWatch:
         self._leads = leads
         self._interval = interval
         self.worker = Worker('index', self._run)
-        self._last: IndexChecked | None = None
+        self._last: IndexCheckResult | None = None
         self._at = 0.0
         self._mended = 0
         self._lost: set[str] = set()
@@ -50,7 +50,7 @@ class IndexWatch:
     def stop(self) -> None:
         self.worker.stop(0)
 
-    def check(self) -> IndexChecked:
+    def check(self) -> IndexCheckResult:
         """Look now.
 
         :raises EngineUnavailable: what was mended before stays so
@@ -77,7 +77,7 @@ class IndexWatch:
 
     def status(self) -> dict[str, Any]:
         """Return what a status tells of it."""
-        last = self._last or IndexChecked()
+        last = self._last or IndexCheckResult()
         return {
             'checked_seconds_ago': (
                 None

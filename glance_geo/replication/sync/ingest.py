@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import codec, validation, vectors
 from glance_geo.core.records.quarantine import REFUSED
 from glance_geo.core.records.record import (
@@ -47,7 +47,7 @@ def read_one(encoded: bytes, key: str) -> Record:
     return record
 
 
-def take_one(log: RecordLog, encoded: bytes, key: str) -> bool:
+def take_one(log: SiteRecords, encoded: bytes, key: str) -> bool:
     """Take in the one record that a peer was asked for.
 
     :returns: whether anything here changed
@@ -87,7 +87,7 @@ class Intake:
 
     def __init__(
         self,
-        log: RecordLog,
+        log: SiteRecords,
         peer: str,
         doubtful: Callable[[Record], bool] = lambda record: False,
         check: Callable[[Context], None] = lambda seen: None,

@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import validation
 from glance_geo.core.records.digest_tree import DEPTH, DIGITS, SUM_BYTES, place
 from glance_geo.replication.rpc.peer_client import PeerClient
@@ -166,7 +166,7 @@ class RangeAudit:
 
     def __init__(
         self,
-        log: RecordLog,
+        log: SiteRecords,
         peer: PeerClient,
         own: OwnDigests,
         ask: Ask = lambda site: None,
@@ -274,7 +274,7 @@ class RangeAudit:
         return names, there
 
 
-def compare(log: RecordLog, peer: PeerClient) -> Audited:
+def compare(log: SiteRecords, peer: PeerClient) -> Audited:
     """Compare all of this site's records, which are read for it, with a
     peer's; see ``RangeAudit``. For a site whose agent does not run.
 

@@ -5,7 +5,7 @@ import threading
 import time
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync import stability_rounds
@@ -29,7 +29,7 @@ class Upkeep:
 
     def __init__(
         self,
-        log: RecordLog,
+        log: SiteRecords,
         peer: PeerClient,
         gossip_interval: float,
         audit_interval: float,

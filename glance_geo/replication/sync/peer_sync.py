@@ -9,8 +9,8 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.failure_detector import GRACE_SECONDS, Silence
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.failure_detector import GRACE_SECONDS, FailureDetector
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, includes, join
 from glance_geo.replication.cluster import membership
@@ -53,7 +53,7 @@ class PeerSync:
 
     def __init__(
         self,
-        log: RecordLog,
+        log: SiteRecords,
         peer: PeerClient,
         interval: float,
         upkeep: Upkeep,
@@ -75,7 +75,7 @@ class PeerSync:
         self.reachable: bool | None = None
         self.error: str | None = None
         self.tried = self.answered = self._pulled = -math.inf
-        self._silence = Silence(grace)
+        self._silence = FailureDetector(grace)
         self.records_received = 0
         self.shown: Context | None = None
         self.was_hinted = False

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.records.quarantine import REFUSED
 from glance_geo.core.records.record import Context, Unreadable, join
@@ -29,7 +29,7 @@ _STRANGE_MAXIMUM = 1000
 
 
 def pull(
-    log: RecordLog,
+    log: SiteRecords,
     peer: Source,
     bootstrap: bool = False,
     progress: Callable[[], Any] = lambda: None,
@@ -109,7 +109,7 @@ def pull(
     return intake.changed
 
 
-def _name_strange(log: RecordLog, peer: str, theirs: Context) -> None:
+def _name_strange(log: SiteRecords, peer: str, theirs: Context) -> None:
     """Tell of a peer whose vector has very much that does not fit into the
     one here."""
     mine = log.vector()

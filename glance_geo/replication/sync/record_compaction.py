@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import codec, field_gc, sibling_pruning
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import acknowledged, shown
@@ -33,7 +33,7 @@ def home(record: Record, sites: Collection[str]) -> str | None:
     return first if first in sites else min(sites, default=None)
 
 
-def fold(log: RecordLog, site: str, sites: Collection[str]) -> int:
+def fold(log: SiteRecords, site: str, sites: Collection[str]) -> int:
     """Fold the markers in this site's images that all sites have passed.
 
     :param sites: all that take part
@@ -57,7 +57,7 @@ def fold(log: RecordLog, site: str, sites: Collection[str]) -> int:
 
 
 def relieve(
-    log: RecordLog,
+    log: SiteRecords,
     site: str,
     sites: Collection[str],
     chance: random.Random | None = None,
@@ -85,7 +85,7 @@ def relieve(
     return done
 
 
-def _relieve_one(log: RecordLog, record: Record) -> bool:
+def _relieve_one(log: SiteRecords, record: Record) -> bool:
     def change(present: Any) -> Mapping[str, Any] | None:
         if present is None or present.sealed:
             return None

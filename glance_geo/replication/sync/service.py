@@ -6,7 +6,7 @@ import functools
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
 from glance_geo.core.topology import Address
 from glance_geo.replication.cluster import (
@@ -48,7 +48,7 @@ class SiteExchange:
     def __init__(
         self,
         contacts: Contacts,
-        log: RecordLog,
+        log: SiteRecords,
         peers: Sequence[PeerClient],
         intervals: Intervals,
         trash_days: float,

@@ -6,7 +6,7 @@ Between two that know the same of it nothing is sent.
 
 from typing import Protocol
 
-from glance_geo.core.interfaces.records import RecordExchange
+from glance_geo.core.interfaces.records import RecordReplication
 from glance_geo.core.records.stability_rounds import Round
 
 
@@ -25,7 +25,7 @@ class Partner(Protocol):
 
 
 def exchange(
-    log: RecordExchange, peer: Partner, agreed: Round | None = None
+    log: RecordReplication, peer: Partner, agreed: Round | None = None
 ) -> Round | None:
     """Unite what two sites know of the present round; begin one if it is time.
 

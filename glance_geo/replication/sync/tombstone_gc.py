@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterable
 
 from glance_geo.core.images.site_local_stores import owing
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import includes
 
 LOG = logging.getLogger(__name__)
@@ -35,7 +35,7 @@ class Tombstones:
 
 
 def collect(
-    log: RecordLog, sites: Iterable[str], days: float, found: Tombstones
+    log: SiteRecords, sites: Iterable[str], days: float, found: Tombstones
 ) -> None:
     """Forget the tombstones that all sites have passed.
 

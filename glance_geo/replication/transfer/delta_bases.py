@@ -19,9 +19,13 @@ from glance_geo.core import errors
 from glance_geo.core.images import similarity
 from glance_geo.core.images.manifest import parse_names
 from glance_geo.core.images.similarity import Sketch
-from glance_geo.core.interfaces.chunks import ChunkReader, ChunkView, KeptCopy
+from glance_geo.core.interfaces.chunks import (
+    ChunkReader,
+    ChunkView,
+    StoredReplica,
+)
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.transfer.provider import Standing
+from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.replication.transfer.manifest_index import TableCache, Tables
 
 LOG = logging.getLogger(__name__)
@@ -61,7 +65,7 @@ class Alike(NamedTuple):
     :ivar holders: the nodes that are said to have all of it
     """
 
-    copy: KeptCopy
+    copy: StoredReplica
     holders: frozenset[str]
 
 
@@ -91,7 +95,7 @@ class Likenesses:
         # A manifest's name tells all that is in it.
         self._sketches: OrderedDict[bytes, Sketch] = OrderedDict()
 
-    def open(self, copy: KeptCopy) -> Base:
+    def open(self, copy: StoredReplica) -> Base:
         """Return what is here of an image, for a moment: it has files open."""
         view = self._store.view([copy.image], copy.manifest)
         return Base(copy.image, copy.manifest, view, self._cache)
@@ -121,19 +125,19 @@ class Likenesses:
         for share, copy in shares:
             if share < _LEAST or len(found) == _KEPT:
                 break
-            with contextlib.suppress(errors.BitsUnavailable):
+            with contextlib.suppress(errors.ImageDataUnavailable):
                 if self._tenant(copy.image, copy.manifest) not in open_to:
                     continue
                 holders = frozenset(
                     each.node
                     for each in self._find(copy.image, copy.manifest)
-                    if each.standing is Standing.WHOLE
+                    if each.standing is SourceRank.WHOLE
                 )
                 if holders:
                     found.append(Alike(copy, holders))
         return found
 
-    def _sketch(self, copy: KeptCopy) -> Sketch:
+    def _sketch(self, copy: StoredReplica) -> Sketch:
         with self._lock:
             found = self._sketches.get(copy.manifest)
         if found is None:
@@ -165,7 +169,7 @@ class Bases:
     def __init__(
         self,
         find: Callable[[], Sequence[Alike]],
-        open: Callable[[KeptCopy], Base],
+        open: Callable[[StoredReplica], Base],
         clock: Callable[[], float] = time.monotonic,
     ):
         self._find = find

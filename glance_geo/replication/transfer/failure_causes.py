@@ -19,7 +19,7 @@ _NAMED = 5
 
 def unavailable(
     image: str, count: int, asked: Iterable[tuple[str, Exception | None]]
-) -> errors.BitsUnavailable:
+) -> errors.ImageDataUnavailable:
     """Return an error that says who was asked for some chunks.
 
     :param asked: (label, why it gave nothing; None: it has them not)
@@ -44,7 +44,7 @@ def unavailable(
     if len(brief) > _NAMED:
         brief[_NAMED:] = [f'and {len(brief) - _NAMED} more']
     nobody = 'no other site is configured'
-    return errors.BitsUnavailable(
+    return errors.ImageDataUnavailable(
         f'image {image}: {count} chunks are not at this site and could not be '
         f'fetched: {"; ".join(causes) or nobody}',
         '; '.join(brief) or nobody,

@@ -12,8 +12,8 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.chunks import ChunkView, ChunkWriter
-from glance_geo.core.interfaces.sources import Candidate, Reading
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.interfaces.sources import Candidate, ReadPosition
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.transfer.delta_bases import Bases, Likenesses
 from glance_geo.replication.transfer.first_request import open_manifest
 from glance_geo.replication.transfer.manifest_index import TableCache, Tables
@@ -77,8 +77,8 @@ class Fetcher:
         image_id: str,
         manifest: bytes,
         names: Sequence[bytes],
-        purpose: Purpose = Purpose.READ,
-        reading: Reading | None = None,
+        purpose: Priority = Priority.READ,
+        reading: ReadPosition | None = None,
     ) -> None:
         """Return when the named chunks are in the local chunk store.
 
@@ -101,12 +101,12 @@ class Fetcher:
             absent = self._absent(transfer, missing)
             try:
                 self._bring(transfer, view, absent, purpose, reading)
-            except errors.BitsUnavailable:
+            except errors.ImageDataUnavailable:
                 found = self._present(image_id, manifest)
                 # Or else another one has taken its place.
                 if found is transfer and not transfer.finds_others(began):
                     raise
-        raise errors.BitsUnavailable(
+        raise errors.ImageDataUnavailable(
             f'image {image_id}: chunks vanish as they arrive'
         )
 
@@ -143,7 +143,9 @@ class Fetcher:
             if found is not None and found.wanted != wanted:
                 # Its chunks are kept among others now. Nobody hears of the
                 # old ones any more: who waits for some has to ask again.
-                found.fail(errors.BitsUnavailable(f'image {image} has moved'))
+                found.fail(
+                    errors.ImageDataUnavailable(f'image {image} has moved')
+                )
                 found = None
             if found is None:
                 found = Transfer(
@@ -178,8 +180,8 @@ class Fetcher:
         transfer: Transfer,
         view: ChunkView,
         names: list[bytes],
-        purpose: Purpose,
-        reading: Reading | None,
+        purpose: Priority,
+        reading: ReadPosition | None,
     ) -> None:
         """Fetch chunks, and wait for them."""
         transfer.look()
@@ -203,8 +205,8 @@ class Fetcher:
         self,
         transfer: Transfer,
         view: ChunkView,
-        purpose: Purpose,
-        reading: Reading | None,
+        purpose: Priority,
+        reading: ReadPosition | None,
     ) -> None:
         """Fetch the manifest itself, and with it what a reader needs next."""
         wanted = transfer.wanted
@@ -242,7 +244,7 @@ class Fetcher:
         transfer: Transfer,
         names: Sequence[bytes],
         start: int,
-        purpose: Purpose,
+        purpose: Priority,
     ) -> Places:
         """Return the places of chunks in the manifest.
 
@@ -261,7 +263,7 @@ class Fetcher:
             self.ensure(wanted.image, wanted.manifest, [lacking], purpose)
         unlisted = set(names) - found.keys()
         if unlisted:
-            raise errors.BitsUnavailable(
+            raise errors.ImageDataUnavailable(
                 f'image {wanted.image}: {len(unlisted)} chunks are not in '
                 f'what is here of its manifest'
             )
@@ -272,7 +274,7 @@ class Fetcher:
         transfer: Transfer,
         view: ChunkView,
         places: Places,
-        purpose: Purpose,
+        purpose: Priority,
     ) -> Waiter:
         """Begin to wait for chunks that somebody wants."""
         waiter = Waiter(places, purpose)
@@ -315,8 +317,8 @@ class Fetcher:
         self,
         transfer: Transfer,
         view: ChunkView,
-        reading: Reading,
-        purpose: Purpose,
+        reading: ReadPosition,
+        purpose: Priority,
     ) -> None:
         """Have fetched what a reader needs after what it waits for."""
         with self._streams.lock:

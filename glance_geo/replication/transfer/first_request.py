@@ -14,10 +14,10 @@ from glance_geo.core.images.manifest import name_of, parse_root, parse_segment
 from glance_geo.core.interfaces.sources import (
     Candidate,
     ChunkProvider,
-    Reading,
+    ReadPosition,
 )
-from glance_geo.core.transfer.priority import Purpose
-from glance_geo.core.transfer.requests import Opening
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.requests import FirstRequest
 from glance_geo.replication.transfer.failure_causes import (
     FAILURES,
     unavailable,
@@ -38,7 +38,7 @@ class Opener(Protocol):
     """A provider that gives all that in one answer."""
 
     def opening(
-        self, asked: Opening
+        self, asked: FirstRequest
     ) -> AbstractContextManager[Iterable[bytes]]: ...
 
 
@@ -55,8 +55,8 @@ def opener(provider: ChunkProvider) -> Opener:
 def open_manifest(
     wanted: Wanted,
     candidates: Iterable[Candidate],
-    reading: Reading | None,
-    purpose: Purpose,
+    reading: ReadPosition | None,
+    purpose: Priority,
     told: Callable[[int], None],
 ) -> Iterator[tuple[str, bytes, bytes]]:
     """Yield (who gave it, name, bytes) of the manifest, and of what a reader
@@ -84,12 +84,12 @@ def open_manifest(
 def _from(
     provider: ChunkProvider,
     wanted: Wanted,
-    reading: Reading | None,
-    purpose: Purpose,
+    reading: ReadPosition | None,
+    purpose: Priority,
     told: Callable[[int], None],
 ) -> Iterator[Named]:
     if reading is not None:
-        asked = Opening(
+        asked = FirstRequest(
             wanted.image,
             wanted.manifest,
             reading.start,

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from glance_geo.core.images.manifest import Keeps, all_of
 from glance_geo.core.interfaces.chunks import ChunkView
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.transfer.fetcher import Fetcher
 from glance_geo.replication.transfer.transfer import Transfer
 from glance_geo.replication.transfer.waiters import Waiter
@@ -24,7 +24,7 @@ class ImageFetcher(Fetcher):
         name: bytes,
         stopped: Callable[[], bool] = lambda: False,
         check_room: Callable[[], None] = lambda: None,
-        purpose: Purpose = Purpose.PLACEMENT,
+        purpose: Priority = Priority.PLACEMENT,
         keeps: Keeps = all_of,
     ) -> None:
         """Bring a whole image; may be repeated, goes on where it stopped.
@@ -77,7 +77,7 @@ class ImageFetcher(Fetcher):
         transfer: Transfer,
         view: ChunkView,
         number: int,
-        purpose: Purpose,
+        purpose: Priority,
         keeps: Keeps,
     ) -> Waiter:
         """Have the chunks of a segment brought when no reader lacks any."""

@@ -15,9 +15,9 @@ from collections.abc import Generator, Iterable, Iterator, Sequence
 from glance_geo.core import errors
 from glance_geo.core.images.chunker import AVERAGE
 from glance_geo.core.interfaces.sources import ChunkProvider
-from glance_geo.core.transfer.priority import Purpose
-from glance_geo.core.transfer.requests import Opening, PlacedNames
-from glance_geo.core.transfer.token_bucket import Claim
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.requests import FirstRequest, PositionedNames
+from glance_geo.core.transfer.token_bucket import Ticket
 from glance_geo.replication.transfer.first_request import opener
 from glance_geo.replication.transfer.rate_limiter import Flow
 
@@ -46,7 +46,7 @@ class LimitedProvider:
         image: str,
         manifest: bytes,
         names: Sequence[bytes],
-        purpose: Purpose = Purpose.READ,
+        purpose: Priority = Priority.READ,
     ) -> Iterator[Iterator[bytes]]:
         """See ``ChunkProvider``.
 
@@ -64,7 +64,7 @@ class LimitedProvider:
             raise
 
     @contextlib.contextmanager
-    def opening(self, asked: Opening) -> Iterator[Iterator[bytes]]:
+    def opening(self, asked: FirstRequest) -> Iterator[Iterator[bytes]]:
         """See ``Opener``."""
         claim = self._flow.claim(self._site, asked.purpose, asked.image)
         try:
@@ -80,7 +80,7 @@ class LimitedProvider:
             self._flow.leave(claim)
 
     def _some(
-        self, claim: Claim, manifest: bytes, names: PlacedNames
+        self, claim: Ticket, manifest: bytes, names: PositionedNames
     ) -> Generator[bytes, None, None]:
         """Yield what may come now: who asks so asks again for the rest, and
         perhaps somebody else. His thread is needed otherwise."""
@@ -116,17 +116,17 @@ class LimitedProvider:
         self._flow.pauses.check(self._site, image)
 
     def _take(
-        self, claim: Claim, wanted: int, patience: float = float('inf')
+        self, claim: Ticket, wanted: int, patience: float = float('inf')
     ) -> int:
         return self._flow.take(
             claim, wanted, lambda: self._check(claim.image), patience
         )
 
     def _frames(
-        self, claim: Claim, manifest: bytes, names: Sequence[bytes]
+        self, claim: Ticket, manifest: bytes, names: Sequence[bytes]
     ) -> Generator[bytes, None, None]:
         try:
-            if isinstance(names, PlacedNames):
+            if isinstance(names, PositionedNames):
                 yield from self._some(claim, manifest, names)
                 return
             while names:
@@ -146,7 +146,7 @@ class LimitedProvider:
             self._flow.leave(claim)
 
     def _paid(
-        self, claim: Claim, frames: Iterable[bytes], granted: int
+        self, claim: Ticket, frames: Iterable[bytes], granted: int
     ) -> Iterator[bytes]:
         """Yield what comes, and wait when that is more than was granted."""
         size = 0

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 
 from glance_geo.core.interfaces.sources import ChunkProvider
-from glance_geo.core.transfer.priority import Purpose
-from glance_geo.core.transfer.requests import Opening
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.requests import FirstRequest
 from glance_geo.replication.transfer.first_request import opener
 from glance_geo.replication.transfer.stats import Movements
 
@@ -33,7 +33,7 @@ class MeasuredProvider:
         image: str,
         manifest: bytes,
         names: Sequence[bytes],
-        purpose: Purpose = Purpose.READ,
+        purpose: Priority = Priority.READ,
     ) -> Iterator['_Measured']:
         """See ``ChunkProvider``."""
         with (
@@ -43,7 +43,7 @@ class MeasuredProvider:
             yield _Measured(frames, came)
 
     @contextlib.contextmanager
-    def opening(self, asked: Opening) -> Iterator['_Measured']:
+    def opening(self, asked: FirstRequest) -> Iterator['_Measured']:
         """See ``Opener``."""
         with (
             self._asking(asked.image, asked.manifest, asked.purpose) as came,
@@ -52,7 +52,7 @@ class MeasuredProvider:
             yield _Measured(frames, came)
 
     def _asking(
-        self, image: str, manifest: bytes, purpose: Purpose
+        self, image: str, manifest: bytes, purpose: Priority
     ) -> AbstractContextManager[Callable[[int, int], None]]:
         source = self.label.removeprefix('site ').removeprefix('node ')
         return self._movements.asking(image, manifest, source, purpose)

@@ -13,8 +13,8 @@ from glance_geo import logs
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of
 from glance_geo.core.interfaces.chunks import ChunkWriter
-from glance_geo.core.interfaces.sources import ChunkProvider, Reading
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.interfaces.sources import ChunkProvider, ReadPosition
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.transfer.failure_causes import FAILURES
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
@@ -33,7 +33,7 @@ def verified(
     image: str,
     manifest: bytes,
     names: Sequence[bytes],
-    purpose: Purpose,
+    purpose: Priority,
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield (name, bytes) of chunks; b'' for one that a provider does not
     give.
@@ -95,8 +95,8 @@ class Passer:
         manifest: bytes,
         names: Sequence[bytes],
         kept: bool = True,
-        purpose: Purpose = Purpose.READ,
-        reading: Reading | None = None,
+        purpose: Priority = Priority.READ,
+        reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
         """See ``ChunkSource``. A read of which bytes went out waits for a link
         or a holder before it breaks."""
@@ -107,7 +107,7 @@ class Passer:
                 found = self._ensure(
                     image, manifest, names, kept, purpose, reading
                 )
-            except errors.BitsUnavailable as error:
+            except errors.ImageDataUnavailable as error:
                 now = time.monotonic()
                 failed = now if failed is None else failed
                 if (
@@ -128,8 +128,8 @@ class Passer:
         manifest: bytes,
         names: Sequence[bytes],
         kept: bool,
-        purpose: Purpose,
-        reading: Reading | None,
+        purpose: Priority,
+        reading: ReadPosition | None,
     ) -> Mapping[bytes, bytes]:
         later = names[reading.needed :] if reading else ()
         if not kept:
@@ -163,7 +163,7 @@ class Passer:
         manifest: bytes,
         names: Sequence[bytes],
         why: str,
-        purpose: Purpose = Purpose.READ,
+        purpose: Priority = Priority.READ,
         later: Sequence[bytes] = (),
     ) -> dict[bytes, bytes]:
         """Return chunks, each verified.
@@ -185,7 +185,7 @@ class Passer:
                 found[name] = data
         left = set(names).difference(found, later)
         if left:
-            raise errors.BitsUnavailable(
+            raise errors.ImageDataUnavailable(
                 f'image {image}: {len(left)} chunks are not at this site and '
                 f'could not be fetched: '
                 + ('; '.join(causes) or 'no other site gave them')
@@ -223,7 +223,7 @@ class Passer:
         manifest: bytes,
         names: list[bytes],
         found: dict[bytes, bytes],
-        purpose: Purpose,
+        purpose: Priority,
     ) -> list[str]:
         """Ask one provider after the other; return why some gave nothing."""
         causes: list[str] = []

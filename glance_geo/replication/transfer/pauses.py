@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.records import SiteNotes
+from glance_geo.core.interfaces.records import LocalState
 
 NOTE = 'paused'
 """The note of what is paused: ``site`` or ``image`` -> its name -> ``since``,
@@ -24,7 +24,7 @@ ALL = ''
 class Pauses:
     """What is paused, as far as is known here. Safe for several threads."""
 
-    def __init__(self, notes: SiteNotes):
+    def __init__(self, notes: LocalState):
         self._notes = notes
         self._lock = threading.Lock()
         self._sites: frozenset[str] = frozenset()

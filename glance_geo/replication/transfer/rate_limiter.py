@@ -8,9 +8,9 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.transfer.priority import Purpose
-from glance_geo.core.transfer.rates import Rates
-from glance_geo.core.transfer.token_bucket import Budget, Claim
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.rates import RateSchedule
+from glance_geo.core.transfer.token_bucket import Ticket, TokenBuckets
 from glance_geo.replication.transfer.pauses import Pauses
 
 NODE = ''
@@ -51,8 +51,8 @@ class Flow:
         self._clock = clock
         self._minute = minute
         self._lock = threading.Lock()
-        self._budget = Budget()
-        self._rates: Mapping[str, Rates] = {}
+        self._budget = TokenBuckets()
+        self._rates: Mapping[str, RateSchedule] = {}
         self._counts: dict[str, float] = {}
         self._until = float('-inf')
         self._ending = threading.Event()
@@ -62,11 +62,11 @@ class Flow:
         # Site -> the image whose planned copy waits for the link, and when it
         # did last.
         self._copies: dict[str, tuple[str, float]] = {}
-        self._moved: Counter[tuple[str, Purpose]] = Counter()
-        self._waited = dict.fromkeys(Purpose, 0.0)
+        self._moved: Counter[tuple[str, Priority]] = Counter()
+        self._waited = dict.fromkeys(Priority, 0.0)
         self._failures: Counter[tuple[str, str]] = Counter()
 
-    def limit(self, rates: Mapping[str, Rates]) -> None:
+    def limit(self, rates: Mapping[str, RateSchedule]) -> None:
         """Go by other rates from now on.
 
         :param rates: site, or ``NODE``, -> how many bytes may move a second
@@ -92,12 +92,12 @@ class Flow:
                 {name: rate * _PAYLOAD for name, rate in counts.items()}, now
             )
 
-    def claim(self, site: str, purpose: Purpose, image: str = '') -> Claim:
+    def claim(self, site: str, purpose: Priority, image: str = '') -> Ticket:
         """Return what stands for somebody who moves bytes from or to a site;
         to be left in the end."""
-        return Claim(purpose, (NODE, site), image)
+        return Ticket(purpose, (NODE, site), image)
 
-    def ask(self, claim: Claim, wanted: int) -> tuple[int, float]:
+    def ask(self, claim: Ticket, wanted: int) -> tuple[int, float]:
         """Return how many bytes somebody may move now; or 0, and in how many
         seconds to ask again."""
         with self._lock:
@@ -110,7 +110,7 @@ class Flow:
             self._full[rate] = now
             is_news = (
                 rate != NODE
-                and claim.purpose is Purpose.PLACEMENT
+                and claim.purpose is Priority.PLACEMENT
                 and self._hold_up(rate, claim.image, now)
             )
         if is_news:
@@ -159,7 +159,7 @@ class Flow:
 
     def take(
         self,
-        claim: Claim,
+        claim: Ticket,
         wanted: int,
         check: Callable[[], None],
         patience: float = float('inf'),
@@ -180,12 +180,12 @@ class Flow:
             if self._ending.wait(seconds):
                 raise errors.Unreachable('this agent stops')
 
-    def waited(self, claim: Claim, seconds: float) -> None:
+    def waited(self, claim: Ticket, seconds: float) -> None:
         """Count what somebody waits for his turn."""
         with self._lock:
             self._waited[claim.purpose] += seconds
 
-    def moved(self, claim: Claim, size: int, granted: int) -> None:
+    def moved(self, claim: Ticket, size: int, granted: int) -> None:
         """Count what somebody moved.
 
         :param granted: how many bytes he was to
@@ -209,7 +209,7 @@ class Flow:
             with self._lock:
                 self._failures[site, why] += 1
 
-    def leave(self, claim: Claim) -> None:
+    def leave(self, claim: Ticket) -> None:
         """Somebody moves nothing any more."""
         with self._lock:
             self._budget.leave(claim)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from glance_geo.core import errors
 from glance_geo.core.images.chunker import AVERAGE
-from glance_geo.core.interfaces.sources import Reading
+from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.replication.transfer.manifest_index import Tables
 from glance_geo.replication.transfer.waiters import Place
 
@@ -37,7 +37,7 @@ class Ahead(NamedTuple):
 
 def look_ahead(
     tables: Tables,
-    reading: Reading,
+    reading: ReadPosition,
     chunks: int,
     absent: Callable[[Collection[bytes]], Collection[bytes]],
 ) -> Ahead:

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.transfer.priority import Priority
 
 _TOLD = struct.Struct('<4sII')
 _MARK = b'read'
@@ -35,12 +35,12 @@ class Reads:
         self._clock = clock
         self._lock = threading.Lock()
         self._waiting = 0
-        self._waits: Counter[Purpose] = Counter()
-        self._seconds = dict.fromkeys(Purpose, 0.0)
+        self._waits: Counter[Priority] = Counter()
+        self._seconds = dict.fromkeys(Priority, 0.0)
         self._here = self._missing = 0
 
     @contextlib.contextmanager
-    def waiting(self, purpose: Purpose) -> Iterator[None]:
+    def waiting(self, purpose: Priority) -> Iterator[None]:
         """Note that a read waits for chunks from elsewhere."""
         began = self._clock()
         with self._lock:

@@ -5,8 +5,8 @@ import contextlib
 import threading
 from collections.abc import Iterator
 
-from glance_geo.core.transfer.bitmaps import Parts
-from glance_geo.core.transfer.seeding_log import Ledger
+from glance_geo.core.transfer.bitmaps import ChunkBitmaps
+from glance_geo.core.transfer.seeding_log import SeedingLog
 
 # Manifests of which it is known.
 _KEPT = 64
@@ -21,19 +21,19 @@ class Ledgers:
     def __init__(self, node: str):
         self._node = node
         self._lock = threading.Lock()
-        self._kept: dict[bytes, Ledger] = {}
+        self._kept: dict[bytes, SeedingLog] = {}
 
     @contextlib.contextmanager
-    def of(self, manifest: bytes) -> Iterator[Ledger]:
+    def of(self, manifest: bytes) -> Iterator[SeedingLog]:
         """Give a manifest's ledger, to one thread at a time."""
         with self._lock:
-            found = self._kept.pop(manifest, None) or Ledger(self._node)
+            found = self._kept.pop(manifest, None) or SeedingLog(self._node)
             self._kept[manifest] = found
             while len(self._kept) > _KEPT:
                 del self._kept[next(iter(self._kept))]
             yield found
 
-    def got(self, manifest: bytes, places: Parts) -> None:
+    def got(self, manifest: bytes, places: ChunkBitmaps) -> None:
         """Note chunks that came to this node, for those that ask it."""
         with self._lock:
             ledger = self._kept.get(manifest)

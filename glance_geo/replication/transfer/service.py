@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import ImageBits
+from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.interfaces.chunks import LocalChunks
-from glance_geo.core.interfaces.records import RecordLog
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.interfaces.sources import Candidate, ChunkProvider
 from glance_geo.core.topology import site_of
 from glance_geo.replication.cluster.peer_directory import Contacts
@@ -36,7 +36,7 @@ class Transfers:
         self,
         contacts: Contacts,
         syncs: PeerSyncs,
-        log: RecordLog,
+        log: SiteRecords,
         store: LocalChunks,
         swarm: Swarm,
         site_wide: bool,
@@ -106,7 +106,7 @@ class Transfers:
             if peer.site in members
         ]
 
-    def check_holders(self, bits: ImageBits, manifest: bytes) -> None:
+    def check_holders(self, bits: ImageInfo, manifest: bytes) -> None:
         """Return if it is this node's turn to fetch an image, and somebody
         can be asked for it. Asks nobody.
 

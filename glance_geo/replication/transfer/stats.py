@@ -13,8 +13,8 @@ import time
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterator
 
-from glance_geo.core.transfer.priority import Purpose
-from glance_geo.core.transfer.stats import Meter, Movement
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.stats import RateMeter, TransferStats
 
 LOG = logging.getLogger(__name__)
 
@@ -32,11 +32,11 @@ _AGAIN_SECONDS = 3.0
 
 _READER = 'a reader'
 _FOR = {
-    Purpose.BOOT: _READER,
-    Purpose.READ: _READER,
-    Purpose.PREFETCH: 'later readers',
-    Purpose.PLACEMENT: 'placement',
-    Purpose.REPAIR: 'a repair',
+    Priority.BOOT: _READER,
+    Priority.READ: _READER,
+    Priority.PREFETCH: 'later readers',
+    Priority.PLACEMENT: 'placement',
+    Priority.REPAIR: 'a repair',
 }
 """For whom an image is fetched, as the log has it."""
 
@@ -48,7 +48,7 @@ class _Source:
     """
 
     def __init__(self) -> None:
-        self.meter = Meter()
+        self.meter = RateMeter()
         self.asked = 0
         self.last = 0.0
 
@@ -65,7 +65,7 @@ class _Image:
 
     def __init__(self) -> None:
         self.moved = 0
-        self.own = Meter()
+        self.own = RateMeter()
         self.sources: defaultdict[str, _Source] = defaultdict(_Source)
 
 
@@ -122,7 +122,7 @@ class Movements:
 
     @contextlib.contextmanager
     def asking(
-        self, image: str, manifest: bytes, source: str, purpose: Purpose
+        self, image: str, manifest: bytes, source: str, purpose: Priority
     ) -> Iterator[Callable[[int, int], None]]:
         """Note that somebody is asked for some of an image; gives what is to
         be told (bytes on the link, bytes of the image) of all that comes."""
@@ -171,7 +171,7 @@ class Movements:
             self._images.popitem(last=False)
         return found
 
-    def of(self, manifest: bytes) -> Movement | None:
+    def of(self, manifest: bytes) -> TransferStats | None:
         """Return what came of an image; None: nothing that is known."""
         now = self._clock()
         with self._lock:
@@ -183,7 +183,7 @@ class Movements:
                 for source, its in found.sources.items()
                 if its.gives(now)
             }
-            return Movement(
+            return TransferStats(
                 found.moved,
                 found.own.steady_rate(now),
                 {source: rate for source, rate in rates.items() if rate},
@@ -200,7 +200,7 @@ class Movements:
         )
         return fetch
 
-    def end(self, image: str, purpose: Purpose) -> str:
+    def end(self, image: str, purpose: Priority) -> str:
         """Forget a fetch that is over; return what came, '' if nothing did."""
         return self._end(image, _FOR[purpose])
 

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer import bitmaps
-from glance_geo.core.transfer.concurrency import Pace
-from glance_geo.core.transfer.requests import Crowd, Request
+from glance_geo.core.transfer.concurrency import ConcurrencyControl
+from glance_geo.core.transfer.requests import ChunkRequest, SwarmInfo
 from glance_geo.replication.transfer.failure_causes import FAILURES
 from glance_geo.replication.transfer.pass_through import verified
 from glance_geo.replication.transfer.transfer import Transfer
@@ -37,7 +37,7 @@ class Streams:
         self._keep = keep
         self.lock = threading.Lock()
         self.transfers: dict[tuple[str, bytes], Transfer] = {}
-        self._paces: dict[str, Pace] = {}
+        self._paces: dict[str, ConcurrencyControl] = {}
         self._busy: Counter[str] = Counter()
 
     def bring(self, transfer: Transfer, waiter: Waiter) -> None:
@@ -92,7 +92,7 @@ class Streams:
 
     def _begin(self, transfer: Transfer, node: str) -> None:
         pace, schedule = (
-            self._paces.setdefault(node, Pace()),
+            self._paces.setdefault(node, ConcurrencyControl()),
             transfer.schedule,
         )
         # How many pay, they do for all images; how many one may have at first,
@@ -115,14 +115,14 @@ class Streams:
             ).start()
 
     def _run(
-        self, transfer: Transfer, candidate: Candidate, request: Request
+        self, transfer: Transfer, candidate: Candidate, request: ChunkRequest
     ) -> None:
         cause: Exception | None = None
         try:
             self._ask(transfer, candidate, request)
         except errors.PeerBusy as error:
             cause = self._refused(candidate.node, error)
-        except errors.BaseMissing:
+        except errors.DeltaBaseMissing:
             with self.lock:
                 transfer.lost_base(request)
         except FAILURES as error:
@@ -145,7 +145,7 @@ class Streams:
         return error if busy == 1 else None
 
     def _ask(
-        self, transfer: Transfer, candidate: Candidate, request: Request
+        self, transfer: Transfer, candidate: Candidate, request: ChunkRequest
     ) -> None:
         """Ask for some chunks, and have stored what comes.
 
@@ -154,7 +154,7 @@ class Streams:
         wanted, provider = transfer.wanted, candidate.provider
         pace = self._paces[candidate.node]
 
-        def told(crowd: Crowd) -> None:
+        def told(crowd: SwarmInfo) -> None:
             with self.lock:
                 transfer.told(request, crowd)
 

@@ -5,9 +5,9 @@ each with budgets of its own, as links carry both at once."""
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from glance_geo.core.interfaces.records import SiteNotes
+from glance_geo.core.interfaces.records import LocalState
 from glance_geo.core.interfaces.sources import ChunkProvider
-from glance_geo.core.transfer.rates import Rates
+from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.replication.transfer.limited_provider import LimitedProvider
 from glance_geo.replication.transfer.measured_provider import MeasuredProvider
 from glance_geo.replication.transfer.pauses import Pauses
@@ -25,7 +25,7 @@ class Traffic:
     """
 
     def __init__(
-        self, site: str, notes: SiteNotes, tell: Callable[[], object]
+        self, site: str, notes: LocalState, tell: Callable[[], object]
     ):
         self._site = site
         self._tell = tell
@@ -35,7 +35,9 @@ class Traffic:
         self.movements = Movements()
         self.resumed: Callable[[], object] = lambda: None
 
-    def limit(self, node: Rates, sites: Mapping[str, Rates]) -> None:
+    def limit(
+        self, node: RateSchedule, sites: Mapping[str, RateSchedule]
+    ) -> None:
         """Go by other rates from now on.
 
         :param node: of all links together

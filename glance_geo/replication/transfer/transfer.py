@@ -13,11 +13,15 @@ from collections.abc import Callable, Collection, Sequence
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer import bitmaps
-from glance_geo.core.transfer.bitmaps import Parts
-from glance_geo.core.transfer.concurrency import Pace
-from glance_geo.core.transfer.priority import Purpose
-from glance_geo.core.transfer.provider import Standing
-from glance_geo.core.transfer.requests import Crowd, PlacedNames, Request
+from glance_geo.core.transfer.bitmaps import ChunkBitmaps
+from glance_geo.core.transfer.concurrency import ConcurrencyControl
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.provider import SourceRank
+from glance_geo.core.transfer.requests import (
+    ChunkRequest,
+    PositionedNames,
+    SwarmInfo,
+)
 from glance_geo.core.transfer.schedule import Schedule
 from glance_geo.replication.transfer.delta_bases import Bases
 from glance_geo.replication.transfer.failure_causes import unavailable
@@ -127,7 +131,7 @@ class Transfer:
         for each in (likely or more)[:_ASKED]:
             self._met.add(each.node)
             self.schedule.providers.meet(
-                each.node, each.standing or Standing.WHOLE
+                each.node, each.standing or SourceRank.WHOLE
             )
         return bool(more)
 
@@ -135,7 +139,7 @@ class Transfer:
         """So many other nodes fetched the image as the first answer came."""
         self.schedule.providers.is_alone = not others
 
-    def told(self, request: Request, crowd: Crowd) -> None:
+    def told(self, request: ChunkRequest, crowd: SwarmInfo) -> None:
         """Somebody told what it gave to others."""
         self._seen[request.provider] = crowd.seen
         now = self._clock()
@@ -148,7 +152,7 @@ class Transfer:
                 self.schedule.providers.has(other, part, mask)
                 continue
             if other in self._candidates:
-                self.schedule.providers.meet(other, Standing.PART)
+                self.schedule.providers.meet(other, SourceRank.PART)
                 self.schedule.providers.will_have(other, part, mask, now)
             elif len(self._strangers) <= _STRANGERS:
                 self._strangers.add(other)
@@ -203,7 +207,7 @@ class Transfer:
         self,
         reader: str,
         places: Places,
-        purpose: Purpose = Purpose.READ,
+        purpose: Priority = Priority.READ,
         until: float = 0,
     ) -> None:
         """Have brought what a reader needs next, in order.
@@ -220,8 +224,8 @@ class Transfer:
             reader, self._enter(places, self._storing | self._stored), purpose
         )
 
-    def _enter(self, places: Places, here: Collection[bytes]) -> Parts:
-        wants: Parts = {}
+    def _enter(self, places: Places, here: Collection[bytes]) -> ChunkBitmaps:
+        wants: ChunkBitmaps = {}
         for name, place in places.items():
             if name not in here:
                 bitmaps.add(wants, *self._places.setdefault(name, place))
@@ -252,7 +256,7 @@ class Transfer:
         """A chunk came, and is here soon."""
         self._storing.add(name)
 
-    def came(self, names: Collection[bytes]) -> Parts:
+    def came(self, names: Collection[bytes]) -> ChunkBitmaps:
         """Some chunks are here, whoever brought them.
 
         :returns: the places of those that were wanted
@@ -261,7 +265,7 @@ class Transfer:
         if len(self._stored) > _STORED:
             self._stored.clear()
         self._stored.update(names)
-        found: Parts = {}
+        found: ChunkBitmaps = {}
         for name in names:
             if name in self._places:
                 bitmaps.add(found, *self._places.pop(name))
@@ -277,7 +281,7 @@ class Transfer:
             waiter.fail(error)
         self._settle(self.schedule.wants.all())
 
-    def _settle(self, places: Parts) -> None:
+    def _settle(self, places: ChunkBitmaps) -> None:
         for place in places.items():
             self.schedule.wants.settle(*place)
 
@@ -288,8 +292,8 @@ class Transfer:
 
     # -- asking -----------------------------------------------------------
     def next(
-        self, node: str, pace: Pace, now: float
-    ) -> tuple[Candidate, Request] | None:
+        self, node: str, pace: ConcurrencyControl, now: float
+    ) -> tuple[Candidate, ChunkRequest] | None:
         """Return what to ask somebody for; None: nothing, for now."""
         candidate = self._candidates.get(node)
         if candidate is None:
@@ -305,8 +309,8 @@ class Transfer:
         return candidate, request
 
     def asked(
-        self, request: Request, told: Callable[[Crowd], None]
-    ) -> PlacedNames:
+        self, request: ChunkRequest, told: Callable[[SwarmInfo], None]
+    ) -> PositionedNames:
         """Return what a request says; reads tables.
 
         :param told: called with what the provider tells
@@ -318,12 +322,12 @@ class Transfer:
         request.without |= self._strangers
         # What an image is like is known by its segments; they are like none.
         is_of_segments = not any(map(bitmaps.table_of, request.parts))
-        return PlacedNames(
+        return PositionedNames(
             self.tables.names(request.parts),
             request.parts,
             request.most,
             request.without,
-            standing is Standing.WHOLE and seen is not None,
+            standing is SourceRank.WHOLE and seen is not None,
             seen,
             told,
             functools.partial(self._bases.at, request.provider)
@@ -332,7 +336,7 @@ class Transfer:
             request.hold_back,
         )
 
-    def lost_base(self, request: Request) -> None:
+    def lost_base(self, request: ChunkRequest) -> None:
         """What others were told by is not here any more: ask without it. What
         a request has not brought is no word of its provider's."""
         if self._bases:
@@ -340,7 +344,7 @@ class Transfer:
         request.passed.clear()
 
     def ended(
-        self, request: Request, now: float, cause: Exception | None
+        self, request: ChunkRequest, now: float, cause: Exception | None
     ) -> None:
         """Somebody gave what it did.
 
@@ -356,7 +360,7 @@ class Transfer:
         if lost:
             self._give_up(lost)
 
-    def _give_up(self, lost: Parts) -> None:
+    def _give_up(self, lost: ChunkBitmaps) -> None:
         """Tell those who wait for what nobody gives."""
         self._read.clear()
         for waiter in list(self._waiters):
@@ -370,7 +374,7 @@ class Transfer:
                 waiter.fail(self._unavailable(count))
         self._settle(lost)
 
-    def _unavailable(self, count: int) -> errors.BitsUnavailable:
+    def _unavailable(self, count: int) -> errors.ImageDataUnavailable:
         asked = [
             (each.provider.label, self._causes[each.node])
             for each in self._candidates.values()

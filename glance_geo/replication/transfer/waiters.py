@@ -5,7 +5,7 @@ import threading
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.transfer.priority import Priority
 
 Place = tuple[int, int]
 Places = Mapping[bytes, Place]
@@ -34,7 +34,7 @@ class Waiter:
     def __init__(
         self,
         places: Mapping[bytes, Place | None],
-        purpose: Purpose = Purpose.READ,
+        purpose: Priority = Priority.READ,
     ):
         self.purpose = purpose
         self.left = dict(places)
@@ -46,7 +46,7 @@ class Waiter:
     @property
     def is_reader(self) -> bool:
         """Whether it comes before what is planned."""
-        return self.purpose <= Purpose.READ
+        return self.purpose <= Priority.READ
 
     def came(self, names: Iterable[bytes]) -> None:
         for name in names:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from glance_geo.core import errors
 from glance_geo.core.images.unreferenced import COPY
-from glance_geo.core.interfaces.progress import Progress, silent
+from glance_geo.core.interfaces.progress import ProgressReporter, silent
 from glance_geo.store.chunks import consistency, packs, scrub
 from glance_geo.store.chunks.packs import PackReader, Place
 
@@ -61,7 +61,7 @@ def check(
     store: ChunkStore,
     share: float = 0.0,
     seed: int | None = None,
-    progress: Progress = silent,
+    progress: ProgressReporter = silent,
     expected: Iterable[Expected] = (),
 ) -> Iterator[Problem]:
     """Yield what is wrong with a store. May run beside everything else.
@@ -101,7 +101,7 @@ def check(
     yield from _held(store, expected, named)
 
 
-def _packs(store: ChunkStore, progress: Progress) -> Iterator[Problem]:
+def _packs(store: ChunkStore, progress: ProgressReporter) -> Iterator[Problem]:
     known = store.index.packs()
     needed: dict[int, int] = dict(
         store.index.query(
@@ -175,7 +175,10 @@ def _set_aside(store: ChunkStore, pack: int, size: int) -> int:
 
 
 def _data(
-    store: ChunkStore, share: float, rng: random.Random, progress: Progress
+    store: ChunkStore,
+    share: float,
+    rng: random.Random,
+    progress: ProgressReporter,
 ) -> Iterator[Problem]:
     ((total,),) = store.index.query('SELECT count(*) FROM chunks')
     reader = PackReader(store.folder.packs, store.index.pack_file)
@@ -204,7 +207,9 @@ def _data(
         after, domain = rows[-1][:2]
 
 
-def _images(store: ChunkStore, progress: Progress) -> Iterator[Problem]:
+def _images(
+    store: ChunkStore, progress: ProgressReporter
+) -> Iterator[Problem]:
     refs = store.refs.all()
     seen = set()
     for done, ref in enumerate(refs):

@@ -22,8 +22,8 @@ from glance_geo.core.images.manifest import (
     SegmentRef,
     all_of,
 )
-from glance_geo.core.interfaces.chunks import ChunkView, KeptCopy
-from glance_geo.core.placement.capacity import Room
+from glance_geo.core.interfaces.chunks import ChunkView, StoredReplica
+from glance_geo.core.placement.capacity import Capacity
 from glance_geo.store.chunks.compact import Compacted
 from glance_geo.store.chunks.gc import Collected
 from glance_geo.store.chunks.mark import NOTHING
@@ -89,7 +89,7 @@ class AbsentChunks:
     def copies(self) -> set[tuple[str, bytes]]:
         return set()
 
-    def shareable(self, project: str, limit: int) -> Sequence[KeptCopy]:
+    def shareable(self, project: str, limit: int) -> Sequence[StoredReplica]:
         return ()
 
     def images_after(self, image: str, limit: int) -> Sequence[str]:
@@ -112,7 +112,7 @@ class AbsentChunks:
     def agree(self) -> bool:
         return False
 
-    def kept_copies(self, image: str | None = None) -> Sequence[KeptCopy]:
+    def kept_copies(self, image: str | None = None) -> Sequence[StoredReplica]:
         return ()
 
     def holder(self, images: Collection[str], manifest: bytes) -> None:
@@ -136,8 +136,8 @@ class AbsentChunks:
 
     live_bytes = used_bytes
 
-    def room(self) -> Room:
-        return Room(0, 0)
+    def room(self) -> Capacity:
+        return Capacity(0, 0)
 
     def is_tight(self) -> bool:
         return False

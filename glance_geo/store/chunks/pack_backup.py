@@ -20,8 +20,8 @@ from typing import IO
 import blake3
 
 from glance_geo.core import backups, errors, units
-from glance_geo.core.backups import SavedFile
-from glance_geo.core.interfaces.progress import Progress, silent
+from glance_geo.core.backups import BackupFile
+from glance_geo.core.interfaces.progress import ProgressReporter, silent
 from glance_geo.disk import free_space, ownership
 from glance_geo.store.chunks import consistency, packs
 from glance_geo.store.chunks.directory import StoreFolder, sync_folder
@@ -41,7 +41,7 @@ class Saved:
     :ivar repaired: copies of an earlier backup that were found damaged
     """
 
-    packs: Sequence[SavedFile]
+    packs: Sequence[BackupFile]
     copied_bytes: int
     lost: Sequence[str]
     store: str
@@ -103,7 +103,7 @@ class _Saver:
         self.repaired: list[str] = []
         self.short: set[str] = set()
 
-    def save(self, file: str, entered: int) -> SavedFile:
+    def save(self, file: str, entered: int) -> BackupFile:
         """Copy what the index has entered of a pack.
 
         :raises FileNotFoundError: it has gone since it was listed, or is lost
@@ -120,9 +120,9 @@ class _Saver:
                 source, size, self._folder / name, 0o600
             )
             self.copied_bytes += size
-            return SavedFile(name, size, self._verified[name])
+            return BackupFile(name, size, self._verified[name])
 
-    def _present(self, file: str, size: int) -> SavedFile | None:
+    def _present(self, file: str, size: int) -> BackupFile | None:
         """Return the intact copy that an earlier backup made, if there is one.
 
         A damaged copy gets another name, because it may still have chunks that
@@ -145,7 +145,7 @@ class _Saver:
                 self.repaired.append(name)
                 return None
             self._verified[name] = actual
-        return SavedFile(name, size, self._verified[name])
+        return BackupFile(name, size, self._verified[name])
 
 
 def _unused_name(path: Path) -> Path:
@@ -153,7 +153,7 @@ def _unused_name(path: Path) -> Path:
     return path.with_name(name)
 
 
-def retain(path: Path, current: Iterable[SavedFile]) -> SavedFile:
+def retain(path: Path, current: Iterable[BackupFile]) -> BackupFile:
     """Keep a pack of an earlier backup in the next one.
 
     :param current: the other packs of the next backup. If one of them is a
@@ -163,10 +163,10 @@ def retain(path: Path, current: Iterable[SavedFile]) -> SavedFile:
     size = path.stat().st_size
     pack = backups.pack_of(path.name)
     if all(backups.pack_of(each.name) != pack for each in current):
-        return SavedFile(path.name, size, digest(path))
+        return BackupFile(path.name, size, digest(path))
     target = _unused_name(path)
     with open(path, 'rb') as source:
-        copied = SavedFile(
+        copied = BackupFile(
             target.name, size, _copy(source, size, target, 0o600)
         )
     sync_folder(path.parent)
@@ -177,7 +177,7 @@ def save(
     store: OpenStore,
     folder: Path,
     known: Mapping[str, str],
-    progress: Progress = silent,
+    progress: ProgressReporter = silent,
 ) -> Saved:
     """Copy a store's packs, but for those that the folder has.
 
@@ -229,7 +229,7 @@ def _name(store: OpenStore) -> str:
 
 
 # -- back into a store ----------------------------------------------------
-def newer(path: str | os.PathLike[str], saved: Iterable[SavedFile]) -> int:
+def newer(path: str | os.PathLike[str], saved: Iterable[BackupFile]) -> int:
     """Return how many packs a store has that a backup lacks, or has only in
     part. Makes nothing there."""
     sizes = {backups.pack_of(each.name): each.size for each in saved}
@@ -242,10 +242,10 @@ def newer(path: str | os.PathLike[str], saved: Iterable[SavedFile]) -> int:
 
 def put_back(
     source: Path,
-    saved: Iterable[SavedFile],
+    saved: Iterable[BackupFile],
     path: str | os.PathLike[str],
     owner: str,
-    progress: Progress = silent,
+    progress: ProgressReporter = silent,
 ) -> int:
     """Copy packs of a backup into a store; its index is to be made anew then.
 
@@ -283,7 +283,7 @@ def put_back(
     return total
 
 
-def _is_there(folder: Path, saved: SavedFile) -> bool:
+def _is_there(folder: Path, saved: BackupFile) -> bool:
     """Say whether a store has what a backup has of a pack, or more."""
     path = folder / f'{backups.pack_of(saved.name)}.pack'
     size = path.stat().st_size if path.exists() else 0

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from glance_geo.core import errors
 from glance_geo.core.images.unreferenced import COPY
-from glance_geo.core.interfaces.progress import Progress, silent
+from glance_geo.core.interfaces.progress import ProgressReporter, silent
 from glance_geo.store.chunks import compression, inventory, packs, references
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.directory import sync_folder
@@ -63,7 +63,7 @@ def rebuild(
     path: str | os.PathLike[str],
     owner: str,
     listed: Iterable[Listed],
-    progress: Progress = silent,
+    progress: ProgressReporter = silent,
     knows: Callable[[str], bool] = lambda image: False,
 ) -> Rebuilt:
     """Replace a store's index by one made from its packs.
@@ -141,7 +141,7 @@ def _swap(folder: Path) -> None:
 
 
 def _scan(
-    store: ChunkStore, result: Rebuilt, progress: Progress
+    store: ChunkStore, result: Rebuilt, progress: ProgressReporter
 ) -> list[tuple[str, bytes, str, str]]:
     """Enter every entry of every pack; return the references among them."""
     domain = store.index.dedup_domain(_FOUND)
@@ -232,7 +232,7 @@ def _enter(
     refs: dict[tuple[str, bytes, str], tuple[str, bool]],
     knows: Callable[[str], bool],
     result: Rebuilt,
-    progress: Progress,
+    progress: ProgressReporter,
 ) -> None:
     """Give each image what it refers to."""
     domain = store.index.dedup_domain(_FOUND)

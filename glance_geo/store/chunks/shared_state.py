@@ -14,7 +14,7 @@ from typing import Any, Generic, TypeVar
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import Extent
-from glance_geo.core.placement.capacity import Room
+from glance_geo.core.placement.capacity import Capacity
 from glance_geo.store.chunks import packs
 from glance_geo.store.chunks.damaged import DamagedChunks
 from glance_geo.store.chunks.directory import RESERVE, StoreFolder
@@ -122,13 +122,15 @@ class OpenStore:
             for file, size in self.folder.pack_sizes().items()
         )
 
-    def room(self) -> Room:
+    def room(self) -> Capacity:
         """Return what the packs take and may take."""
         used = self.used_bytes()
         most = used + max(0, self.folder.free())
         if self.limit:
             most = min(most, self.limit)
-        return Room(used, most, int(most * self._upload_share), self.awaited)
+        return Capacity(
+            used, most, int(most * self._upload_share), self.awaited
+        )
 
     def is_tight(self) -> bool:
         """Say whether the packs take nearly what they may."""
@@ -149,7 +151,7 @@ class OpenStore:
                 f'are kept for deletions'
             )
 
-    def check_room(self, copies: bool = False) -> Room:
+    def check_room(self, copies: bool = False) -> Capacity:
         """Return the room if more may come; for an upload, some is made if
         need be.
 
@@ -164,7 +166,7 @@ class OpenStore:
                 raise
             return self._check_room(copies)
 
-    def _check_room(self, copies: bool) -> Room:
+    def _check_room(self, copies: bool) -> Capacity:
         self.check_reserve()
         room = self.room()
         if room.uploads < 0:

@@ -22,7 +22,7 @@ from glance_geo.core.interfaces.pins import PinReference
 from glance_geo.core.ipfs import car, cids
 from glance_geo.core.ipfs.cids import CID
 from glance_geo.core.ipfs.unixfs import Link
-from glance_geo.core.transfer.priority import Purpose
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.store.ipfs.node import PIN, IPFSNode
 from glance_geo.store.ipfs.pins import PinReferences
 
@@ -180,7 +180,7 @@ class SwarmChunks:
         image: str,
         manifest: bytes,
         names: Sequence[bytes],
-        purpose: Purpose = Purpose.READ,
+        purpose: Priority = Priority.READ,
     ) -> Iterator[Iterator[bytes]]:
         """See ``ChunkProvider``; what comes is checked by who asked.
 

@@ -77,7 +77,7 @@ class FileReader:
                 return self._node.block(cid)
             except (errors.ChunkMissing, errors.ChunkCorrupt) as error:
                 failure = error
-        raise errors.BitsUnavailable(
+        raise errors.ImageDataUnavailable(
             f'image {self._image}: block {cid} at byte {offset} can not be '
             f'had: {failure}'
         ) from failure

@@ -18,11 +18,11 @@ from sqlalchemy.dialects.postgresql import insert
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import (
     Entry,
-    MetadataEngine,
+    MetadataBackend,
     Position,
+    PutResult,
     Range,
     Repair,
-    Stored,
     Term,
     Trait,
 )
@@ -41,7 +41,7 @@ _ROWS_PER_QUERY = 5000
 _POLL_SECONDS = 0.5
 
 
-class CockroachDBEngine(MetadataEngine):
+class CockroachDBEngine(MetadataBackend):
     """Three tables of a database.
 
     :param url: SQLAlchemy's, of the ``cockroachdb`` dialect
@@ -232,7 +232,7 @@ class CockroachDBEngine(MetadataEngine):
         terms: Iterable[Term],
         numbered: bool = False,
         generation: str | None = None,
-    ) -> Stored:
+    ) -> PutResult:
         wanted = list(terms)
         return self._transactions.run(
             lambda connection: writes.put(

@@ -66,12 +66,12 @@ class Transactions:
                 )
                 if not again or time.monotonic() > deadline:
                     events.tell(SQLEvent.FAILURE)
-                    raise errors.EngineUnavailable(
+                    raise errors.BackendUnavailable(
                         error_translation.explain(error)
                     ) from error
             except (sa.exc.SQLAlchemyError, DBError) as error:
                 events.tell(SQLEvent.FAILURE)
-                raise errors.EngineUnavailable(
+                raise errors.BackendUnavailable(
                     error_translation.explain(error)
                 ) from error
             events.tell(SQLEvent.RETRY)

@@ -9,7 +9,7 @@ import sqlalchemy as sa
 from sqlalchemy.dialects.postgresql import insert
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.backend import Repair, Stored, Term
+from glance_geo.core.interfaces.backend import PutResult, Repair, Term
 from glance_geo.db.backends.cockroachdb.tables import ENTRIES, NUMBERS, TERMS
 
 
@@ -25,7 +25,7 @@ def put(
     terms: list[Term],
     numbered: bool,
     generation: str | None,
-) -> Stored:
+) -> PutResult:
     """Store an entry with its terms; see ``MetadataEngine.put``.
 
     :raises StaleToken: it was written since, or the database was put back
@@ -56,7 +56,7 @@ def put(
     present_terms = _unpacked(row.terms) if row else set()
     _remove(connection, key, present_terms - wanted)
     _add(connection, key, wanted - present_terms)
-    return Stored(number)
+    return PutResult(number)
 
 
 def _locked(connection: sa.Connection, key: str) -> Any:

@@ -18,12 +18,12 @@ import msgpack
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import (
     Entry,
-    MetadataEngine,
+    MetadataBackend,
     Position,
     Posting,
+    PutResult,
     Range,
     Repair,
-    Stored,
     Term,
     Trait,
 )
@@ -44,7 +44,7 @@ _MEMBERS_PER_CALL = 2000
 _BLOCK_SECONDS = 5.0
 
 
-class RedisEngine(MetadataEngine):
+class RedisEngine(MetadataBackend):
     """One Redis behind an address of any of its three forms."""
 
     def __init__(self, address: RedisAddress):
@@ -106,7 +106,7 @@ class RedisEngine(MetadataEngine):
         terms: Iterable[Term],
         numbered: bool = False,
         generation: str | None = None,
-    ) -> Stored:
+    ) -> PutResult:
         if '\0' in key:
             raise ValueError(f'a key holds a zero byte: {key!r}')
         positions = [
@@ -129,7 +129,7 @@ class RedisEngine(MetadataEngine):
         )
         if number < 0:
             raise errors.StaleToken(key)
-        return Stored(number)
+        return PutResult(number)
 
     def delete(self, key: str, token: Any = None) -> None:
         if self._runner.run(scripts.DELETE, key, token or b'', wait=True) < 0:
@@ -285,7 +285,7 @@ def open_engine(url: str, **requirements: Any) -> RedisEngine:
         raise errors.ConfigurationInvalid(
             f'metadata_backend: {error}'
         ) from error
-    except errors.EngineRefused as error:
+    except errors.BackendRefused as error:
         raise errors.ConfigurationInvalid(
             f'metadata_backend: {error}'
         ) from error

@@ -37,7 +37,7 @@ CHECK_SECONDS = 5.0
 _AGAIN_SECONDS = 1.0
 
 
-class NotKept(errors.EngineUnavailable):
+class NotKept(errors.BackendUnavailable):
     """The server may lose what it acknowledges; nothing is written to it."""
 
 

@@ -121,7 +121,7 @@ class ScriptRunner:
                 self._watches.get().doubt()
                 sure = isinstance(error, _ELSEWHERE)
                 if attempt == _TRIES or not (again or sure):
-                    raise errors.EngineUnavailable(
+                    raise errors.BackendUnavailable(
                         f'Redis at {self._address}: {error}'
                     ) from error
                 time.sleep(0.02 * attempt)
@@ -129,10 +129,10 @@ class ScriptRunner:
                 if isinstance(error, redis.exceptions.OutOfMemoryError) or str(
                     error
                 ).startswith(_PASSING):
-                    raise errors.EngineUnavailable(
+                    raise errors.BackendUnavailable(
                         f'Redis at {self._address}: {error}'
                     ) from error
-                raise errors.EngineRefused(
+                raise errors.BackendRefused(
                     f'Redis at {self._address}: {error}'
                 ) from error
         raise AssertionError('unreachable')
@@ -170,7 +170,7 @@ class ScriptRunner:
                 )
                 done, copies = pipe.execute()
                 if copies < self._address.wait_replicas:
-                    raise errors.EngineUnavailable(
+                    raise errors.BackendUnavailable(
                         f'Redis at {self._address}: stored, but only '
                         f'{copies} of {self._address.wait_replicas} replicas '
                         f'have it'

@@ -17,12 +17,12 @@ from glance_geo import forks
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import (
     Entry,
-    MetadataEngine,
+    MetadataBackend,
     Position,
     Posting,
+    PutResult,
     Range,
     Repair,
-    Stored,
     Term,
     Trait,
 )
@@ -46,7 +46,7 @@ from glance_geo.db.backends.riak.terms import (
 _PAGE = 1000
 
 
-class RiakEngine(MetadataEngine):
+class RiakEngine(MetadataBackend):
     """One bucket of a cluster, through any of its nodes."""
 
     traits = frozenset(
@@ -87,7 +87,7 @@ class RiakEngine(MetadataEngine):
         if not self._cluster.call(keeps_siblings):
             raise wrong_type(self._type, 'keeps no siblings')
         # A cluster in trouble is looked at by the next start.
-        with contextlib.suppress(errors.EngineUnavailable):
+        with contextlib.suppress(errors.BackendUnavailable):
             if b'1' in self._siblings_of_a_probe():
                 raise wrong_type(
                     self._type, 'has no dotted version vectors (dvv_enabled)'
@@ -170,7 +170,7 @@ class RiakEngine(MetadataEngine):
             self._cluster.call(
                 lambda node: self._read(node, key, r='all', pr='all'), 1
             )
-        except errors.EngineUnavailable:
+        except errors.BackendUnavailable:
             return False
         return True
 
@@ -182,7 +182,7 @@ class RiakEngine(MetadataEngine):
         terms: Iterable[Term],
         numbered: bool = False,
         generation: str | None = None,
-    ) -> Stored:
+    ) -> PutResult:
         indexes = fields(terms)
 
         def store(node: Node) -> Entry | None:
@@ -200,7 +200,7 @@ class RiakEngine(MetadataEngine):
             return self._entry(made)
 
         now = self._cluster.call(store)
-        return Stored(0, now if now and now.values != (value,) else None)
+        return PutResult(0, now if now and now.values != (value,) else None)
 
     def delete(self, key: str, token: Any = None) -> None:
         def remove(node: Node) -> None:

@@ -128,7 +128,7 @@ class Cluster:
                 failures.append(f'{node.name}: {error or type(error)}')
                 if len(failures) == at_most:
                     break
-        raise errors.EngineUnavailable('Riak: ' + '; '.join(failures))
+        raise errors.BackendUnavailable('Riak: ' + '; '.join(failures))
 
     def scan(self, call: Callable[[Node], Any]) -> Any:
         """Ask for what all nodes together know: an index, or all keys.
@@ -140,15 +140,15 @@ class Cluster:
         :raises EngineUnavailable: neither answered, now or just before
         """
         if time.monotonic() < self.no_lists_until:
-            raise errors.EngineUnavailable(self._why_no_lists)
+            raise errors.BackendUnavailable(self._why_no_lists)
         try:
             return self.call(call, 2)
-        except errors.EngineUnavailable as error:
+        except errors.BackendUnavailable as error:
             self._why_no_lists = (
                 f'lists wait for a node that does not answer: {error}'
             )
             self.no_lists_until = time.monotonic() + _LISTS_SECONDS
-            raise errors.EngineUnavailable(self._why_no_lists) from error
+            raise errors.BackendUnavailable(self._why_no_lists) from error
 
     def close(self) -> None:
         self.pool.shutdown(wait=False)

@@ -14,11 +14,11 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import (
     UNREADABLE,
     Entry,
-    MetadataEngine,
+    MetadataBackend,
     Position,
+    PutResult,
     Range,
     Repair,
-    Stored,
     Term,
     Trait,
 )
@@ -47,7 +47,7 @@ def _raw(text: str) -> bytes:
     return text.encode(errors='surrogateescape')
 
 
-class SQLiteEngine(SQLiteFile, MetadataEngine):
+class SQLiteEngine(SQLiteFile, MetadataBackend):
     """Entries and their index terms, in tables of one file."""
 
     traits = frozenset(
@@ -57,7 +57,7 @@ class SQLiteEngine(SQLiteFile, MetadataEngine):
     def get(self, key: str) -> Entry | None:
         try:
             rows = self._query(_ONE, (key,))
-        except errors.EngineUnavailable as error:
+        except errors.BackendUnavailable as error:
             if not is_damage(error.__cause__):
                 raise
             return Entry((UNREADABLE,), 0, None)
@@ -79,7 +79,7 @@ class SQLiteEngine(SQLiteFile, MetadataEngine):
                     keys,
                 )
             }
-        except errors.EngineUnavailable as error:
+        except errors.BackendUnavailable as error:
             if not is_damage(error.__cause__):
                 raise
         # A page is damaged: what lies on others is read.
@@ -95,14 +95,14 @@ class SQLiteEngine(SQLiteFile, MetadataEngine):
         terms: Iterable[Term],
         numbered: bool = False,
         generation: str | None = None,
-    ) -> Stored:
+    ) -> PutResult:
         with self._told():
             number = self._puts.make(
                 puts.Put.of(key, value, token, terms, numbered, generation)
             )
         if number == puts.STALE:
             raise errors.StaleToken(key)
-        return Stored(number)
+        return PutResult(number)
 
     def delete(self, key: str, token: Any = None) -> None:
         with self._transaction() as connection:
@@ -156,7 +156,7 @@ class SQLiteEngine(SQLiteFile, MetadataEngine):
                     arguments,
                 )
             ]
-        except errors.EngineUnavailable as error:
+        except errors.BackendUnavailable as error:
             if not is_damage(error.__cause__):
                 raise
         positions = self._query(sql, arguments)
@@ -188,7 +188,7 @@ class SQLiteEngine(SQLiteFile, MetadataEngine):
             for last, entry in self._pages():
                 yield last, entry
             return
-        except errors.EngineUnavailable as error:
+        except errors.BackendUnavailable as error:
             if not is_damage(error.__cause__):
                 raise
         # A page is damaged: of what lies on it and behind, the index knows.

@@ -79,7 +79,7 @@ class SQLiteFile:
             ownership.make_folder(os.path.dirname(path) or '.')
             self._refuse_others()
             self._create(node)
-        except (errors.EngineUnavailable, OSError) as error:
+        except (errors.BackendUnavailable, OSError) as error:
             raise errors.ConfigurationInvalid(
                 f'metadata_backend: cannot open {error}'
                 f'{ownership.advice(path)}'
@@ -97,13 +97,13 @@ class SQLiteFile:
         connection.execute(f'PRAGMA wal_autocheckpoint={_LOG_PAGES}')
         return connection
 
-    def _failure(self, error: sqlite3.Error) -> errors.EngineUnavailable:
+    def _failure(self, error: sqlite3.Error) -> errors.BackendUnavailable:
         advice = f'; {_REPAIR}' if is_damage(error) else ''
-        return errors.EngineUnavailable(f'{self._path}: {error}{advice}')
+        return errors.BackendUnavailable(f'{self._path}: {error}{advice}')
 
     def _refuse_closed(self) -> None:
         if self._closed:
-            raise errors.EngineUnavailable(f'{self._path} was closed')
+            raise errors.BackendUnavailable(f'{self._path} was closed')
 
     @contextmanager
     def _told(self) -> Iterator[None]:
