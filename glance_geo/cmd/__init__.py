@@ -1,15 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Console commands.
+"""The programs glance-geo and glance-geo-agent.
 
-- ``main``: ``glance-geo``; ``agent``: ``glance-geo-agent``; ``entry``: where
-  both begin
-- ``authority``, ``sites``, ``joining``, ``departure``, ``nodes``, ``keys``,
-  ``location_keys``, ``agent_status``, ``check``, ``images``, ``staging``,
-  ``transfers``, ``store``, ``ipfs``, ``conflicts``, ``review``, ``trash``,
-  ``metadata``, ``backup``, ``bundle``, ``metadefs``, ``database``: the
-  commands, by what they are about
-- ``adoption``: taking over an existing Glance
-- ``configuration``: reading glance-api.conf; ``output``, ``bars``,
-  ``watching``, ``console``: how commands answer
-- ``pulls``: copies of this node; ``links``: how far behind other sites are
+A command parses its arguments, calls a function of the operations package, and
+formats the result.
+
+- Programs: ``entry`` (the console scripts), ``main`` (glance-geo), ``agent``
+  (glance-geo-agent) and ``configuration`` (reading glance-api.conf)
+- Arguments and output: ``arguments``, ``overview`` (the list of commands),
+  ``output`` (base classes), ``cells`` (value formatting), ``console``
+  (errors), ``progress_bars``, ``screen`` and ``status_summary``
+- Monitoring commands: ``agent_status``, ``check`` and ``links``
+- Image commands: ``images``, ``prefetch``, ``pulls``, ``transfers``,
+  ``bundle``, ``conflicts`` and ``trash``
+- Site commands: ``sites``, ``join``, ``drain`` and ``nodes``
+- Certificate and key commands: ``ca``, ``keys`` and ``location_keys``
+- Storage commands: ``store``, ``adoption``, ``backup`` and ``ipfs``
+- Metadata commands: ``metadata``, ``metadefs``, ``quarantine`` and
+  ``database``
 """

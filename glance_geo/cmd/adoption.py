@@ -1,25 +1,42 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The command that takes over the images of an existing Glance."""
+"""The command that copies an existing Glance's images into the geo store."""
 
 import collections
 import dataclasses
 import textwrap
 
 from glance_geo.assembly import metadata
-from glance_geo.cmd import output
-from glance_geo.cmd.progress_bars import Bars
+from glance_geo.cmd import arguments, cells, output
+from glance_geo.cmd.output import Column, format_count
+from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import options
 from glance_geo.core import errors
 
 _DETAIL_WIDTH = 44
 
 
-class StoreAdopt(output.Lister):
-    """Copy the images of another store of this site into the geo store.
+def _wrap_detail(text):
+    return textwrap.fill(text, _DETAIL_WIDTH, break_on_hyphens=False)
 
-    Each is verified against its os_hash_value. May run beside glance-api, and
-    may be interrupted and run again. Nothing is deleted without --delete-old.
-    Lists the images that need attention, and exits with 2 if there are any.
+
+_COLUMNS = (
+    'ID',
+    'Name',
+    Column('Size', 'size', cells.size),
+    'State',
+    Column('Detail', 'detail', _wrap_detail),
+)
+
+
+class StoreAdopt(output.Lister):
+    """Copy images from another Glance store into the geo store.
+
+    Each image is verified against its os_hash_value. The command can run while
+    glance-api is running. If it is interrupted, run it again. Nothing is
+    deleted unless you give --delete-old.
+
+    The output lists the images that need attention. Exits with status 2 if
+    there are any.
     """
 
     examples = (
@@ -27,6 +44,7 @@ class StoreAdopt(output.Lister):
         'store adopt --from file --dry-run --all',
         'store adopt --from file --delete-old',
     )
+    empty_message = 'No images need attention.'
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
@@ -35,30 +53,35 @@ class StoreAdopt(output.Lister):
             dest='store',
             required=True,
             metavar='STORE',
-            help='the old store, by its name in enabled_backends',
+            help='Name of the store to copy from, as listed in the option '
+            'enabled_backends',
         )
         parser.add_argument(
             '--database',
             metavar='URL',
-            help='first migrate the metadata from this SQL database of a '
-            'Glance that is stopped; it is only read',
+            help='First migrate the metadata from this SQL database of a '
+            'stopped Glance. The database is not modified.',
         )
         parser.add_argument(
             '--image',
             action='append',
             default=[],
-            metavar='ID',
-            help='only the data of this image (may be repeated)',
+            help='Process only the data of this image (name or ID); can be '
+            'given more than once',
         )
         for flag, text in (
-            ('--include-deactivated', 'copy deactivated images too'),
+            ('--include-deactivated', 'Also copy deactivated images'),
             (
                 '--delete-old',
-                'instead of copying, verify the images that were copied '
-                'before once more, and delete them from the old store',
+                'Instead of copying, verify the images that were copied '
+                'earlier, and delete them from the old store',
             ),
-            ('--dry-run', 'change nothing, and read no image data'),
-            ('--all', 'also list the images that need no attention'),
+            (
+                '--dry-run',
+                'Show the planned actions without changing anything or '
+                'reading image data',
+            ),
+            ('--all', 'Also list the images that need no attention'),
         ):
             parser.add_argument(flag, action='store_true', help=text)
         return parser
@@ -68,67 +91,75 @@ class StoreAdopt(output.Lister):
             parsed_args.dry_run or parsed_args.delete_old
         ):
             raise errors.ConfigurationInvalid(
-                '--database writes metadata, and is for the run that copies; '
-                'leave it out with --dry-run and --delete-old'
+                '--database writes metadata, so it cannot be combined with '
+                '--dry-run or --delete-old: omit --database'
             )
-        found = list(self._outcomes(self.app.configuration(), parsed_args))
-        self.say(_summary(parsed_args.store, found))
-        problems = [each for each in found if each.is_problem]
+        outcomes = list(self._adopt(self.app.configuration(), parsed_args))
+        self.report(_format_summary(parsed_args.store, outcomes))
+        problems = [outcome for outcome in outcomes if outcome.is_problem]
         self.exit_code = 2 if problems else 0
-        return ('ID', 'Name', 'Size', 'State', 'Detail'), [
-            _row(each, parsed_args.formatter == 'table')
-            for each in (found if parsed_args.all else problems)
-        ]
+        return _COLUMNS, map(
+            _make_row, outcomes if parsed_args.all else problems
+        )
 
-    def _outcomes(self, conf, asked):
+    def _adopt(self, conf, parsed_args):
+        """Copy or delete the selected images, and yield each outcome."""
         from glance_geo.assembly import adoption
 
-        bars = Bars(in_bytes=True)
-        with adoption.opened(conf, asked.store) as (copier, deleter):
-            if asked.database:
-                yield from self._migrate(conf, asked.database)
-            if asked.delete_old:
-                yield from deleter.run(asked.image, asked.dry_run, bars)
+        progress, dry_run = ProgressBars(in_bytes=True), parsed_args.dry_run
+        with adoption.opened(conf, parsed_args.store) as (copier, deleter):
+            if parsed_args.database:
+                yield from self._migrate(conf, parsed_args.database)
+            # Names can be resolved only after the metadata has been migrated.
+            records = copier.records
+            ids = [
+                arguments.resolve_image_id(records, image, records.site)
+                for image in parsed_args.image
+            ]
+            if parsed_args.delete_old:
+                yield from deleter.run(ids, dry_run, progress)
             else:
                 yield from copier.run(
-                    asked.image, asked.include_deactivated, asked.dry_run, bars
+                    ids, parsed_args.include_deactivated, dry_run, progress
                 )
 
     def _migrate(self, conf, url):
+        """Migrate a Glance database, and return the outcomes of failures."""
         from glance_geo.operations.adoption import copier
 
-        here = conf[options.GROUP].metadata_backend
+        backend_url = conf[options.GROUP].metadata_backend
         with (
             metadata.metadata_source(conf, url) as source,
-            metadata.metadata_target(conf, here) as target,
+            metadata.metadata_target(conf, backend_url) as target,
         ):
-            done = copier.migrate(source, target, Bars())
-        self.say(
-            f'Metadata is migrated ({done.created} new records); glance-api '
-            f'may be started.'
+            result = copier.migrate(source, target, ProgressBars())
+        self.report(
+            f'The metadata is migrated '
+            f'({format_count(result.created, "new record")}). You can now '
+            f'start glance-api.'
         )
-        if done.differing:
-            self.say(
-                f'{len(done.differing)} records were here already, differ '
-                f'from the database, and stay as they are here: '
-                f'{output.named(done.differing)}'
+        if result.differing:
+            self.report(
+                f'Kept the local version of '
+                f'{format_count(len(result.differing), "existing record")}, '
+                f'which differs from the database: '
+                f'{output.format_names(result.differing)}'
             )
-        return done.problems
+        return result.problems
 
 
-def _row(outcome, for_people):
+def _make_row(outcome):
     *image, state, detail = dataclasses.astuple(outcome)
-    if for_people:
-        detail = textwrap.fill(detail, _DETAIL_WIDTH, break_on_hyphens=False)
     return *image, state.value, detail
 
 
-def _summary(store, outcomes):
-    sizes = collections.defaultdict(list)
-    for each in outcomes:
-        sizes[each.state].append(each.size)
-    said = ', '.join(
-        f'{len(its)} {state} ({sum(its) / 2**20:,.0f} MiB)'
-        for state, its in sorted(sizes.items())
+def _format_summary(store, outcomes):
+    """Return the number and total size of the images in each state."""
+    sizes_by_state = collections.defaultdict(list)
+    for outcome in outcomes:
+        sizes_by_state[outcome.state].append(outcome.size)
+    totals = ', '.join(
+        f'{len(sizes)} {state} ({cells.size(sum(sizes))})'
+        for state, sizes in sorted(sizes_by_state.items())
     )
-    return f'Images of store {store}: {said or "metadata lists none"}.'
+    return f'Images of store {store}: {totals or "metadata lists none"}.'

@@ -31,11 +31,13 @@ class Audit(output.Lister):
 
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))
-        results = agents.audit(progress_bars.Followed(agent))
+        results = agents.audit(progress_bars.AgentWithProgress(agent))
         failed = [each.site for each in results if each.error]
         if failed:
             self.exit_code = 1
-            self.say(f'The audit failed for: {output.named(failed)}.')
+            self.report(
+                f'The audit failed for: {output.format_names(failed)}.'
+            )
         return (
             ('Site', 'Compared', 'Merged', 'Removed', 'Unreadable', 'Error'),
             map(dataclasses.astuple, results),

@@ -1,68 +1,110 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands that back a node up, and make it anew from a backup."""
+"""Commands that back up a node to a directory and restore it from there."""
 
 import contextlib
 import dataclasses
 from pathlib import Path
 
 from glance_geo.assembly import image_data, local, metadata, stores
-from glance_geo.cmd import output
-from glance_geo.cmd.progress_bars import Bars
+from glance_geo.cmd import cells, output
+from glance_geo.cmd.output import Column, format_count, format_names
+from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import options, registration, store_options
 from glance_geo.core import errors
 from glance_geo.disk import open_files
 from glance_geo.operations import backups, restore
 
+_PACK_BYTES = Column('Pack Size', 'pack_bytes', cells.size)
+_COPIED_BYTES = Column('Copied', 'copied_bytes', cells.size)
+_CREATE_COLUMNS = (
+    'Directory',
+    'Created At',
+    'Records',
+    'Packs',
+    _PACK_BYTES,
+    _COPIED_BYTES,
+    'Lost Packs',
+    'Unreplicated Images',
+    'Repaired Packs',
+    'Damaged Images',
+    # The table shows a count, because at an edge site this list has most
+    # images of the cloud.
+    Column('Not Covered', 'not_covered', lambda ids: str(len(ids))),
+)
+_RESTORE_COLUMNS = (
+    'Created At',
+    'Records',
+    'Packs',
+    _COPIED_BYTES,
+    'Images',
+    'Incarnation',
+    'Needs Catch Up',
+    'Rejected',
+)
 
-class _OnFolder(output.ShowOne):
-    """A command on a backup, or a part of it."""
 
-    bits_help = ''
+class _BackupCommand(output.ShowOne):
+    """A command whose arguments select a backup and its parts.
+
+    :cvar data_help: the help of ``--data``
+    """
+
+    data_help = ''
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
-        parser.add_argument('folder', metavar='FOLDER', type=Path)
+        parser.add_argument(
+            'directory',
+            metavar='DIR',
+            type=Path,
+            help='Directory that holds the backup',
+        )
         parser.add_argument(
             '--data',
             choices=('packs', 'none'),
             default='packs',
-            help=self.bits_help,
+            help=self.data_help,
         )
         parser.add_argument(
             '--no-metadata',
             action='store_true',
-            help='the chunk store alone: for engines that are backed up and '
-            'restored with their own tools, and where only the chunk store '
-            'was lost',
+            help='Include only the chunk store. Use this if the metadata '
+            'backend has its own backup tools, or if only the chunk store was '
+            'lost.',
         )
         return parser
 
-    def _conf(self, parsed_args):
-        """Return the configuration, if it fits what is asked for."""
+    def _read_configuration(self, parsed_args):
+        """Return the configuration, if it permits the chosen arguments."""
         conf = self.app.configuration()
         registration.register(conf)
         options.check_site(conf)
         if parsed_args.no_metadata:
             if parsed_args.data == 'none':
                 raise errors.ConfigurationInvalid(
-                    '--no-metadata --data none leaves nothing to do'
+                    '--no-metadata with --data none leaves nothing to do: '
+                    'omit one of the two options'
                 )
         elif conf[options.GROUP].metadata_backend == options.SQL:
             raise errors.ConfigurationInvalid(
-                "[glance_geo] metadata_backend = sql: metadata is in Glance's "
-                "own database, which that database's own tools back up and "
-                'restore; for the chunk store of this node use --no-metadata'
+                'this command cannot include the metadata, because '
+                "[glance_geo] metadata_backend = sql stores it in Glance's "
+                "database. Use that database's own tools for the metadata, "
+                'and --no-metadata for the chunk store of this node'
             )
         return conf
 
 
-class BackupCreate(_OnFolder):
-    """Back this node up into a folder, while it runs.
+class BackupCreate(_BackupCommand):
+    """Back up this node's metadata and image data.
 
-    Metadata first, then the packs of the chunk store. Repeated on the same
-    folder it copies only packs that are new, and the backup that is there
-    counts until the next one is whole. The folder holds the images of all
-    projects: keep it private. Keys and configuration are not in it.
+    The command can run while glance-api and the agent are running. It saves
+    the metadata, and then the packs (data files) of the chunk store. If the
+    directory already has a backup, only new packs are copied, and the old
+    backup stays valid until the new backup is complete.
+
+    The backup contains the images of all projects, so keep it private. It does
+    not contain keys or configuration files.
 
     Every chunk in the backup is verified, and damaged packs are copied again.
     Images that the backup cannot restore are listed as not covered. Exits with
@@ -71,64 +113,59 @@ class BackupCreate(_OnFolder):
 
     examples = ('backup create /mnt/backup/paris',)
 
-    bits_help = (
-        'packs: with the bits of images (default); none: without, they come '
-        'again from other sites'
+    data_help = (
+        'Image data to back up: "packs" for the chunk store (default), or '
+        '"none" to rely on the replicas at other sites'
     )
 
     def take_action(self, parsed_args):
-        conf = self._conf(parsed_args)
+        conf = self._read_configuration(parsed_args)
+        directory = parsed_args.directory
         with_packs = parsed_args.data == 'packs'
         if with_packs and store_options.geo_store(conf) is None:
             raise errors.ConfigurationInvalid(
-                'enabled_backends names no store of type geo, whose packs '
-                'could be saved: --data none saves metadata alone'
+                'cannot back up image data, because enabled_backends has no '
+                'store of type geo: use --data none to back up only metadata'
             )
         store = stores.chunk_store(conf) if with_packs else None
         try:
             if parsed_args.no_metadata:
-                done = self._create(conf, parsed_args.folder, None, store)
+                result = self._create(conf, directory, None, store)
             else:
                 with metadata.metadata_reader(
                     conf, conf[options.GROUP].metadata_backend
                 ) as records:
-                    done = self._create(
-                        conf, parsed_args.folder, records, store
-                    )
+                    result = self._create(conf, directory, records, store)
         finally:
             if store is not None:
                 store.close()
-        self.say(*_lacking(done))
-        self.exit_code = 1 if done.lost_packs or done.damaged_images else 0
-        shown = {'folder': str(parsed_args.folder), **dataclasses.asdict(done)}
-        if parsed_args.formatter == 'table':
-            # At an edge site, this list has most images of the cloud.
-            shown['not_covered'] = len(done.not_covered)
-        return tuple(shown), tuple(shown.values())
+        self.report(*_format_warnings(result))
+        self.exit_code = 1 if result.lost_packs or result.damaged_images else 0
+        return _CREATE_COLUMNS, (str(directory), *dataclasses.astuple(result))
 
     @staticmethod
-    def _create(conf, folder, records, store):
+    def _create(conf, directory, records, store):
         return backups.create(
-            folder,
+            directory,
             conf[options.GROUP].site_name,
             options.node_name(conf),
             records,
             store,
-            Bars(),
-            Bars(in_bytes=True),
+            ProgressBars(),
+            ProgressBars(in_bytes=True),
             image_data.site_records(conf) if records is None else None,
         )
 
 
-def _lacking(done):
-    """Yield what the backup lacks, with advice."""
-    if done.repaired_packs:
+def _format_warnings(result):
+    """Yield a message with advice for each gap or repair in a new backup."""
+    if result.repaired_packs:
+        packs = format_count(len(result.repaired_packs), 'damaged pack')
         yield (
-            f'{len(done.repaired_packs)} packs of the previous backup were '
-            f'damaged and have been copied again. Check the backup disk.'
+            f'Replaced {packs} of the previous backup. Check the backup disk.'
         )
-    not_covered = set(done.not_covered)
-    for image in done.damaged_images:
+    not_covered = set(result.not_covered)
+    for image in result.damaged_images:
         yield f'This node has lost data of image {image}. ' + (
             'The backup does not have it either: run "glance-geo store check '
             '--read-data --repair", then back up again.'
@@ -139,38 +176,48 @@ def _lacking(done):
         )
     if not_covered:
         yield (
-            f'The backup does not cover the data of {len(not_covered)} images '
-            f'({output.named(done.not_covered)}). "-f json" lists all of them.'
+            f'The backup does not cover the data of '
+            f'{format_count(len(not_covered), "image")} '
+            f'({format_names(result.not_covered)}). "-f json" lists all of '
+            f'them.'
         )
-    if done.lost_packs:
+    if result.lost_packs:
+        packs = format_count(len(result.lost_packs), 'pack')
         yield (
-            f'{len(done.lost_packs)} packs are missing in the chunk store, or '
-            f'cut short: "glance-geo store check --repair" fetches what they '
-            f'held from other sites. All else is in the backup.'
+            f'Could not back up {packs}: missing or truncated in the chunk '
+            f'store. Run "glance-geo store check --repair" to download the '
+            f'data from other sites. Everything else was backed up.'
         )
-    if done.only_here:
+    if result.only_here:
+        images = format_count(len(result.only_here), 'image')
         yield (
-            f'No other site is known to hold {len(done.only_here)} images '
-            f'whole: their bits are in no backup without packs '
-            f'({output.named(done.only_here)}).'
+            f'This backup has no image data, and no other site reports a '
+            f'complete replica of {images} '
+            f'({format_names(result.only_here)}). Use --data packs to protect '
+            f'that data.'
         )
 
 
-class BackupRestore(_OnFolder):
-    """Make this node anew from a backup, where its data was lost.
+class BackupRestore(_BackupCommand):
+    """Restore this node from a backup.
 
-    All files are verified first. What is here must not be newer than the
-    backup, but with --merge. May be repeated after it was cut off. The site
-    goes on under a new name for its writes; where there are other sites it
-    takes in what they have, deletions too, before it writes. Stop glance-api
-    and the agent of this node before.
+    Stop glance-api and the agent of this node first. The command verifies all
+    files of the backup before it changes anything. It fails if the node has
+    data that is newer than the backup, unless you give --merge. If the command
+    is interrupted, run it again.
+
+    If there are other sites, the restored site rejects writes until it has
+    received their changes, including deletions.
     """
 
-    examples = ('backup restore /mnt/backup/paris --dry-run',)
+    examples = (
+        'backup restore /mnt/backup/paris --dry-run',
+        'backup restore /mnt/backup/paris',
+    )
 
-    bits_help = (
-        'packs: with the bits of images, if the backup has them (default); '
-        'none: without, the chunk store stays as it is'
+    data_help = (
+        'Image data to restore: "packs" for the chunk store, if the backup '
+        'has it (default), or "none" to leave the chunk store unchanged'
     )
 
     def get_parser(self, prog_name):
@@ -178,95 +225,105 @@ class BackupRestore(_OnFolder):
         parser.add_argument(
             '--dry-run',
             action='store_true',
-            help='verify the backup, and say what would be done, and what is '
-            'in the way; also while the node runs',
+            help='Verify the backup, and show what would be restored and what '
+            'prevents the restore. This also works while the node is running.',
         )
         parser.add_argument(
             '--merge',
             action='store_true',
-            help='also where something is newer than the backup: it stays, '
-            'and what is missing comes back beside it',
+            help='Restore even if the node has data that is newer than the '
+            'backup. The newer data is kept, and the missing data is added.',
         )
         return parser
 
     def take_action(self, parsed_args):
-        conf = self._conf(parsed_args)
-        folder = parsed_args.folder
+        conf = self._read_configuration(parsed_args)
+        directory = parsed_args.directory
         backup = restore.chosen(
-            folder, not parsed_args.no_metadata, parsed_args.data == 'packs'
+            directory, not parsed_args.no_metadata, parsed_args.data == 'packs'
         )
         if not parsed_args.dry_run:
             local.refuse_running_agent(conf)
-        backups.verify(folder, backup, Bars(in_bytes=True))
-        node = _node(conf, backup)
+        backups.verify(directory, backup, ProgressBars(in_bytes=True))
+        node = _make_restore_target(conf, backup)
         with (
             metadata.present_records(conf)
             if backup.metadata
             else contextlib.nullcontext()
-        ) as present:
-            found = [
-                *_users(conf, node),
+        ) as existing_records:
+            blockers = [
+                *_find_open_files(conf, node),
                 *restore.obstacles(
-                    folder, backup, node, present, parsed_args.merge
+                    directory,
+                    backup,
+                    node,
+                    existing_records,
+                    parsed_args.merge,
                 ),
             ]
         if parsed_args.dry_run:
-            return _planned(conf, backup, found)
-        if found:
-            raise errors.ConfigurationInvalid('; '.join(found))
-        done = restore.restore(
-            folder, backup, node, Bars(), Bars(in_bytes=True)
+            return _make_dry_run_result(conf, backup, blockers)
+        if blockers:
+            raise errors.ConfigurationInvalid('; '.join(blockers))
+        result = restore.restore(
+            directory,
+            backup,
+            node,
+            ProgressBars(),
+            ProgressBars(in_bytes=True),
         )
-        if done.rejected:
+        if result.rejected:
             self.exit_code = 1
-            self.say(
-                f'{len(done.rejected)} invalid records were not restored '
-                f'({output.named(done.rejected)}): see "glance-geo quarantine '
-                f'list". Everything else was restored.'
+            self.report(
+                f'Could not restore '
+                f'{format_count(len(result.rejected), "invalid record")} '
+                f'({format_names(result.rejected)}): see "glance-geo '
+                f'quarantine list". Everything else was restored.'
             )
-        if done.waits:
-            self.say(
-                'Start the agent and glance-api. The site writes again when '
-                'it has taken in what another site has; "glance-geo site '
-                'resume" lets it write without.'
+        if result.waits:
+            self.report(
+                'Start the agent and glance-api. The site accepts writes '
+                'again when it has caught up with another site. If no other site is '
+                'reachable, "glance-geo site resume" allows writes anyway.'
             )
-        shown = dataclasses.asdict(done)
-        return tuple(shown), tuple(shown.values())
+        return _RESTORE_COLUMNS, dataclasses.astuple(result)
 
 
-def _users(conf, node):
-    """Return who uses what is to be made anew: it would go on writing to files
-    that nobody reads any more, and tell its clients that all is well."""
+def _find_open_files(conf, node):
+    """Return a message for each process that uses the files to be replaced.
+
+    Such a process would keep writing to files that are no longer read, and
+    would report success to its clients.
+    """
     paths = filter(None, (node.store, options.database_file(conf)))
     return [
-        f'{each.name} (process {each.process}) has {each.path} open: stop it'
-        for each in open_files.users(paths)
+        f'{user.name} (process {user.process}) has {user.path} open: stop it'
+        for user in open_files.users(paths)
     ]
 
 
-def _node(conf, backup):
-    """Return this node, as a backup is put back on it."""
-    name, folder, owner = '', '', ''
+def _make_restore_target(conf, backup):
+    """Return the description of this node that the restore needs."""
+    store_name, directory, owner = '', '', ''
     if backup.packs is not None:
-        name, folder = store_options.store_folder(conf)
-        owner = store_options.store_owner(conf, name)
+        store_name, directory = store_options.store_folder(conf)
+        owner = store_options.store_owner(conf, store_name)
     return restore.Node(
         options.node_name(conf),
-        folder,
+        directory,
         owner,
         lambda: metadata.records(conf),
-        lambda: image_data.known(conf, name),
+        lambda: image_data.known(conf, store_name),
     )
 
 
-def _planned(conf, backup, found):
-    """Return what would be restored, and what is in the way."""
+def _make_dry_run_result(conf, backup, blockers):
     if local.local_agent(conf).runs():
-        found = ['the agent of this node is running', *found]
-    return ('made', 'records', 'packs', 'pack_bytes', 'in_the_way'), (
+        blockers = ['the agent of this node is running', *blockers]
+    return ('Created At', 'Records', 'Packs', _PACK_BYTES, 'Blockers'), (
         backup.made,
         backup.records,
         len(backup.packs or ()),
         backup.pack_bytes,
-        found,
+        blockers,
     )

@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands that carry images to a site without a link, in a folder."""
+"""Commands that move images to a disconnected site on removable media."""
 
 import dataclasses
 from pathlib import Path
 
 from glance_geo.assembly import agent, local, metadata, stores
-from glance_geo.cmd import output
-from glance_geo.cmd.progress_bars import Bars
+from glance_geo.cmd import cells, output
+from glance_geo.cmd.output import Column, format_count, format_names
+from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import agent_options, options, store_options
 from glance_geo.operations import (
     bundle_import,
@@ -15,34 +16,70 @@ from glance_geo.operations import (
     site_inventory,
 )
 
+_CREATE_COLUMNS = (
+    'Directory',
+    'Site',
+    'Images',
+    'Records',
+    'Chunks',
+    Column('Chunk Data', 'chunk_bytes', cells.size),
+    Column('Reused', 'reused_bytes', cells.size),
+    'Incomplete',
+    'Omitted',
+)
+_IMPORT_COLUMNS = (
+    'Created By',
+    'Created At',
+    'Images',
+    'Rejected',
+    'Incomplete',
+    'Records',
+    Column('Stored', 'stored_bytes', cells.size),
+    'Damaged',
+    'Space Error',
+    'Stale Reason',
+)
 
-class _OnFolder(output.ShowOne):
-    """A command on a bundle."""
+
+class _BundleCommand(output.ShowOne):
+    """A command whose argument is the directory of a bundle.
+
+    :cvar dry_run_help: the help of ``--dry-run``
+    """
 
     dry_run_help = ''
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
-        parser.add_argument('folder', metavar='FOLDER', type=Path)
+        parser.add_argument(
+            'directory',
+            metavar='DIR',
+            type=Path,
+            help='Directory that holds the bundle',
+        )
         parser.add_argument(
             '--dry-run', action='store_true', help=self.dry_run_help
         )
         return parser
 
 
-class BundleCreate(_OnFolder):
-    """Write what a site lacks into a folder, to be carried there.
+class BundleCreate(_BundleCommand):
+    """Export images for a site that has no network link.
 
-    Records, and the chunks of the images that placement wants there, without
-    those that it has: by what it told last, or by the list that "bundle
-    inventory" wrote there. The folder is signed by this site, and holds images
-    of all projects: keep it private. Repeated on the same folder, it goes on
-    where it was cut off, or brings it up to date.
+    A bundle is a directory that you carry to the other site and import there.
+    It contains the metadata that the site lacks, and the data of the images
+    that the placement policy requires there. Data that the site already has,
+    according to its last report or to the --inventory file, is left out.
+
+    This site signs the bundle. The bundle contains images of all projects, so
+    keep it private. Run the command again with the same directory to resume or
+    update the bundle. Exits with status 1 if an image is incomplete or was
+    omitted.
     """
 
     examples = ('bundle create --for rennes /media/usb/rennes',)
 
-    dry_run_help = 'write nothing: say how much there is to carry'
+    dry_run_help = 'Estimate the size of the bundle, and write nothing'
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
@@ -51,191 +88,217 @@ class BundleCreate(_OnFolder):
             dest='site',
             required=True,
             metavar='SITE',
-            help='that is to take it',
+            help='Site that will import the bundle',
         )
         parser.add_argument(
             '--image',
             action='append',
             default=[],
             metavar='IMAGE',
-            help='also this one, which placement allows there, and does not '
-            'want: its id, or its name where one image has it (repeatable)',
+            help='Also include this image (name or ID), which the placement '
+            'policy allows but does not require at the importing site; can be '
+            'given more than once',
         )
         parser.add_argument(
             '--inventory',
             type=Path,
             metavar='FILE',
-            help='what the site has, as "bundle inventory" wrote it there',
+            help='File from "bundle inventory" that lists the data which the '
+            'importing site already has',
         )
         parser.add_argument(
             '--fetch',
             action='store_true',
-            help='first bring from other sites what is not whole at this node',
+            help='First download from other sites any image of the bundle '
+            'that is incomplete on this node',
         )
         return parser
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
         store = stores.chunk_store(conf)
-        maker = bundles.Maker(
+        builder = bundles.Maker(
             conf[options.GROUP].site_name,
             metadata.records(conf),
             store,
             {name for name, _, _ in agent_options.peers(conf)},
         )
         try:
-            done = self._make(conf, maker, parsed_args)
+            result = self._build(conf, builder, parsed_args)
         finally:
             store.close()
-        self.say(*_left(done))
-        self.exit_code = 1 if done.not_here or done.left_out else 0
-        shown = {'folder': str(parsed_args.folder), **dataclasses.asdict(done)}
-        return tuple(shown), tuple(shown.values())
+        self.report(*_format_create_warnings(result))
+        self.exit_code = 1 if result.not_here or result.left_out else 0
+        return _CREATE_COLUMNS, (
+            str(parsed_args.directory),
+            *dataclasses.astuple(result),
+        )
 
-    def _make(self, conf, maker, parsed_args):
-        """Make the bundle, or say how large it would be."""
-        site, listed = parsed_args.site, None
+    def _build(self, conf, builder, parsed_args):
+        """Write the bundle, or with --dry-run only estimate its size."""
+        site, inventory = parsed_args.site, None
         if parsed_args.inventory is not None:
-            listed = site_inventory.read(parsed_args.inventory, site)
-        others = [
+            inventory = site_inventory.read(parsed_args.inventory, site)
+        extra_ids = [
             images.find(
-                metadata.records(conf), wanted, conf[options.GROUP].site_name
+                metadata.records(conf), image, conf[options.GROUP].site_name
             ).id
-            for wanted in parsed_args.image
+            for image in parsed_args.image
         ]
-        found = maker.plan(site, others, listed)
+        plan = builder.plan(site, extra_ids, inventory)
         if parsed_args.dry_run:
-            return maker.estimate(site, found)
-        if parsed_args.fetch and found.not_here:
-            failed = maker.fetch(found, local.local_agent(conf), Bars())
-            self.say(*(f'image {id}: {why}' for id, why in failed.items()))
-            found = maker.plan(site, others, listed)
-        return maker.make(
-            parsed_args.folder,
+            return builder.estimate(site, plan)
+        if parsed_args.fetch and plan.not_here:
+            failures = builder.fetch(
+                plan, local.local_agent(conf), ProgressBars()
+            )
+            for image_id, reason in failures.items():
+                self.report(f'Could not download image {image_id}: {reason}')
+            plan = builder.plan(site, extra_ids, inventory)
+        return builder.make(
+            parsed_args.directory,
             site,
-            found,
+            plan,
             agent.credentials(conf).signer,
-            listed,
-            Bars(),
-            Bars(in_bytes=True),
+            inventory,
+            ProgressBars(),
+            ProgressBars(in_bytes=True),
         )
 
 
-def _left(done):
-    """Yield what is not in a bundle, with advice."""
-    if done.not_here:
+def _format_images(ids):
+    return f'{format_count(len(ids), "image")} ({format_names(ids)})'
+
+
+def _format_create_warnings(result):
+    """Yield a message with advice for the data that a new bundle lacks."""
+    if result.not_here:
         yield (
-            f'{len(done.not_here)} images are not whole at this node '
-            f'({output.named(done.not_here)}): only what it has of them is '
-            f'carried. --fetch brings the rest from other sites first.'
+            f'This node has no complete replica of '
+            f'{_format_images(result.not_here)}, so the bundle has only the '
+            f'data that is present. Use --fetch to download the rest from '
+            f'other sites first.'
         )
-    if done.left_out:
+    if result.left_out:
         yield (
-            f'There is no room for {len(done.left_out)} images '
-            f'({output.named(done.left_out)}): they go with the next bundle, '
-            f'on another medium, or once this one was taken in.'
+            f'The medium has no free space for '
+            f'{_format_images(result.left_out)}. Create another bundle on a '
+            f'second medium, or after this bundle has been imported.'
         )
 
 
-class BundleImport(_OnFolder):
-    """Take in what another site has put into a folder for this one.
+class BundleImport(_BundleCommand):
+    """Import a bundle that another site created for this site.
 
-    Beside glance-api and the agent, which tells all sites what is here then,
-    once they can be reached. Repeated, it goes on where it was cut off. Exits
-    with 1 if something is missing or damaged.
+    The command can run while glance-api and the agent are running. The agent
+    reports the new replicas to the other sites when they are reachable. If the
+    command is interrupted, run it again to resume. Exits with status 1 if an
+    image is incomplete or a file of the bundle is damaged.
     """
 
     examples = ('bundle import /media/usb/rennes',)
 
-    dry_run_help = 'check who signed it, and say what would be taken'
+    dry_run_help = (
+        'Verify the signature of the bundle and show what would be imported, '
+        'without importing anything'
+    )
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
         store = stores.chunk_store(conf)
-        name, _ = store_options.store_folder(conf)
+        store_name, _ = store_options.store_folder(conf)
         node = bundle_import.Node(
             conf[options.GROUP].site_name,
             metadata.records(conf),
             store,
-            conf[name].geo_dedup_scope == 'site',
+            conf[store_name].geo_dedup_scope == 'site',
         )
         try:
-            found = bundle_import.opened(
-                parsed_args.folder,
+            bundle = bundle_import.opened(
+                parsed_args.directory,
                 node,
                 agent.credentials(conf).signer,
                 agent.admission_check(conf),
             )
-            done = (
-                bundle_import.planned(found, node)
+            result = (
+                bundle_import.planned(bundle, node)
                 if parsed_args.dry_run
                 else bundle_import.take(
-                    found,
+                    bundle,
                     node,
                     local.local_agent(conf),
-                    Bars(),
-                    Bars(in_bytes=True),
+                    ProgressBars(),
+                    ProgressBars(in_bytes=True),
                 )
             )
         finally:
             store.close()
-        self.say(*_trouble(done))
-        self.exit_code = 1 if done.damaged or done.incomplete else 0
-        shown = dataclasses.asdict(done)
-        return tuple(shown), tuple(shown.values())
+        self.report(*_format_import_warnings(result))
+        self.exit_code = 1 if result.damaged or result.incomplete else 0
+        return _IMPORT_COLUMNS, dataclasses.astuple(result)
 
 
-def _trouble(done):
-    """Yield what is missing, with advice."""
-    if done.damaged:
+def _format_import_warnings(result):
+    """Yield a message with advice for each problem of an import."""
+    if result.damaged:
+        files = format_count(len(result.damaged), 'damaged file')
         yield (
-            f'{len(done.damaged)} files of the bundle are damaged: copy it '
-            f'again, and repeat this; what is here is not read again.'
+            f'The bundle has {files}. Copy the bundle again, and run the '
+            f'command again. Data that is already imported is skipped.'
         )
-    if done.full:
-        yield f'{done.full}. What came stays: make room and repeat this.'
-    if done.incomplete:
+    if result.full:
         yield (
-            f'{len(done.incomplete)} images are not whole '
-            f'({output.named(done.incomplete)}): what they lack comes by a '
-            f'link, or with the next bundle.'
+            f'{result.full}. The data imported so far is kept. Free some '
+            f'space, and run the command again.'
         )
-    if done.behind:
+    if result.incomplete:
         yield (
-            f'This site does not write now: {done.behind}. "glance-geo site '
-            f'resume" lets it, if no other site answers.'
+            f'Data is still missing for {_format_images(result.incomplete)}. '
+            f'It will be replicated over the network or with the next bundle.'
+        )
+    if result.behind:
+        yield (
+            f'This site currently rejects writes: {result.behind}. If no '
+            f'other site is reachable, "glance-geo site resume" allows writes.'
         )
 
 
-class BundleHoldings(output.ShowOne):
-    """Write what this site has to a file, for "bundle create --inventory".
+class BundleInventory(output.ShowOne):
+    """Write a list of this site's data for "bundle create".
 
-    For a site of which others have not heard for long: the bundle that they
-    make has exactly what it lacks then.
+    Use this command at a site that has been disconnected for a long time.
+    Carry the file to another site, and pass it to "glance-geo bundle create
+    --inventory". The bundle then contains exactly the data that this site
+    lacks.
     """
 
-    examples = ('bundle inventory /media/usb/rennes.has',)
+    examples = ('bundle inventory /media/usb/rennes.inventory',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
-        parser.add_argument('file', metavar='FILE', type=Path)
+        parser.add_argument(
+            'file',
+            metavar='FILE',
+            type=Path,
+            help='File to write the inventory to',
+        )
         return parser
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
         store = stores.chunk_store(conf)
         try:
-            images, chunks = site_inventory.write(
+            image_count, chunk_count = site_inventory.write(
                 parsed_args.file,
                 conf[options.GROUP].site_name,
                 metadata.records(conf),
                 store,
-                Bars(),
+                ProgressBars(),
             )
         finally:
             store.close()
-        return ('file', 'images', 'chunks'), (
+        return ('File', 'Images', 'Chunks'), (
             str(parsed_args.file),
-            images,
-            chunks,
+            image_count,
+            chunk_count,
         )

@@ -1,21 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on the authority of sites, and on what a new site needs."""
+"""Commands that create the certificate authority and a node's certificate."""
 
 from pathlib import Path
 
 from glance_geo.cmd import keys, output
 from glance_geo.operations import certificates
 
-_MOVE = (
-    'Move the folder to the node; let the user that runs glance-api and the '
-    'agent read it.'
-)
-
 
 class CAInit(output.ShowOne):
-    """Make the authority that signs the sites' certificates.
+    """Create the certificate authority (CA) for the sites.
 
-    Keep its folder where only you can read it; sites never need it.
+    The CA signs the certificates with which the sites authenticate each other.
+    Keep its directory where only you can read it. The sites do not need the
+    directory to run.
     """
 
     examples = (
@@ -29,71 +26,76 @@ class CAInit(output.ShowOne):
             '--dir',
             required=True,
             metavar='DIR',
-            help='folder to make (ca.key, ca.crt, location.keys)',
+            help='Directory to create for the files of the CA: ca.key, ca.crt '
+            'and location.keys',
         )
         parser.add_argument(
             '--replaces',
             metavar='DIR',
-            help='the folder of an authority that gives way '
-            'to this one: until "ca finish" sites trust '
-            'both',
+            help='Directory of an old CA that the new CA replaces. Sites '
+            'trust both CAs until you run "ca finish".',
         )
         return parser
 
     def take_action(self, parsed_args):
-        replaces = parsed_args.replaces
-        made = certificates.create_authority(
-            Path(parsed_args.dir), replaces and Path(replaces)
+        old_ca_dir = parsed_args.replaces
+        created = certificates.create_authority(
+            Path(parsed_args.dir), old_ca_dir and Path(old_ca_dir)
         )
-        self.say(
-            f'Keep ca.key private; it signs with "glance-geo site init '
-            f'--ca-dir {made.path}".'
+        self.report(
+            f'Keep ca.key private. To create the certificate of a site, run '
+            f'"glance-geo site init --ca-dir {created.path}".'
         )
-        return ('folder', 'files'), (str(made.path), made.files)
+        return ('Directory', 'Files'), (str(created.path), created.files)
 
 
 class SiteInit(output.ShowOne):
-    """Make a node's key and certificate, signed by the authority."""
+    """Create the private key and certificate of a node.
+
+    Run this command on the machine that has the directory of the certificate
+    authority (CA), once for each node. Then move the new files to the node.
+    """
 
     examples = (
         'site init paris --ca-dir ca --dir keys --address paris.example.org',
     )
 
     def get_parser(self, prog_name):
-        parser = keys.days_of(super().get_parser(prog_name))
-        parser.add_argument('site', help='name of the site')
+        parser = super().get_parser(prog_name)
         parser.add_argument(
-            '--node', help="name of the node (default: the site's name)"
+            'site',
+            metavar='SITE',
+            help='Name of the site that the node belongs to',
         )
         parser.add_argument(
-            '--ca-dir',
-            required=True,
-            metavar='DIR',
-            help='the folder that "ca init" made',
+            '--node', help='Name of the node (default: the name of the site)'
         )
+        keys.add_ca_dir_argument(parser)
+        keys.add_days_argument(parser)
         parser.add_argument(
             '--dir',
             default='/etc/glance-geo',
             metavar='DIR',
-            help='where to put the files (default: %(default)s)',
+            help='Directory to write the key and certificate files to '
+            '(default: %(default)s)',
         )
         parser.add_argument(
             '--address',
             action='append',
             required=True,
             metavar='HOST',
-            help='host name or IP address at '
-            'which other sites reach the agent (repeatable)',
+            help='Host name or IP address at which other sites reach the '
+            'agent of the node; can be given more than once',
         )
         parser.add_argument(
             '--overwrite',
             action='store_true',
-            help='replace keys that are there',
+            help='Replace existing key files in the output directory',
         )
         return parser
 
     def take_action(self, parsed_args):
-        made = certificates.create_node(
+        created = certificates.create_node(
             Path(parsed_args.ca_dir),
             Path(parsed_args.dir),
             parsed_args.site,
@@ -102,9 +104,12 @@ class SiteInit(output.ShowOne):
             parsed_args.overwrite,
             parsed_args.days,
         )
-        self.say(_MOVE)
-        return ('site', 'folder', 'files'), (
+        self.report(
+            'Move the directory to the node, and make it readable by the user '
+            'that runs glance-api and the agent.'
+        )
+        return ('Site', 'Directory', 'Files'), (
             parsed_args.site,
-            str(made.path),
-            made.files,
+            str(created.path),
+            created.files,
         )

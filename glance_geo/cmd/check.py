@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The command that monitoring runs."""
+"""The health check that monitoring systems run."""
 
 from glance_geo.assembly import local
 from glance_geo.cmd import output
@@ -8,10 +8,11 @@ from glance_geo.operations import agents
 
 
 class Check(output.ShowOne):
-    """Say in one line whether this node needs an operator.
+    """Report the health of this node in one line.
 
-    Exits with 0 (all is well), 1 (something should be looked at) or 2 (users
-    are affected, or data may be lost), as monitoring systems expect.
+    The exit status follows the convention of Nagios plugins: 0 if the node is
+    healthy, 1 for a warning that needs attention, and 2 if users are affected
+    or data may be lost. An agent that does not respond gives status 2.
     """
 
     examples = ('check', 'check -f json')
@@ -22,11 +23,11 @@ class Check(output.ShowOne):
 
     def take_action(self, parsed_args):
         conf = self.app.configuration(with_glance=False)
-        level, text = agents.check(
+        level, summary = agents.check(
             local.local_agent(conf),
             lambda zones: references.unmatched(conf, zones),
         )
         self.exit_code = int(level)
         if parsed_args.formatter == 'value':
-            return ('summary',), (f'{level.name}: {text}',)
-        return ('level', 'summary'), (level.name, text)
+            return ('Summary',), (f'{level.name}: {summary}',)
+        return ('Level', 'Summary'), (level.name, summary)

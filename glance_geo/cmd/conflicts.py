@@ -1,105 +1,149 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on what several sites changed at the same time."""
+"""Commands that list and resolve concurrent changes to the same field."""
 
-import datetime
 import json
 
 from glance_geo.assembly import metadata
-from glance_geo.cmd import output
-from glance_geo.core import errors
+from glance_geo.cmd import arguments, cells, output
+from glance_geo.cmd.output import Column
+from glance_geo.core import errors, units
 from glance_geo.operations import conflicts
 
+_VALUE_COLUMNS = (
+    'Field',
+    'Site',
+    'Value',
+    Column('Written', 'written_at', cells.relative_time),
+    'State',
+)
 
-def _columns(each):
-    written = datetime.datetime.fromtimestamp(
-        each.written / 1000, datetime.UTC
-    ).isoformat(timespec='seconds')
-    return each.field, each.site, each.value, written, each.state
+
+def _make_row(sibling):
+    written_at = units.moment(sibling.written * 1000)
+    return (
+        sibling.field,
+        sibling.site,
+        sibling.value,
+        written_at,
+        sibling.state,
+    )
 
 
 class ConflictsList(output.Lister):
-    """List what several sites changed at the same time."""
+    """List fields that several sites changed concurrently.
+
+    Each row is one of the conflicting values. State is "current" for the value
+    that users see, and "alternative" for the other values. State "displaced"
+    marks a record that was moved because another site created a record with
+    the same ID. Use "glance-geo conflicts resolve" to choose a value.
+    """
 
     examples = ('conflicts list',)
+    empty_message = 'There are no conflicts.'
 
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
-        return ('Kind', 'ID', 'Field', 'Site', 'Value', 'Written', 'State'), [
-            (each.kind, each.id, *_columns(each))
-            for each in conflicts.open_conflicts(records)
+        return ('Kind', 'ID', *_VALUE_COLUMNS), [
+            (sibling.kind, sibling.id, *_make_row(sibling))
+            for sibling in conflicts.open_conflicts(records)
         ]
 
 
-class _OnRecord(output.Command):
-    """The arguments that name a record."""
+class _RecordCommand(output.Command):
+    """A command whose arguments identify an image or a namespace."""
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
             'id',
-            metavar='ID',
-            help='id of the image, or name of the namespace',
+            metavar='IMAGE',
+            help='Name or ID of the image, or with --kind namespace, the name '
+            'of the metadata definition namespace',
         )
-        parser.add_argument('--kind', choices=conflicts.KINDS, default='image')
+        parser.add_argument(
+            '--kind',
+            choices=conflicts.KINDS,
+            default='image',
+            help='Kind of record that has the conflict (default: %(default)s)',
+        )
         return parser
 
 
-class ConflictsShow(_OnRecord, output.Lister):
-    """Show an image's conflicting values, the shown one first."""
+def _resolve_record_id(records, parsed_args):
+    if parsed_args.kind != 'image':
+        return parsed_args.id
+    return arguments.resolve_image_id(records, parsed_args.id, records.site)
 
-    examples = ('conflicts show $IMAGE_ID',)
+
+class ConflictsShow(_RecordCommand, output.Lister):
+    """Show the conflicting values of one image or namespace.
+
+    For each field, the current value, which users see, is listed first. The
+    alternative values follow.
+    """
+
+    examples = ('conflicts show debian-13',)
+    empty_message = 'The record has no conflicts.'
 
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
-        record = conflicts.find(records, parsed_args.kind, parsed_args.id)
-        return ('Field', 'Site', 'Value', 'Written', 'State'), [
-            _columns(each) for each in conflicts.values_of(record)
-        ]
+        record_id = _resolve_record_id(records, parsed_args)
+        record = conflicts.find(records, parsed_args.kind, record_id)
+        return _VALUE_COLUMNS, map(_make_row, conflicts.values_of(record))
 
 
-def _choice(parsed_args):
-    """Return which value the field is to have."""
+def _parse_choice(parsed_args):
+    """Return the value that the arguments choose for the field."""
     if parsed_args.value is None:
         return conflicts.Choice(parsed_args.keep)
     try:
         return conflicts.Other(json.loads(parsed_args.value))
     except ValueError as error:
         raise errors.ConfigurationInvalid(
-            f'--value {parsed_args.value} is no JSON (text needs quotes: '
-            f'\'"text"\'): {error}'
+            f'--value {parsed_args.value} is not valid JSON ({error}). Put a '
+            f'string in double quotes, as in --value \'"text"\''
         ) from error
 
 
-class ConflictsResolve(_OnRecord, output.ShowOne):
-    """End a conflict: one value stays, at every site."""
+class ConflictsResolve(_RecordCommand, output.ShowOne):
+    """Resolve a conflict by choosing one value for a field.
 
-    examples = ('conflicts resolve $IMAGE_ID name --keep rennes',)
+    The chosen value is replicated to all sites, and the other values are
+    discarded.
+    """
+
+    examples = ('conflicts resolve debian-13 min_ram --keep rennes',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
-            'field', metavar='FIELD', help='as "conflicts list" names it'
+            'field',
+            metavar='FIELD',
+            help='Field or property that has the conflict, as shown by '
+            '"conflicts list"',
         )
-        which = parser.add_mutually_exclusive_group(required=True)
-        which.add_argument(
+        choice = parser.add_mutually_exclusive_group(required=True)
+        choice.add_argument(
             '--keep',
             metavar='SITE',
-            help='keep the value written at this site',
+            help='Keep the value that was written at the given site',
         )
-        which.add_argument(
+        choice.add_argument(
             '--keep-current',
             action='store_true',
-            help='keep the value that is shown now',
+            help='Keep the value that users currently see',
         )
-        which.add_argument(
+        choice.add_argument(
             '--value',
             metavar='JSON',
-            help='another value, as JSON; null takes a property away',
+            help='Set the field to a new value, written as JSON. The value '
+            'null removes a property.',
         )
         return parser
 
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
-        named = parsed_args.kind, parsed_args.id, parsed_args.field
-        conflicts.resolve(records, *named, _choice(parsed_args))
-        return ('kind', 'id', 'settled'), named
+        record_id = _resolve_record_id(records, parsed_args)
+        conflict = parsed_args.kind, record_id, parsed_args.field
+        conflicts.resolve(records, *conflict, _parse_choice(parsed_args))
+        return ('Kind', 'ID', 'Field'), conflict

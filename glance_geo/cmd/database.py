@@ -1,15 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on Glance's SQL database, where that is a CockroachDB."""
+"""Commands that manage Glance's own SQL database on CockroachDB."""
 
 from glance_geo.assembly import metadata, sql
 from glance_geo.cmd import output
 
 
 class DBSync(output.ShowOne):
-    """Bring up or upgrade the schema of Glance's database.
+    """Create or upgrade Glance's schema in CockroachDB.
 
-    From empty, and from any older release's. May be repeated after it was
-    interrupted. Stop glance-api before an upgrade.
+    The command works on an empty database and on the schema of any older
+    Glance release. Stop glance-api before an upgrade. If the command is
+    interrupted, run it again.
     """
 
     examples = ('db sync',)
@@ -19,15 +20,19 @@ class DBSync(output.ShowOne):
 
         conf = self.app.configuration()
         with sql.opened(conf) as engine:
-            # The agents' tables are made here too: the agents' user may not
-            # make any.
+            # Create the agents' tables too, because the database user of the
+            # agents is not allowed to create tables.
             metadata.sql_records_tables(conf)
-            present = database.upgrade(engine, self.say)
-        return ('revisions',), (list(present),)
+            revisions = database.upgrade(engine, self.report)
+        return ('Revisions',), (list(revisions),)
 
 
 class DBVersion(output.ShowOne):
-    """Show the revision of the schema, and the one that Glance wants."""
+    """Show the current and the required schema revision.
+
+    The required revision is the one that the installed Glance release needs.
+    If the schema is not up to date, run "glance-geo db sync".
+    """
 
     examples = ('db version',)
 
@@ -35,19 +40,20 @@ class DBVersion(output.ShowOne):
         from glance_geo.operations import database
 
         with sql.opened(self.app.configuration()):
-            found = database.revisions()
+            revisions = database.revisions()
         return zip(
-            ('present', ', '.join(found.present) or 'none'),
-            ('wanted', found.contract),
-            ('up_to_date', found.current),
+            ('Current', ', '.join(revisions.present) or 'none'),
+            ('Required', revisions.contract),
+            ('Up To Date', revisions.current),
             strict=True,
         )
 
 
 class DBCheck(output.Lister):
-    """Check the server, its schema and its settings.
+    """Check the CockroachDB server, schema and settings.
 
-    Ends with 2 when something is to be done.
+    The Advice column shows how to fix each problem. Exits with status 2 if any
+    check requires action.
     """
 
     examples = ('db check',)
@@ -56,38 +62,44 @@ class DBCheck(output.Lister):
         from glance_geo.operations import database
 
         with sql.opened(self.app.configuration()) as engine:
-            found = database.check(engine)
-        if any(finding.advice for finding in found):
+            findings = database.check(engine)
+        if any(finding.advice for finding in findings):
             self.exit_code = 2
-        return (
-            ('What', 'State', 'To do'),
-            [(f.what, f.state, f.advice) for f in found],
-        )
+        return ('Check', 'State', 'Advice'), [
+            (finding.what, finding.state, finding.advice)
+            for finding in findings
+        ]
 
 
-class _Locality(output.Lister):
-    """The arguments that say where the database is to be."""
+class _LocalityCommand(output.Lister):
+    """A command whose arguments place database replicas in regions."""
+
+    empty_message = 'No SQL statements are needed.'
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
             '--primary',
             metavar='REGION',
-            help='where writes are decided (default: the first)',
+            help='CockroachDB region that coordinates writes (default: the '
+            'first region)',
         )
         parser.add_argument(
             '--near',
             action='store_true',
-            help='a replica to read in every region, for sql_follower_reads',
+            help='Place a readable replica in every region, for use with the '
+            'option sql_follower_reads',
         )
         return parser
 
 
-class DBLocalityPlan(_Locality):
-    """Show how the database would be placed over the cluster's database.
+class DBLocalityPlan(_LocalityCommand):
+    """Show how replicas would be distributed across regions.
 
-    ``db locality apply`` carries out what needs no licence. The rest is for
-    clusters whose version and licence allow multi-region SQL.
+    The command prints SQL statements and changes nothing. "glance-geo db
+    locality apply" runs the statements that need no CockroachDB licence. The
+    other statements are for clusters whose version and licence allow
+    multi-region SQL.
     """
 
     examples = ('db locality plan --primary paris',)
@@ -96,31 +108,33 @@ class DBLocalityPlan(_Locality):
         parser = super().get_parser(prog_name)
         parser.add_argument(
             '--regions',
-            metavar='A,B,…',
-            help='plan for these, without asking the cluster',
+            metavar='REGION,...',
+            help='Plan for these comma-separated regions instead of the '
+            'regions that the cluster reports',
         )
         return parser
 
     def take_action(self, parsed_args):
         from glance_geo.operations import database
 
-        given = parsed_args.regions
-        names = None if given is None else list(filter(None, given.split(',')))
+        text = parsed_args.regions
+        regions = None if text is None else list(filter(None, text.split(',')))
         with sql.opened(self.app.configuration()) as engine:
             steps = database.plan(
-                engine, parsed_args.primary, parsed_args.near, names
+                engine, parsed_args.primary, parsed_args.near, regions
             )
         return (
-            ('Statement', 'Why', 'Needs a licence'),
+            ('Statement', 'Reason', 'Needs Licence'),
             [(step.statement, step.why, step.licensed) for step in steps],
         )
 
 
-class DBLocalityApply(_Locality):
-    """Place the database over the cluster's database.
+class DBLocalityApply(_LocalityCommand):
+    """Distribute database replicas across CockroachDB regions.
 
-    By zone configurations and lease preferences, which need no licence. May
-    be repeated, also after regions were added.
+    The command sets zone configurations and lease preferences, which need no
+    CockroachDB licence. It is safe to run again, for example after you add
+    regions.
     """
 
     examples = ('db locality apply --primary paris',)
@@ -132,7 +146,7 @@ class DBLocalityApply(_Locality):
             steps = database.plan(
                 engine, parsed_args.primary, parsed_args.near
             )
-            done = database.apply(engine, steps)
-        return ('Applied', 'Why'), [
-            (step.statement, step.why) for step in done
+            applied = database.apply(engine, steps)
+        return ('Applied', 'Reason'), [
+            (step.statement, step.why) for step in applied
         ]

@@ -1,24 +1,40 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands by which a site leaves the others."""
+"""Commands that drain this site and remove it from the cloud."""
 
 import dataclasses
 
 from glance_geo.assembly import local
-from glance_geo.cmd import output
-from glance_geo.cmd.progress_bars import Bars
+from glance_geo.cmd import cells, output
+from glance_geo.cmd.output import Column
+from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import options
-from glance_geo.core import units
 from glance_geo.operations import drain
+
+_COLUMNS = (
+    'Site',
+    'Images',
+    'Images Handed Off',
+    Column('Total', 'total_bytes', cells.size),
+    Column('Handed Off', 'handed_off_bytes', cells.size),
+    Column('Rate', 'bytes_per_s', cells.rate),
+    Column('ETA', 'seconds_left', cells.duration),
+    'Blocked Reason',
+    'Pending',
+    'Stuck',
+    Column('Safe To Switch Off', 'safe'),
+)
 
 
 class SiteDrain(output.ShowOne):
-    """Hand on what only this site has, and say when it may be switched off.
+    """Copy images stored only at this site to other sites.
 
-    Run it at the site. Each image that it has comes to another site, which
-    promises to keep it; nothing is removed here. The agent goes on if this
-    command is ended, or it is started again; the same command shows how far
-    it is, and what stands in the way. Ends with 1 if the site may not be
-    switched off yet.
+    Run this command at the site before you switch it off. Each image of the
+    site is handed off to another site, which commits to keeping a replica.
+    Nothing is deleted here.
+
+    The agent continues the drain if you interrupt the command or restart the
+    agent. Run the command again to see the progress and any obstacles. Exits
+    with status 1 if it is not yet safe to switch the site off.
     """
 
     examples = ('site drain', 'site drain --cancel')
@@ -28,12 +44,13 @@ class SiteDrain(output.ShowOne):
         parser.add_argument(
             '--no-wait',
             action='store_true',
-            help='begin, and say how far it is',
+            help='Start the drain, show its current progress, and exit',
         )
         parser.add_argument(
             '--cancel',
             action='store_true',
-            help='the site stays; what was handed on is at both',
+            help='Cancel the drain and keep the site in service. Images that '
+            'were already handed off remain at both sites.',
         )
         return parser
 
@@ -42,47 +59,46 @@ class SiteDrain(output.ShowOne):
         agent, site = local.local_agent(conf), conf[options.GROUP].site_name
         if parsed_args.cancel:
             drain.stay(agent)
-            return ('site', 'state'), (site, 'stays')
-        done = drain.drain(
+            return ('Site', 'State'), (site, 'active')
+        status = drain.drain(
             agent,
-            Bars(in_bytes=True),
+            ProgressBars(in_bytes=True),
             not parsed_args.no_wait,
-            self.say_waiting,
+            self.report_waiting,
         )
-        self.exit_code = 0 if done.safe else 1
-        self.say(
-            f'Site {site} may be switched off, as long as nobody uploads '
-            f'there. "glance-geo site leave" releases it for good.'
-            if done.safe
-            else _not_yet(site, done)
+        self.exit_code = 0 if status.safe else 1
+        self.report(
+            f'Site {site} may be switched off, provided that no more images '
+            f'are uploaded to it. To remove the site permanently, run '
+            f'"glance-geo site leave".'
+            if status.safe
+            else _format_unfinished(site, status)
         )
-        return _shown(site, done)
+        return _COLUMNS, (site, *dataclasses.astuple(status))
 
 
-def _not_yet(site, done):
-    """Say in one line why a site may not be switched off, and for how long."""
-    text = f'Do not switch site {site} off yet: {done.obstacle}.'
-    if done.seconds_left:
+def _format_unfinished(site, status):
+    """Return why a site must keep running, and the estimated time left."""
+    text = f'Do not switch site {site} off yet: {status.obstacle}.'
+    if status.seconds_left:
         text += (
-            f' {units.size(done.bytes_handed_on, done.bytes)} are elsewhere, '
-            f'and the rest in about {units.span(done.seconds_left)}, at '
-            f'{units.size(done.bytes_per_second)} a second.'
+            f' Handed off {cells.size(status.bytes_handed_on, status.bytes)}. '
+            f'The rest will take about {cells.duration(status.seconds_left)} '
+            f'at {cells.rate(status.bytes_per_second)}.'
         )
     return text
 
 
-def _shown(site, done):
-    values = dataclasses.asdict(done)
-    return ('site', *values), (site, *values.values())
-
-
 class SiteLeave(output.ShowOne):
-    """Leave the other sites for good, with nothing lost.
+    """Drain this site and then remove it permanently.
 
-    Does what "site drain" does, and has another site release this one: it
-    takes no more writes then, and its certificates never count again. Stop
-    glance-api before, or users may meet that. For a site that does not run
-    any more there is "site retire", at another one.
+    The command does the same as "glance-geo site drain", and then asks another
+    site to retire this site. After that, this site rejects writes and its
+    certificates are revoked. Stop glance-api first, so that users do not get
+    errors. Exits with status 1 if the site has not been retired.
+
+    To remove a site that is no longer running, use "glance-geo site retire" at
+    another site.
     """
 
     examples = ('site leave',)
@@ -90,14 +106,21 @@ class SiteLeave(output.ShowOne):
     def take_action(self, parsed_args):
         conf = self.app.configuration()
         site = conf[options.GROUP].site_name
-        done, by = drain.leave(
-            local.local_agent(conf), Bars(in_bytes=True), self.say_waiting
+        status, retired_by = drain.leave(
+            local.local_agent(conf),
+            ProgressBars(in_bytes=True),
+            self.report_waiting,
         )
-        self.exit_code = 0 if by else 1
-        self.say(
-            f'Site {by} has released site {site}: switch it off.'
-            if by
-            else f'{_not_yet(site, done)} See to that, and run this again.'
+        self.exit_code = 0 if retired_by else 1
+        self.report(
+            f'Site {retired_by} has retired site {site}. You can now switch '
+            f'site {site} off.'
+            if retired_by
+            else f'{_format_unfinished(site, status)} Fix the cause, and run '
+            f'the command again.'
         )
-        names, values = _shown(site, done)
-        return (*names, 'released_by'), (*values, by)
+        return (*_COLUMNS, 'Retired By'), (
+            site,
+            *dataclasses.astuple(status),
+            retired_by,
+        )

@@ -1,358 +1,368 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands that say where images are (P9)."""
+"""Commands that show which sites hold replicas of which images."""
 
 import json
 import time
 
 from glance_geo.assembly import local, metadata
-from glance_geo.cmd import output
+from glance_geo.cmd import cells, output
+from glance_geo.cmd.output import Column
 from glance_geo.cmd.screen import Screen
 from glance_geo.conf import options
 from glance_geo.core import errors, units
-from glance_geo.core.images import progress
+from glance_geo.core.images import progress as replica_progress
 from glance_geo.core.images.progress import State
 from glance_geo.core.placement.policy import POLICIES
 from glance_geo.operations import images as operations
 
-_FOR_PROGRAMS = (
+_TABLE_COLUMNS = (
     'Site',
-    'Node',
     'Store',
-    'Held',
-    'Percent',
-    'Held bytes',
-    'Missing bytes',
-    'Wanted bytes',
-    'Moved bytes',
+    'State',
+    Column('Progress', 'percent', cells.percent),
+    Column('Present', 'present_bytes'),
+    Column('Transferred', 'transferred_bytes', cells.size),
     'Source',
-    'Sources',
-    'Seconds left',
-    'Since',
-    'Error',
-    'Next attempt',
-    'Retry seconds',
-    'Placement',
-    'Why',
-    'Chunks',
-    'Of',
-    'Stored bytes',
-    'Told',
-)
-_FOR_PEOPLE = (
-    'Site',
-    'Store',
-    'Held',
-    '%',
-    'Bytes',
-    'Moved',
-    'From',
-    'For',
+    Column('Since', 'since', cells.age),
     'Next',
 )
-_IMAGES = (
+_PROGRESS_KEYS = (
+    'state',
+    'percent',
+    'present_bytes',
+    'missing_bytes',
+    'total_bytes',
+    'transferred_bytes',
+    'source',
+    'sources',
+    'seconds_left',
+    'since',
+    'error',
+    'next_attempt',
+    'retry_seconds',
+)
+_DETAIL_KEYS = (
+    'site',
+    'node',
+    'store',
+    *_PROGRESS_KEYS,
+    'placement',
+    'reason',
+    'present_chunks',
+    'total_chunks',
+    'stored_bytes',
+    'reported_at',
+)
+_IMAGE_COLUMNS = (
     'ID',
     'Name',
-    'Size',
+    Column('Size', 'size', cells.size),
     'Home',
     'Policy',
-    'Whole at',
-    'Missing at',
-    'At risk',
+    'Complete At',
+    'Missing At',
+    'At Risk',
 )
 _WATCH_SECONDS = 1.0
-# How many of those who give some have a line each.
-_SOURCES = 4
+_MAX_SOURCE_LINES = 4
+_MICROSECONDS = 1_000_000
 
 
-def _for_programs(place, now):
-    its = progress.as_fields(place.progress, now)
-    holding = place.holding or {}
+def _make_detail_row(replica, now):
+    """Return the raw values of one replica, in the order of the keys."""
+    fields = replica_progress.as_fields(replica.progress, now)
+    report = replica.holding or {}
     return (
-        place.site,
-        place.node,
-        place.store,
-        its['state'],
-        its['percent'],
-        its['present_bytes'],
-        its['missing_bytes'],
-        its['total_bytes'],
-        its['transferred_bytes'],
-        its['source'],
-        its['sources'],
-        its['seconds_left'],
-        its['since'],
-        its['error'],
-        its['next_attempt'],
-        its['retry_seconds'],
-        place.placement,
-        place.why,
-        None if holding.get('settled') else holding.get('here', 0),
-        None if holding.get('settled') else holding.get('total') or None,
-        holding.get('stored', 0),
-        None if place.told is None else units.moment(place.told),
+        replica.site,
+        replica.node,
+        replica.store,
+        *(fields[key] for key in _PROGRESS_KEYS),
+        replica.placement,
+        replica.why,
+        None if report.get('settled') else report.get('here', 0),
+        None if report.get('settled') else report.get('total') or None,
+        report.get('stored', 0),
+        None if replica.told is None else units.moment(replica.told),
     )
 
 
-def _for_people(place, now):
-    its = place.progress
+def _make_table_row(replica, now):
+    progress = replica.progress
+    since = progress.since
     return (
-        place.name,
-        place.store or '',
-        str(its.state),
-        its.percent,
-        _bytes(its),
-        units.size(its.movement.moved)
-        if its.movement and its.movement.moved
-        else '',
-        '\n'.join(_sources(its)),
-        ''
-        if its.since is None
-        else units.span(max(0, now - its.since) / 1_000_000),
-        _next(its, now),
+        replica.name,
+        replica.store,
+        str(progress.state),
+        progress.percent,
+        _format_present(progress),
+        (progress.movement and progress.movement.moved) or None,
+        '\n'.join(_format_sources(progress)),
+        None if since is None else (now - since) / _MICROSECONDS,
+        _format_next_event(progress, now),
     )
 
 
-def _bytes(its):
-    if its.wanted is None or its.state is State.NONE:
+def _format_present(progress):
+    if progress.wanted is None or progress.state is State.NONE:
         return ''
-    return units.size(its.held, its.wanted)
+    return cells.size(progress.held, progress.wanted)
 
 
-def _sources(its):
-    """Return who gives some now, and how fast; else who did last."""
-    if not its.moves:
-        return [its.source] if its.source else []
+def _format_sources(progress):
+    """Return the current sources with their rates, or else the last source."""
+    if not progress.moves:
+        return [progress.source] if progress.source else []
     rates = sorted(
-        its.movement.sources.items(), key=lambda each: (-each[1], each[0])
+        progress.movement.sources.items(), key=lambda item: (-item[1], item[0])
     )
-    if len(rates) > _SOURCES:
-        rest = rates[_SOURCES - 1 :]
-        rates[_SOURCES - 1 :] = [
-            (f'{len(rest)} others', sum(rate for _, rate in rest))
+    if len(rates) > _MAX_SOURCE_LINES:
+        slowest = rates[_MAX_SOURCE_LINES - 1 :]
+        rates[_MAX_SOURCE_LINES - 1 :] = [
+            (f'{len(slowest)} others', sum(rate for _, rate in slowest))
         ]
-    return [f'{source} {units.size(rate)}/s' for source, rate in rates]
+    return [f'{source} {cells.rate(rate)}' for source, rate in rates]
 
 
-def _next(its, now):
-    """Return when it is whole, or tried again."""
-    if its.seconds_left is not None:
-        return f'whole in {units.span(its.seconds_left)}'
-    if its.next_attempt is not None and its.next_attempt >= now:
-        return f'try in {units.span((its.next_attempt - now) / 1_000_000)}'
-    # What a site told is past; it went on trying since.
-    return '' if its.pause is None else f'try in < {units.span(its.pause)}'
+def _format_next_event(progress, now):
+    """Return the time until a replica is complete or its pull is retried."""
+    if progress.seconds_left is not None:
+        return f'complete in {cells.duration(progress.seconds_left)}'
+    if progress.next_attempt is not None and progress.next_attempt >= now:
+        seconds = (progress.next_attempt - now) / _MICROSECONDS
+        return f'retry in {cells.duration(seconds)}'
+    # Sites do not report every attempt, so only the backoff is known.
+    if progress.pause is not None:
+        return f'retry in < {cells.duration(progress.pause)}'
+    return ''
 
 
-def _line(place, now):
-    """Return how far an image is at one node, as a line of a log."""
-    its = place.progress
+def _format_log_line(replica, now):
+    """Return the progress of one replica as a line with a timestamp."""
+    progress = replica.progress
+    sources = _format_sources(progress)
+    is_absent = progress.state is State.NONE or progress.percent is None
     parts = [
-        str(its.state),
-        f'{its.percent} %' if its.state is not State.NONE else '',
-        _bytes(its),
-        f'from {", ".join(_sources(its))}' if _sources(its) else '',
-        _next(its, now),
-        # What comes does not fail any more.
-        (its.error or '') if its.state is not State.PULLING else '',
+        str(progress.state),
+        '' if is_absent else cells.percent(progress.percent),
+        _format_present(progress),
+        f'from {", ".join(sources)}' if sources else '',
+        _format_next_event(progress, now),
+        # The last error is obsolete once the pull is running again.
+        (progress.error or '') if progress.state is not State.PULLING else '',
     ]
     return (
-        f'{units.moment(now)} {place.name} ({place.store}): '
+        f'{units.moment(now)} {replica.name} ({replica.store}): '
         f'{", ".join(filter(None, parts))}'
     )
 
 
-def _rows(row, found):
+def _make_rows(make_row, status):
     now = time.time_ns() // 1000
-    return [row(each, now) for each in found.places]
+    return [make_row(replica, now) for replica in status.places]
 
 
-def _troubles(found):
-    if found.unread:
+def _format_warnings(status):
+    """Yield the reasons why the output may be incomplete or out of date."""
+    if status.unread:
         yield (
-            f'Image {found.image} holds what this release does not read: '
-            f'{", ".join(found.unread)}'
+            f'Image {status.image} has fields that this release cannot read: '
+            f'{", ".join(status.unread)}'
         )
-    if found.silent:
-        yield f'{found.silent}: what is shown is what every site told last'
+    if status.silent:
+        yield f'{status.silent}. Showing the last report of each site.'
 
 
-def _notes(found):
-    """Yield the lines below the table: errors, and the reasons of
-    placement."""
-    if found.missing:
-        yield found.missing
-    why: dict[str, list[str]] = {}
-    for place in found.places:
-        if place.progress.error:
-            yield (f'{place.name} ({place.store}): {place.progress.error}')
-        why.setdefault(place.why, []).append(place.site)
-    for text, sites in why.items():
-        yield f'{", ".join(dict.fromkeys(sites))}: {text}'
-    for place in found.places:
-        if place.site in found.away and place.told is not None:
+def _format_notes(status):
+    """Yield the lines below the table: errors and placement reasons."""
+    if status.missing:
+        yield status.missing
+    sites_by_reason: dict[str, list[str]] = {}
+    for replica in status.places:
+        if replica.progress.error:
+            yield f'{replica.name} ({replica.store}): {replica.progress.error}'
+        sites_by_reason.setdefault(replica.why, []).append(replica.site)
+    for reason, sites in sites_by_reason.items():
+        yield f'{", ".join(dict.fromkeys(sites))}: {reason}'
+    for replica in status.places:
+        if replica.site in status.away and replica.told is not None:
+            reported = cells.relative_time(units.moment(replica.told))
             yield (
-                f'{place.name} is unreachable: what it told is from '
-                f'{units.moment(place.told)}'
+                f'{replica.name} is unreachable: its last report was '
+                f'{reported}'
             )
 
 
 class ImageShow(output.Lister):
-    """Show which site holds how much of an image, why, and what comes of it.
+    """Show the state of an image's replica at each site.
 
-    Held is "complete", or of what is wanted there: "pulling", "waiting" (its
-    turn, or room, is to come), "failed" (it is tried again), "does not fit";
-    of what is not: "partial" (some of it was read there) or "none". "site-local" is
-    in a store that no other site reads. "Moved" is what crossed links for it.
-    Programs are told more (-f json).
+    State is "complete" if the site has all image data, and "shard" if the site
+    has its part of an image that is spread over several sites.
+
+    An incomplete replica that the placement policy requires is "pulling",
+    "waiting" (for its turn or for free space), "failed" (the site will retry)
+    or "does not fit". At other sites, the state is "partial" if users have
+    read some of the image there, and otherwise "none".
+
+    Transferred is the amount of data that the site received for the image. The
+    lines below the table give errors and the reasons for the placement. Use -f
+    json for more detail.
     """
 
-    examples = ('image show ubuntu-26.04 --watch',)
+    examples = ('image show ubuntu-26.04', 'image show ubuntu-26.04 --watch')
+    empty_message = 'No site has a replica of the image.'
     shows_elapsed = False
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
-            'image',
-            metavar='IMAGE',
-            help='id of an image, or its name where one image has it',
+            'image', metavar='IMAGE', help='Name or ID of the image to show'
         )
         parser.add_argument(
             '--watch',
             action='store_true',
-            help='go on until it is whole wherever it is wanted: in place on '
-            'a terminal, else a line for each change; with -f json, one '
-            'object a line',
+            help='Keep updating the output until all required replicas are '
+            'complete. On a terminal the table is redrawn. Otherwise each '
+            'change is printed as one line, or with -f json as one object.',
         )
         return parser
 
     def run(self, parsed_args):
         if not parsed_args.watch or (
-            parsed_args.formatter == 'table' and Screen.fits(self.app.stdout)
+            parsed_args.formatter == 'table'
+            and Screen.is_supported(self.app.stdout)
         ):
             return super().run(parsed_args)
         if parsed_args.formatter not in ('table', 'json'):
             raise errors.ConfigurationInvalid(
-                '--watch goes with the formats table and json'
+                f'--watch does not support -f {parsed_args.formatter}: use '
+                f'one of the formats table and json'
             )
-        for found, changed in self._watch(parsed_args):
-            self._tell(found, changed, parsed_args)
+        for status, changed in self._watch(parsed_args):
+            self._print_changes(status, changed, parsed_args)
         return 0
 
     def take_action(self, parsed_args):
         if parsed_args.watch:
-            found = self._watch_in_place(parsed_args)
+            status = self._watch_in_place(parsed_args)
         else:
-            found = self._look(parsed_args)()
-        self.say(*_troubles(found))
-        return self._shown(parsed_args, found)
+            status = self._make_poller(parsed_args)()
+        self.report(*_format_warnings(status))
+        return self._make_result(parsed_args, status)
 
-    def _look(self, parsed_args):
-        """Return what tells where the image is."""
+    def _make_poller(self, parsed_args):
+        """Return a function that fetches the image's replication status."""
         conf = self.app.configuration()
         records, agent = metadata.records(conf), local.local_agent(conf)
         site, known = conf[options.GROUP].site_name, local.known_sites(conf)
-        wanted = parsed_args.image
+        name_or_id = parsed_args.image
 
-        def look():
-            nonlocal wanted
-            found = operations.where(records, agent, wanted, site, known)
-            wanted = found.image  # which a name may not say any more
-            return found
+        def poll():
+            nonlocal name_or_id
+            status = operations.where(records, agent, name_or_id, site, known)
+            # The image may be renamed while it is watched, so keep its ID.
+            name_or_id = status.image
+            return status
 
-        return look
+        return poll
 
-    def _shown(self, parsed_args, found):
+    def _make_result(self, parsed_args, status):
         if parsed_args.formatter == 'table':
-            self.notes = list(_notes(found))
-            return _FOR_PEOPLE, _rows(_for_people, found)
-        return _FOR_PROGRAMS, _rows(_for_programs, found)
+            self.notes = list(_format_notes(status))
+            return _TABLE_COLUMNS, _make_rows(_make_table_row, status)
+        return _DETAIL_KEYS, _make_rows(_make_detail_row, status)
 
-    # -- while it changes -------------------------------------------------
     def _watch(self, parsed_args):
         return operations.watch(
-            self._look(parsed_args), lambda: time.sleep(_WATCH_SECONDS)
+            self._make_poller(parsed_args), lambda: time.sleep(_WATCH_SECONDS)
         )
 
     def _watch_in_place(self, parsed_args):
-        """Show each look; return the last one, which is to stay."""
+        """Redraw the table after each poll, and return the final status."""
         screen = Screen(self.app.stdout)
-        for found, _ in self._watch(parsed_args):
-            shown = self._shown(parsed_args, found)
-            self.notes = [*_troubles(found), *self.notes]
-            screen.show(self.text(parsed_args, *shown))
+        for status, _ in self._watch(parsed_args):
+            result = self._make_result(parsed_args, status)
+            self.notes = [*_format_warnings(status), *self.notes]
+            screen.show(self.render(parsed_args, *result))
         screen.clear()
-        return found
+        return status
 
-    def _tell(self, found, changed, parsed_args):
-        """Write a line for each node where something changed."""
+    def _print_changes(self, status, changed, parsed_args):
+        """Print one line for each replica whose progress has changed."""
         now = time.time_ns() // 1000
-        for place in changed:
+        for replica in changed:
             if parsed_args.formatter == 'json':
-                names = map(output.field_name, _FOR_PROGRAMS)
+                row = _make_detail_row(replica, now)
                 line = json.dumps(
                     {
                         'at': units.moment(now),
-                        'image': found.image,
-                        **dict(
-                            zip(names, _for_programs(place, now), strict=True)
-                        ),
+                        'image': status.image,
+                        **dict(zip(_DETAIL_KEYS, row, strict=True)),
                     }
                 )
             else:
-                line = _line(place, now)
+                line = _format_log_line(replica, now)
             self.app.stdout.write(f'{output.printable(line)}\n')
         self.app.stdout.flush()
 
 
 class ImageList(output.Lister):
-    """List the images that have bits: where they are whole, and which sites
-    want them and have not all yet."""
+    """List images and their replication status.
+
+    Only images that have data are listed. Complete At names the sites that
+    have a complete replica. Missing At names the sites where the placement
+    policy requires a replica that is not complete yet. An image is at risk if
+    it has fewer than two replicas, or fewer than its geo_replicas property.
+    """
 
     examples = ('image list', 'image list --missing --site rennes')
+    empty_message = 'No images found.'
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
             '--missing',
             action='store_true',
-            help='only those that a site should have, and lacks',
+            help='List only images that lack a required replica at some site',
         )
         parser.add_argument(
             '--site',
-            help='only those that are whole there; with --missing, that are '
-            'missing there',
+            help='List only images that are complete at this site, or with '
+            '--missing, images that are missing at this site',
         )
         parser.add_argument(
-            '--policy', choices=POLICIES, help='only those with this policy'
+            '--policy',
+            choices=POLICIES,
+            help='List only images that have this placement policy',
         )
         parser.add_argument(
             '--at-risk',
             action='store_true',
-            help='only those with fewer than two copies, or than geo_replicas',
+            help='List only images with fewer than two replicas, or fewer '
+            'than their geo_replicas property requires',
         )
         return parser
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
-        wanted = operations.Selection(
+        selection = operations.Selection(
             parsed_args.missing,
             parsed_args.site,
             parsed_args.policy,
             parsed_args.at_risk,
         )
-        found = operations.summaries(
-            metadata.records(conf), local.known_sites(conf), wanted
+        summaries = operations.summaries(
+            metadata.records(conf), local.known_sites(conf), selection
         )
-        return _IMAGES, [
+        return _IMAGE_COLUMNS, [
             (
-                each.id,
-                each.name,
-                each.size,
-                each.home,
-                each.policy,
-                ','.join(each.complete_at),
-                ','.join(each.missing_at),
-                each.at_risk,
+                image.id,
+                image.name,
+                image.size,
+                image.home,
+                image.policy,
+                ','.join(image.complete_at),
+                ','.join(image.missing_at),
+                image.at_risk,
             )
-            for each in found
+            for image in summaries
         ]

@@ -1,51 +1,58 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands by which a new site joins those that run."""
+"""Commands that add a new site to a running cloud with a one-time token."""
 
 import sys
 from pathlib import Path
 
 from glance_geo.assembly import agent, local, metadata
 from glance_geo.cmd import keys, output
-from glance_geo.cmd.progress_bars import Bars
-from glance_geo.cmd.sites import export_of
+from glance_geo.cmd.progress_bars import ProgressBars
+from glance_geo.cmd.sites import add_export_argument
 from glance_geo.conf import options
 from glance_geo.operations import join, sites
 
 
 class SiteInvite(output.ShowOne):
-    """Invite a new site, at one that takes part.
+    """Create a token with which a new site can join.
 
-    Prints a token for "site join", which counts for hours, and once. Whoever
-    has it can join in the name of the new site: send it as you would send a
-    password. The folder of the authority has to be within reach; nothing of
-    it is kept here.
+    Run this command at a member site, and pass the token to "glance-geo site
+    join" at the new site. The token can be used once, and expires after
+    --hours. Anyone who has the token can join as the new site, so send it as
+    you would send a password.
+
+    The command needs access to the directory of the certificate authority
+    (CA). The CA's key is not stored at this site.
     """
 
     examples = ('site invite lyon --ca-dir ca --address lyon.example.org',)
 
     def get_parser(self, prog_name):
-        parser = keys.days_of(keys.authority_of(super().get_parser(prog_name)))
-        parser.add_argument('site', help='name of the new site')
+        parser = super().get_parser(prog_name)
+        keys.add_ca_dir_argument(parser)
+        keys.add_days_argument(parser)
+        parser.add_argument(
+            'site', metavar='SITE', help='Name of the new site'
+        )
         parser.add_argument(
             '--address',
             action='append',
             required=True,
             metavar='HOST',
-            help='host name or IP address at which other sites will reach '
-            'its agent (repeatable)',
+            help='Host name or IP address at which other sites will reach the '
+            'agent of the new site; can be given more than once',
         )
         parser.add_argument(
             '--hours',
             type=float,
             default=join.HOURS,
             metavar='N',
-            help='for which the token counts (default: %(default)s)',
+            help='Hours until the token expires (default: %(default)s)',
         )
         return parser
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
-        made = join.invite(
+        invitation = join.invite(
             local.local_agent(conf),
             metadata.records(conf),
             conf[options.GROUP].site_name,
@@ -55,24 +62,26 @@ class SiteInvite(output.ShowOne):
             parsed_args.hours,
             parsed_args.days,
         )
-        self.say(
-            f'Until {made.ends}, at site {made.site}: "glance-geo site join '
-            f'TOKEN". It has to reach {made.address}.'
+        self.report(
+            f'Run "glance-geo site join TOKEN" at site {invitation.site} '
+            f'before {invitation.ends}. That site must be able to reach '
+            f'{invitation.address}.'
         )
-        return ('site', 'address', 'ends', 'token'), (
-            made.site,
-            made.address,
-            made.ends,
-            made.token,
+        return ('Site', 'Address', 'Expires At', 'Token'), (
+            invitation.site,
+            invitation.address,
+            invitation.ends,
+            invitation.token,
         )
 
 
 class SiteJoin(output.ShowOne):
-    """Join the sites that run, with a token of "site invite".
+    """Join the other sites with a token from "site invite".
 
-    Fetches this site's keys into the files that glance-api.conf names, and
-    all metadata from the site that invited it. Run it before glance-api and
-    the agent are started. If it is cut off, run it again.
+    Run this command at the new site, before you start glance-api and the
+    agent. It downloads this site's keys to the files that glance-api.conf
+    names, and then all metadata from the inviting site. If the command is
+    interrupted, run it again.
     """
 
     examples = ('site join $TOKEN',)
@@ -81,9 +90,13 @@ class SiteJoin(output.ShowOne):
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
-            'token', help='as "site invite" prints it; -: from standard input'
+            'token',
+            metavar='TOKEN',
+            help='Token that "site invite" printed, or "-" to read the token '
+            'from standard input',
         )
-        return export_of(parser)
+        add_export_argument(parser)
+        return parser
 
     def take_action(self, parsed_args):
         conf, text = self.app.configuration(), parsed_args.token
@@ -94,19 +107,20 @@ class SiteJoin(output.ShowOne):
             agent.key_files(conf),
         )
         records = metadata.records(conf)
-        came = sites.join(
+        record_count = sites.join(
             records,
             agent.peer(conf, token.by, token.address),
             parsed_args.export,
-            Bars(),
+            ProgressBars(),
         )
-        self.say(
-            'Start glance-geo-agent and glance-api. So that this site finds '
-            'the others again if its metadata is lost, set in [glance_geo]:',
+        self.report(
+            'Start glance-geo-agent and glance-api. Add this line to the '
+            'section [glance_geo], so that this site can find the other sites '
+            'if it loses its metadata:',
             f'peers = {token.by}@{token.address}',
         )
-        return ('site', 'by', 'records'), (
+        return ('Site', 'Invited By', 'Records'), (
             conf[options.GROUP].site_name,
             token.by,
-            came,
+            record_count,
         )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on the keys and certificates of sites."""
+"""Commands that list, renew and revoke the certificates of sites."""
 
 import dataclasses
 from pathlib import Path
@@ -8,144 +8,171 @@ from glance_geo.assembly import agent, metadata
 from glance_geo.cmd import output
 from glance_geo.operations import certificates
 
+_COLUMNS = (
+    'Site',
+    'Node',
+    'Days Left',
+    'Expires At',
+    'Signed By',
+    'Addresses',
+)
 
-def authority_of(parser):
-    """Let a command say where the authority is."""
+
+def add_ca_dir_argument(parser):
+    """Add the required ``--ca-dir``, the certificate authority's directory."""
     parser.add_argument(
         '--ca-dir',
         required=True,
         metavar='DIR',
-        help='the folder that "ca init" made',
+        help='Directory of the certificate authority, as created by "ca init"',
     )
-    return parser
 
 
-def days_of(parser):
-    """Let a command say for how long a certificate counts."""
+def add_days_argument(parser):
+    """Add ``--days``, the validity period of a new certificate."""
     parser.add_argument(
         '--days',
         type=int,
         default=certificates.DAYS,
         metavar='N',
-        help='for which the certificate counts (default: %(default)s)',
+        help='Days until the new certificate expires (default: %(default)s)',
     )
-    return parser
-
-
-_COLUMNS = ('Site', 'Node', 'Days left', 'Ends', 'Signed by', 'Addresses')
 
 
 class KeysList(output.Lister):
-    """List the certificates that an authority issued, by when they end."""
+    """List the issued certificates and their expiry dates.
+
+    The command reads the directory of the certificate authority (CA), and does
+    not contact the sites. The certificate that expires first is listed first.
+    """
 
     examples = ('keys list --ca-dir ~/glance-geo-ca',)
+    empty_message = 'The CA has issued no certificates.'
 
     def get_parser(self, prog_name):
-        return authority_of(super().get_parser(prog_name))
+        parser = super().get_parser(prog_name)
+        add_ca_dir_argument(parser)
+        return parser
 
     def take_action(self, parsed_args):
-        found = certificates.given(Path(parsed_args.ca_dir))
-        return _COLUMNS, map(dataclasses.astuple, found)
+        issued = certificates.given(Path(parsed_args.ca_dir))
+        return _COLUMNS, map(dataclasses.astuple, issued)
 
 
 class KeysRenew(output.Lister):
-    """Make new keys and certificates for sites that have some.
+    """Create new keys and certificates for existing sites.
 
-    For the same names and addresses, which the authority's folder knows. Each
-    site's are put in a folder of its own: copy site.key and site.crt to the
-    site, whose agent takes them within a minute.
+    The new certificates have the same names and addresses as the old ones,
+    which are recorded in the directory of the certificate authority (CA). The
+    files of each site are written to a separate directory. Copy site.key and
+    site.crt to the site. Its agent loads them within a minute.
     """
 
     examples = ('keys renew --ca-dir ~/glance-geo-ca --dir ./renewed paris',)
+    empty_message = 'No certificates were renewed.'
 
     def get_parser(self, prog_name):
-        parser = days_of(authority_of(super().get_parser(prog_name)))
-        parser.add_argument('site', nargs='*', help='name of the site')
+        parser = super().get_parser(prog_name)
+        add_ca_dir_argument(parser)
+        add_days_argument(parser)
         parser.add_argument(
-            '--ending-within',
-            type=int,
-            metavar='DAYS',
-            help='all whose certificates end within so many days',
+            'site',
+            nargs='*',
+            metavar='SITE',
+            help='Name of a site whose certificates to renew',
         )
         parser.add_argument(
-            '--all', action='store_true', help='all that the authority knows'
+            '--expiring-within',
+            type=int,
+            metavar='DAYS',
+            help='Renew all certificates that expire within this many days',
+        )
+        parser.add_argument(
+            '--all',
+            action='store_true',
+            help='Renew all certificates that the CA has recorded',
         )
         parser.add_argument(
             '--certificate',
             action='append',
             default=[],
             metavar='FILE',
-            help='the site.crt of a site that '
-            'the authority has no record of (repeatable)',
+            help='Renew the certificate in this site.crt file, which the CA '
+            'has not recorded; can be given more than once',
         )
         parser.add_argument(
             '--dir',
             required=True,
             metavar='DIR',
-            help='where to put a folder for each site',
+            help='Directory in which to create a subdirectory with the new '
+            'files of each site',
         )
         return parser
 
     def take_action(self, parsed_args):
-        authority = Path(parsed_args.ca_dir)
-        chosen = certificates.choose(
-            authority,
+        ca_dir = Path(parsed_args.ca_dir)
+        selected = certificates.choose(
+            ca_dir,
             parsed_args.site,
             [Path(path) for path in parsed_args.certificate],
-            parsed_args.ending_within,
+            parsed_args.expiring_within,
             parsed_args.all,
         )
-        done = certificates.renew(
-            authority, chosen, Path(parsed_args.dir), parsed_args.days
+        renewed = certificates.renew(
+            ca_dir, selected, Path(parsed_args.dir), parsed_args.days
         )
-        return (*_COLUMNS, 'Folder'), [
-            (*dataclasses.astuple(its), str(place)) for its, place in done
+        return (*_COLUMNS, 'Directory'), [
+            (*dataclasses.astuple(certificate), str(directory))
+            for certificate, directory in renewed
         ]
 
 
 class KeysRevoke(output.ShowOne):
-    """Revoke the keys that a site had before its present ones.
+    """Revoke the previous certificates of a site.
 
-    For when somebody may have a copy of them: run it at any site, once the
-    site in question has new keys. Other sites refuse the old ones from then
-    on.
+    Use this command if the keys of a site may have been stolen. First install
+    new keys at that site, and then run the command at any site. All sites then
+    reject the certificates that are older than the site's current certificate.
     """
 
     examples = ('keys revoke lyon',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
-        parser.add_argument('site', help='name of the site')
+        parser.add_argument(
+            'site',
+            metavar='SITE',
+            help='Name of the site whose previous certificates to revoke',
+        )
         return parser
 
     def take_action(self, parsed_args):
         conf, site = self.app.configuration(), parsed_args.site
         records = metadata.records(conf)
-        since = certificates.revoke(records, agent.certificate(conf, site))
-        return ('site', 'revoked_before'), (site, since)
+        cutoff = certificates.revoke(records, agent.certificate(conf, site))
+        return ('Site', 'Revoked Before'), (site, cutoff)
 
 
 class CAFinish(output.ShowOne):
-    """End the change from one authority to another.
+    """Finish the replacement of a certificate authority (CA).
 
-    Takes the one that was replaced out of ca.crt: copy that to the sites once
-    all of them have certificates of the new one.
+    The command removes the old CA from the file ca.crt of the new CA. When all
+    sites have certificates of the new CA, copy that file to every site.
     """
 
     examples = ('ca finish --ca-dir ~/new-ca',)
 
     def get_parser(self, prog_name):
-        parser = authority_of(super().get_parser(prog_name))
+        parser = super().get_parser(prog_name)
+        add_ca_dir_argument(parser)
         parser.add_argument(
             '--force',
             action='store_true',
-            help='also if sites have certificates of the one '
-            'that was replaced: they are shut out',
+            help='Remove the old CA even if some sites still use its '
+            'certificates. Those sites will be rejected.',
         )
         return parser
 
     def take_action(self, parsed_args):
-        folder = Path(parsed_args.ca_dir)
-        return ('file',), (
-            str(certificates.finish(folder, parsed_args.force)),
-        )
+        path = certificates.finish(Path(parsed_args.ca_dir), parsed_args.force)
+        return ('File',), (str(path),)

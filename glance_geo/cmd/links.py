@@ -1,46 +1,49 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The command that says how far behind each other site is."""
+"""The command that shows the replication lag of the other sites."""
 
 from glance_geo.assembly import local, metadata
-from glance_geo.cmd import output
+from glance_geo.cmd import cells, output
+from glance_geo.cmd.output import Column
 from glance_geo.operations import images, links
 
 _COLUMNS = (
     'Site',
     'State',
-    'Synced s ago',
-    'Writes to send',
-    'Writes to receive',
-    'Pending images',
-    'Pending bytes',
+    Column('Last Sync', 'synced_seconds_ago', cells.age),
+    'Writes To Send',
+    'Writes To Receive',
+    'Pending Images',
+    Column('Pending Data', 'pending_bytes', cells.size),
 )
 
 
 class LinkList(output.Lister):
-    """List how far behind each other site is, in metadata and in images.
+    """List the replication lag of each other site.
 
-    Writes are counted by what a site said at its last exchange with this node;
-    they are not known of sites that get them through others. Pending images
-    are wanted at that site, and are not whole there.
+    The numbers of metadata writes are based on the last synchronization of
+    the site with this node. They are unknown for a site that synchronizes only
+    through other sites. Pending images are those that the placement policy
+    requires at the site and that are not complete there yet.
     """
 
     examples = ('link list',)
+    empty_message = 'This site has no peers.'
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
-        found = links.links(local.local_agent(conf))
+        peer_links = links.links(local.local_agent(conf))
         counts, sizes = links.pending(
             images.summaries(metadata.records(conf), local.known_sites(conf))
         )
         return _COLUMNS, [
             (
-                its.site,
-                its.state,
-                its.synced_seconds_ago,
-                its.writes_to_send,
-                its.writes_to_receive,
-                counts[its.site],
-                sizes[its.site],
+                link.site,
+                link.state,
+                link.synced_seconds_ago,
+                link.writes_to_send,
+                link.writes_to_receive,
+                counts[link.site],
+                sizes[link.site],
             )
-            for its in found
+            for link in peer_links
         ]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The command that changes the keys which sign image locations."""
+"""The command that rotates the keys which sign image locations."""
 
 import dataclasses
 from pathlib import Path
@@ -9,57 +9,54 @@ from glance_geo.cmd import output
 from glance_geo.core import errors
 from glance_geo.operations import location_keys as keys
 
+_FILE_COLUMNS = ('File', 'Signing Key', 'Accepted', 'Next Step')
+_SITE_COLUMNS = ('Signing Key', 'Accepted', 'Mismatches', 'Next Step')
+
 
 class KeysRotate(output.ShowOne):
-    """Change the keys that sign image locations, or say how far that is.
+    """Rotate the keys that sign image locations.
 
-    With --ca-dir, where the authority is: makes a new key that signs from
-    then on, once, and says what to do next. At a site: tells which sites have
-    other keys. Images are read and deleted whatever keys there are.
+    With --ca-dir, the command adds a new signing key to the key file in that
+    directory, and prints the next step. Running it again during the same
+    rotation does not add another key.
+
+    Without --ca-dir, run the command at a site to see the progress of the
+    rotation. It lists the sites whose keys differ from those of this site.
+    Images can be downloaded and deleted whichever keys a site has.
     """
 
-    examples = ('keys rotate --ca-dir ~/glance-geo-ca',)
+    examples = ('keys rotate --ca-dir ~/glance-geo-ca', 'keys rotate')
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
             '--ca-dir',
             metavar='DIR',
-            help='the folder that "ca init" made, or another '
-            f'one with a {keys.FILE}',
+            help=f'Directory with the file {keys.FILE} to change, usually the '
+            f'one that "ca init" created',
         )
         parser.add_argument(
             '--remove',
             metavar='ID',
-            help='with --ca-dir: take a key out. Who has it '
-            'can set locations as long as a site '
-            'accepts it',
+            help='Remove the key with this ID from the key file; requires '
+            '--ca-dir. Anyone who has a key can set image locations for as '
+            'long as a site accepts that key.',
         )
         return parser
 
     def take_action(self, parsed_args):
         if parsed_args.ca_dir:
             path = Path(parsed_args.ca_dir) / keys.FILE
-            return _shown(
+            key_file = (
                 keys.rotate(path)
                 if parsed_args.remove is None
                 else keys.remove(path, parsed_args.remove)
             )
+            return _FILE_COLUMNS, dataclasses.astuple(key_file)
         if parsed_args.remove:
             raise errors.ConfigurationInvalid(
-                '--remove needs --ca-dir: keys are taken out of the '
-                "authority's file, which is then copied to the sites"
+                '--remove needs --ca-dir: remove the key from the file in the '
+                'directory of the CA, and then copy that file to the sites'
             )
-        return _shown(
-            keys.standing(
-                local.local_agent(self.app.configuration(with_glance=False))
-            )
-        )
-
-
-def _shown(found):
-    values = {
-        field.name: getattr(found, field.name)
-        for field in dataclasses.fields(found)
-    }
-    return tuple(values), tuple(values.values())
+        agent = local.local_agent(self.app.configuration(with_glance=False))
+        return _SITE_COLUMNS, dataclasses.astuple(keys.standing(agent))

@@ -74,7 +74,7 @@ class GlanceGeo(app.App):
         if not self.options.debug and not self.options.verbose_level:
             root = logging.getLogger()
             root.removeHandler(root.handlers[-1])  # cliff's, of the console
-            root.addHandler(console.Console(self.stderr, self.LOG.name))
+            root.addHandler(console.ConsoleHandler(self.stderr, self.LOG.name))
 
     def run_subcommand(self, argv):
         try:

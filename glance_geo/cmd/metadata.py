@@ -1,30 +1,28 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands that move metadata: to and from files, engines, SQL."""
+"""Commands that export, import and migrate a site's metadata."""
 
 from glance_geo.assembly import metadata
 from glance_geo.cmd import output
-from glance_geo.cmd.progress_bars import Bars
+from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import options
 
 
-class _OnFile(output.ShowOne):
-    """A command that takes a file."""
+class MetadataExport(output.ShowOne):
+    """Export all metadata of this site to a file.
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
-        parser.add_argument('file', metavar='FILE')
-        return parser
-
-
-class MetadataExport(_OnFile):
-    """Write all metadata of this site to a file.
-
-    The file holds every project's images: keep it private. One that is there
-    is replaced, but not if a record can't be read: then what can be is put
-    beside it, in FILE.incomplete.
+    The file describes the images of all projects, so keep it private. An
+    existing file is replaced. If a record cannot be read, the existing file is
+    kept, and the readable records are written to FILE.incomplete.
     """
 
     examples = ('metadata export /mnt/backup/paris.metadata',)
+
+    def get_parser(self, prog_name):
+        parser = super().get_parser(prog_name)
+        parser.add_argument(
+            'file', metavar='FILE', help='File to write the metadata to'
+        )
+        return parser
 
     def take_action(self, parsed_args):
         from glance_geo.operations import metadata as operations
@@ -33,31 +31,48 @@ class MetadataExport(_OnFile):
         with metadata.metadata_reader(
             conf, conf[options.GROUP].metadata_backend
         ) as records:
-            total = operations.export(records, parsed_args.file, Bars())
-        return ('file', 'records'), (parsed_args.file, total)
+            count = operations.export(
+                records, parsed_args.file, ProgressBars()
+            )
+        return ('File', 'Records'), (parsed_args.file, count)
 
 
-class MetadataImport(_OnFile):
-    """Merge the metadata of a file into this site; may be repeated."""
+class MetadataImport(output.ShowOne):
+    """Merge exported metadata into this site.
+
+    The records in the file are merged with the existing records. The command
+    is safe to run again. Changed counts the records that the import added or
+    modified.
+    """
 
     examples = ('metadata import /mnt/backup/paris.metadata',)
+
+    def get_parser(self, prog_name):
+        parser = super().get_parser(prog_name)
+        parser.add_argument(
+            'file',
+            metavar='FILE',
+            help='File that "metadata export" or "site bootstrap" wrote',
+        )
+        return parser
 
     def take_action(self, parsed_args):
         from glance_geo.operations import metadata as operations
 
         records = metadata.installed_data_api(self.app.configuration()).records
-        taken = operations.take_in(records, parsed_args.file, Bars())
-        return ('records', 'changed'), (taken.records, taken.changed)
+        result = operations.take_in(records, parsed_args.file, ProgressBars())
+        return ('Records', 'Changed'), (result.records, result.changed)
 
 
 class MetadataMigrate(output.ShowOne):
-    """Copy metadata from one place to another, and compare both.
+    """Copy metadata to another backend and verify the copy.
 
-    Between any two engines (with conflicts and history), or from the SQL
-    database of a Glance (postgresql+psycopg2://…, mysql+pymysql://…,
-    sqlite:////path). The source is only read. What is there already under
-    the same key is left as it is. May be cut off and repeated. Stop what
-    writes to either side before.
+    The source is a metadata backend, whose conflicts and history are copied
+    too, or the SQL database of a Glance. The source is not modified. Records
+    that already exist in the target are left unchanged.
+
+    First stop all services that write to the source or the target. If the
+    command is interrupted, run it again.
     """
 
     examples = ('metadata migrate --from mysql+pymysql://glance@db/glance',)
@@ -65,16 +80,25 @@ class MetadataMigrate(output.ShowOne):
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
-            '--from', dest='source', required=True, metavar='URL'
+            '--from',
+            dest='source',
+            required=True,
+            metavar='URL',
+            help='URL of the metadata backend or Glance database to copy '
+            'from. A Glance database URL begins with postgresql+psycopg2://, '
+            'mysql+pymysql:// or sqlite://.',
         )
         parser.add_argument(
             '--to',
             dest='target',
             metavar='URL',
-            help='default: [glance_geo] metadata_backend',
+            help='URL of the metadata backend to copy to (default: the option '
+            '[glance_geo] metadata_backend)',
         )
         parser.add_argument(
-            '--verify-only', action='store_true', help='copy nothing, compare'
+            '--verify-only',
+            action='store_true',
+            help='Compare the source with the target, and copy nothing',
         )
         return parser
 
@@ -86,11 +110,12 @@ class MetadataMigrate(output.ShowOne):
         with metadata.metadata_source(conf, parsed_args.source) as source:
             if parsed_args.verify_only:
                 with metadata.metadata_reader(conf, target_url) as reader:
-                    taken = operations.compare(source, reader, Bars())
+                    result = operations.compare(source, reader, ProgressBars())
             else:
                 with metadata.metadata_target(conf, target_url) as target:
-                    taken = operations.migrate(source, target, Bars())
+                    result = operations.migrate(source, target, ProgressBars())
+        present = result.records - result.changed
         return (
-            ('records', 'copied', 'present', 'differing'),
-            (taken.records, taken.changed, taken.records - taken.changed, 0),
+            ('Records', 'Copied', 'Present', 'Differing'),
+            (result.records, result.changed, present, 0),
         )

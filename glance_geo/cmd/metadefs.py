@@ -1,15 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on metadata definitions."""
+"""The command that loads Glance's metadata definitions (metadefs)."""
 
 from pathlib import Path
 
 from glance_geo.assembly import metadata
 from glance_geo.cmd import output
-from glance_geo.cmd.progress_bars import Bars
+from glance_geo.cmd.progress_bars import ProgressBars
 
 
 class MetadefsLoad(output.ShowOne):
-    """Load metadata definitions from JSON files; may be repeated."""
+    """Load metadata definitions from JSON files.
+
+    Metadata definitions describe the image properties that clients such as
+    Horizon offer to users. The command is safe to run again. Present counts
+    the namespaces that already existed.
+    """
 
     examples = (
         'metadefs load',
@@ -21,8 +26,8 @@ class MetadefsLoad(output.ShowOne):
         parser.add_argument(
             '--path',
             metavar='DIR',
-            help="folder of *.json files (default: Glance's "
-            'metadata_source_path)',
+            help='Directory of the *.json files to load (default: the value '
+            "of Glance's option metadata_source_path)",
         )
         return parser
 
@@ -33,12 +38,12 @@ class MetadefsLoad(output.ShowOne):
         conf.import_opt(
             'metadata_source_path', 'glance.db.sqlalchemy.metadata'
         )
-        folder = Path(parsed_args.path or conf.metadata_source_path)
-        documents = metadefs.read(folder)
+        directory = Path(parsed_args.path or conf.metadata_source_path)
+        definitions = metadefs.read(directory)
         data_api = metadata.installed_data_api(conf)
-        done = metadefs.load(data_api, documents, Bars())
-        return ('namespaces', 'created', 'present'), (
-            done.namespaces,
-            done.created,
-            done.namespaces - done.created,
+        result = metadefs.load(data_api, definitions, ProgressBars())
+        return ('Namespaces', 'Created', 'Present'), (
+            result.namespaces,
+            result.created,
+            result.namespaces - result.created,
         )

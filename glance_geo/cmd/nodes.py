@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on the nodes of this site."""
+"""Commands that list and remove the nodes of this site."""
 
 import dataclasses
 
@@ -9,9 +9,15 @@ from glance_geo.operations import nodes
 
 
 class NodeList(output.Lister):
-    """List the nodes of this site, and which one leads."""
+    """List the nodes of this site.
+
+    A node is a host that runs glance-api and an agent. Its state is "leader",
+    "running", "down" or "unknown". The leader is the running node that does
+    the work that is needed only once for the site.
+    """
 
     examples = ('node list',)
+    empty_message = 'No nodes are registered at this site.'
 
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))
@@ -22,36 +28,40 @@ class NodeList(output.Lister):
 
 
 class NodeRemove(output.ShowOne):
-    """Strike out a node of this site that will not return.
+    """Permanently remove a node from this site.
 
-    What it held counts as lost. The command lists the images whose only
-    replica may be on the node, and then refuses unless --force is given.
+    Use this command for a node that will not return. Its replicas are treated
+    as lost. If the node may have the only replica of any image, the command
+    lists those images and fails unless you give --force.
     """
 
     examples = ('node remove b',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
-        parser.add_argument('node', help='its name, as "node list" has it')
+        parser.add_argument(
+            'node',
+            metavar='NODE',
+            help='Name of the node to remove, as shown by "node list"',
+        )
         parser.add_argument(
             '--force',
             action='store_true',
-            help='also if it has the bits of images that no other node has: '
-            'they are given up',
+            help='Remove the node even if it has image data that no other '
+            'node has. That data is lost.',
         )
         return parser
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
-        lost = nodes.remove(
+        lost_replicas = nodes.remove(
             metadata.records(conf),
             local.local_agent(conf),
             parsed_args.node,
             parsed_args.force,
         )
-        given_up = [copy.image for copy in lost]
-        return ('node', 'state', 'given_up'), (
+        return ('Node', 'State', 'Lost Images'), (
             parsed_args.node,
             'removed',
-            given_up,
+            [replica.image for replica in lost_replicas],
         )

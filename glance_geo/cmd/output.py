@@ -1,137 +1,195 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answers of commands: tables for people, names and values for programs."""
+"""Base classes of the commands, which turn a result into output.
+
+A command returns columns and raw values. A table shows the headings and the
+formatted values. All other formats, such as ``-f json``, have the keys of the
+columns and the raw values.
+"""
 
 import argparse
+import copy
 import io
+import sys
 import textwrap
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple, NoReturn
 
-from cliff import columns, command, lister, show
+from cliff import command, lister, show
 
-from glance_geo.cmd import progress_bars
-from glance_geo.cmd.console import printable
+from glance_geo.cmd import cells, progress_bars
+from glance_geo.cmd.console import format_error, printable
 
-# Columns of a nested value's lines in a table.
-_WIDTH = 76
 _NOTE_WIDTH = 100
-_NAMED = 10
-_EXAMPLES = 'examples:'
+_MAX_NAMES = 10
+_EXAMPLES_HEADING = 'examples:'
 _ESCAPING_FORMATS = ('json', 'yaml')
+_USAGE_ERROR = 2
 
 
-def named(found: Sequence[str]) -> str:
-    """Return the first of some names, for a sentence."""
-    return ', '.join(found[:_NAMED]) + (', …' if len(found) > _NAMED else '')
+def format_names(names: Sequence[str]) -> str:
+    """Join the first ten names with commas; add ``...`` if there are more."""
+    suffix = ', ...' if len(names) > _MAX_NAMES else ''
+    return ', '.join(names[:_MAX_NAMES]) + suffix
 
 
-def _text(value: Any) -> str:
-    """Return a nested value in few words: no brackets, no quotes."""
-    if isinstance(value, Mapping):
-        return ', '.join(
-            f'{key}: {_text(each)}' for key, each in value.items()
-        )
-    if isinstance(value, list | tuple):
-        return ', '.join(_text(each) for each in value)
-    return str(value)
+def format_count(count: int, noun: str) -> str:
+    """Return a count and a regular noun, as in ``1 image`` or ``2 images``."""
+    return f'{count} {noun}{"" if count == 1 else "s"}'
 
 
-class Nested(columns.FormattableColumn):
-    """A list or mapping: one line for each of its parts in a table."""
+class Column(NamedTuple):
+    """A column of a list, or a field of a single result.
 
-    def human_readable(self) -> str:
-        parts = (
-            [f'{key}: {_text(each)}' for key, each in self._value.items()]
-            if isinstance(self._value, Mapping)
-            else map(_text, self._value)
-        )
-        return '\n'.join(
-            textwrap.fill(
-                printable(part),
-                _WIDTH,
-                subsequent_indent='  ',
-                break_on_hyphens=False,
-            )
-            for part in parts
-        )
-
-    def machine_readable(self) -> Any:
-        return self._value
-
-
-def _readable(values: Iterable[Any], formatter: str) -> list[Any]:
-    """Return the cells of a row, safe to write to a terminal.
-
-    :param formatter: the name of the output format
+    :ivar heading: the name in a table
+    :ivar key: the name in all other output formats
+    :ivar formatter: returns the table text of a value
+    :ivar is_detail: a table omits the column unless ``-c`` selects it
     """
 
-    def cell(value: Any) -> Any:
-        if isinstance(value, Mapping | list | tuple):
-            return Nested(value)
-        if not isinstance(value, str) or formatter in _ESCAPING_FORMATS:
-            return value
+    heading: str
+    key: str
+    formatter: cells.Formatter = cells.text
+    is_detail: bool = False
+
+
+def _to_key(heading: str) -> str:
+    return heading.lower().strip().replace(' ', '_')
+
+
+def to_columns(columns: Iterable[Column | str]) -> list[Column]:
+    """Replace each plain heading with a ``Column``.
+
+    The key of such a column is the heading in lower case, with underscores
+    instead of spaces.
+    """
+    return [
+        Column(column, _to_key(column)) if isinstance(column, str) else column
+        for column in columns
+    ]
+
+
+def _to_cell(value: Any, column: Column, output_format: str) -> cells.Cell:
+    if isinstance(value, cells.Cell):
+        return value
+    if isinstance(value, str) and output_format not in _ESCAPING_FORMATS:
         # A line break stays inside a table cell, but would forge a row in the
         # other formats.
-        return printable(value, multiline=formatter == 'table')
+        value = printable(value, multiline=output_format == 'table')
+    return cells.Cell(value, column.formatter)
 
-    return [cell(value) for value in values]
+
+def _prepare(
+    parsed_args: Any,
+    columns: Iterable[Column | str],
+    rows: Iterable[Iterable[Any]],
+) -> tuple[Any, list[str], list[list[cells.Cell]]]:
+    """Return the arguments, column names and rows to pass to cliff.
+
+    ``-c`` and ``--sort-column`` accept a heading or a key in every format, so
+    their values are translated to the names that the chosen format uses.
+    """
+    specs = to_columns(columns)
+    is_table = parsed_args.formatter == 'table'
+    names = [spec.heading if is_table else spec.key for spec in specs]
+    aliases = {
+        alias: name
+        for spec, name in zip(specs, names, strict=True)
+        for alias in (_to_key(spec.heading), spec.key)
+    }
+    arguments = copy.copy(parsed_args)
+    for option in ('columns', 'sort_columns'):
+        chosen = getattr(parsed_args, option, ())
+        setattr(
+            arguments,
+            option,
+            [aliases.get(_to_key(name), name) for name in chosen],
+        )
+    if is_table and not arguments.columns:
+        arguments.columns = [
+            spec.heading for spec in specs if not spec.is_detail
+        ]
+    cell_rows = [
+        [
+            _to_cell(value, spec, parsed_args.formatter)
+            for value, spec in zip(row, specs, strict=True)
+        ]
+        for row in rows
+    ]
+    return arguments, names, cell_rows
 
 
-class _Help(argparse.HelpFormatter):
-    """Keeps paragraphs apart, and examples as they are to be typed."""
+class _HelpFormatter(argparse.HelpFormatter):
+    """Wraps each paragraph separately, and does not wrap the examples."""
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
-        if text.startswith(_EXAMPLES):
+        if text.startswith(_EXAMPLES_HEADING):
             return text
-        fill = super()._fill_text
         return '\n\n'.join(
-            fill(part, width, indent) for part in text.split('\n\n')
+            textwrap.fill(
+                ' '.join(paragraph.split()), width, break_on_hyphens=False
+            )
+            for paragraph in text.split('\n\n')
         )
+
+
+def use_plain_errors(parser: Any) -> None:
+    """Make an argument parser report usage errors as ``Error: ...``."""
+
+    def exit_with_error(message: str) -> NoReturn:
+        advice = f'Run "{parser.prog} --help" for usage and examples.'
+        print(format_error(message), advice, sep='\n', file=sys.stderr)
+        raise SystemExit(_USAGE_ERROR)
+
+    parser.error = exit_with_error
 
 
 class Command(command.Command):
-    """What our commands have in common.
+    """Base class of all ``glance-geo`` commands.
 
-    :cvar examples: command lines for ``--help``, without the program's name
+    The docstring of a subclass is its ``--help`` text, and the first line is
+    its summary in the list of commands.
+
+    :cvar examples: command lines for ``--help``, without ``glance-geo``
     """
 
     examples: Sequence[str] = ()
 
     def get_parser(self, prog_name: str) -> Any:
         parser = super().get_parser(prog_name)
-        parser.formatter_class = _Help
+        parser.formatter_class = _HelpFormatter
+        use_plain_errors(parser)
         return parser
 
     def get_epilog(self) -> str:
-        """Return what to say below a command's help.
+        """Return the examples, which ``--help`` prints after the options.
 
-        cliff would add which package the command is from, and look through
-        all that are installed for it each time a command runs: half a second.
+        cliff's version also names the package that provides the command. That
+        search takes half a second each time a command runs.
         """
-        return '\n  glance-geo '.join((_EXAMPLES, *self.examples))
+        return '\n  glance-geo '.join((_EXAMPLES_HEADING, *self.examples))
 
 
-class _Exits(Command):
-    """A command that shows something, and may end with another code than 0:
-    ``take_action`` sets ``exit_code``.
+class _ResultCommand(Command):
+    """A command that prints a result and shows progress while it works.
 
+    :ivar exit_code: the exit status, which ``take_action`` may set
     :cvar shows_elapsed: False for a command that reads from the terminal, or
-        draws on it itself
+        draws on the terminal itself
     """
 
     app: Any
     exit_code = 0
     shows_elapsed = True
 
-    def say(self, *lines: str) -> None:
-        """Tell people what is no part of the result."""
-        with progress_bars.aside():
+    def report(self, *lines: str) -> None:
+        """Write messages that are not part of the result to standard error."""
+        with progress_bars.suspended():
             for line in lines:
                 self.app.stderr.write(f'{printable(line)}\n')
 
-    def say_waiting(self, reason: str) -> None:
-        """Report why the command waits, also if it shows no progress bar."""
-        self.say(f'Waiting: {reason}.')
+    def report_waiting(self, reason: str) -> None:
+        """Write the reason why the command is waiting to standard error."""
+        self.report(f'Waiting: {reason}.')
 
     def run(self, parsed_args: Any) -> int:
         if self.shows_elapsed:
@@ -142,74 +200,77 @@ class _Exits(Command):
             progress_bars.clear()
 
     def _run_after_hooks(self, parsed_args: Any, data: Any) -> Any:
-        # cliff calls this between the work and its output.
+        # cliff calls this method after the work and before the output.
         progress_bars.clear()
         return super()._run_after_hooks(parsed_args, data)
 
 
-def field_name(column: str) -> str:
-    """Return the name that programs get for a column of a table."""
-    return column.lower().strip().replace(' ', '_')
+class Lister(_ResultCommand, lister.Lister):
+    """A command whose result is a list.
 
+    ``take_action`` returns the columns, each a ``Column`` or a heading, and
+    the rows of raw values.
 
-class Lister(_Exits, lister.Lister):
-    """A list: people see its columns as "Stored bytes", programs get them as
-    ``stored_bytes``.
-
-    :ivar notes: what people are told below the table; ``take_action`` sets it
+    :cvar empty_message: printed instead of a table that has no rows
+    :ivar notes: lines to print below the table, which ``take_action`` may set
     """
 
+    empty_message = 'The list is empty.'
     notes: Sequence[str] = ()
 
     def produce_output(
         self,
         parsed_args: Any,
-        column_names: Sequence[str],
+        column_names: Sequence[Any],
         data: Iterable[Sequence[Any]],
     ) -> int:
-        if parsed_args.formatter != 'table':
-            column_names = [field_name(name) for name in column_names]
-        code = super().produce_output(
-            parsed_args,
-            column_names,
-            [_readable(row, parsed_args.formatter) for row in data],
-        )
-        for note in self.notes if parsed_args.formatter == 'table' else ():
-            self.app.stdout.write(
-                textwrap.fill(
-                    printable(note),
-                    _NOTE_WIDTH,
-                    subsequent_indent='  ',
-                    break_on_hyphens=False,
-                )
-                + '\n'
-            )
-        return code
+        arguments, names, rows = _prepare(parsed_args, column_names, data)
+        if arguments.formatter != 'table':
+            return super().produce_output(arguments, names, rows)
+        if rows or arguments.print_empty:
+            super().produce_output(arguments, names, rows)
+        else:
+            self._write_note(self.empty_message)
+        for note in self.notes:
+            self._write_note(note)
+        return 0
 
-    def text(
+    def _write_note(self, note: str) -> None:
+        wrapped = textwrap.fill(
+            printable(note),
+            _NOTE_WIDTH,
+            subsequent_indent='  ',
+            break_on_hyphens=False,
+        )
+        self.app.stdout.write(f'{wrapped}\n')
+
+    def render(
         self,
         parsed_args: Any,
-        column_names: Sequence[str],
-        data: Iterable[Sequence[Any]],
+        columns: Sequence[Column | str],
+        rows: Iterable[Sequence[Any]],
     ) -> str:
-        """Return what ``produce_output`` would write."""
+        """Return the command's output for some rows instead of printing it."""
         stdout, self.app.stdout = self.app.stdout, io.StringIO()
         try:
-            self.produce_output(parsed_args, column_names, data)
+            self.produce_output(parsed_args, columns, rows)
             return str(self.app.stdout.getvalue())
         finally:
             self.app.stdout = stdout
 
 
-class ShowOne(_Exits, show.ShowOne):
-    """One thing, or what a command has done."""
+class ShowOne(_ResultCommand, show.ShowOne):
+    """A command whose result is one object, or a summary of its work.
+
+    ``take_action`` returns the fields, each a ``Column`` or a heading, and
+    their raw values.
+    """
 
     def produce_output(
         self,
         parsed_args: Any,
-        column_names: Sequence[str],
+        column_names: Sequence[Any],
         data: Iterable[Any],
     ) -> int:
-        return super().produce_output(
-            parsed_args, column_names, _readable(data, parsed_args.formatter)
-        )
+        arguments, names, (row,) = _prepare(parsed_args, column_names, [data])
+        return super().produce_output(arguments, names, row)

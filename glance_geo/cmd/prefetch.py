@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands that bring images to sites before somebody asks for them there."""
+"""Commands that replicate images to sites before users need them there."""
 
 import argparse
 import datetime
@@ -7,89 +7,113 @@ import re
 import time
 
 from glance_geo.assembly import local, metadata
-from glance_geo.cmd import output
-from glance_geo.cmd.progress_bars import Bars
+from glance_geo.cmd import cells, output
+from glance_geo.cmd.output import Column
+from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import options
 from glance_geo.core import errors, units
 from glance_geo.core.images.replica_reports import few_words
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.operations import prefetch, prefetch_status
 
-_FOR_PROGRAMS = (
+_DETAIL_KEYS = (
+    'image',
+    'name',
+    'site',
+    'state',
+    'percent',
+    'present_bytes',
+    'total_bytes',
+    'deadline',
+    'expected_at',
+    'late',
+    'kept_until',
+    'reachable',
+    'error',
+)
+_TABLE_COLUMNS = (
     'Image',
-    'Name',
     'Site',
     'State',
-    'Percent',
-    'Held bytes',
-    'Wanted bytes',
-    'By',
-    'Expected',
-    'Late',
-    'Kept until',
-    'Reachable',
-    'Error',
+    Column('Progress', 'percent', cells.percent),
+    Column('Present', 'present_bytes'),
+    Column('Deadline', 'deadline', cells.relative_time),
+    Column('Expected', 'expected_at', cells.relative_time),
 )
-_FOR_PEOPLE = ('Image', 'Site', 'Held', '%', 'Bytes', 'By', 'There')
-_SECOND = 1_000_000
+_MICROSECONDS = 1_000_000
 _DAY_SECONDS = 86_400
-_MOST_DAYS = 3650
-_CLOCK = re.compile(r'([01]?\d|2[0-3]):([0-5]\d)')
-# So many lines below a table say what is wrong.
-_NOTES = 20
-_NAME_MAXIMUM = 40
+_MAX_DAYS = 3650
+_TIME_OF_DAY = re.compile(r'([01]?\d|2[0-3]):([0-5]\d)')
+_MAX_NOTES = 20
+_MAX_NAME_LENGTH = 40
 
 
-def _by(text):
-    """Return a time to come that somebody typed, in microseconds since 1970:
-    of a time of day, the next one."""
+def _parse_deadline(text):
+    """Return a future time in microseconds since 1970.
+
+    A time of day without a date means the next occurrence of that time.
+    """
     now = datetime.datetime.now()
-    clock = _CLOCK.fullmatch(text)
+    match = _TIME_OF_DAY.fullmatch(text)
     try:
-        if clock is None:
-            found = datetime.datetime.fromisoformat(text)
+        if match is None:
+            deadline = datetime.datetime.fromisoformat(text)
         else:
-            found = now.replace(
-                hour=int(clock[1]), minute=int(clock[2]), second=0
+            deadline = now.replace(
+                hour=int(match[1]), minute=int(match[2]), second=0
             )
-            if found <= now:
-                found += datetime.timedelta(days=1)
-        at = int(found.timestamp()) * _SECOND
+            if deadline <= now:
+                deadline += datetime.timedelta(days=1)
+        seconds = int(deadline.timestamp())
     except (ValueError, OverflowError, OSError) as error:
         raise argparse.ArgumentTypeError(
-            f'{text!r} is no time: write 06:00, 2026-12-24T06:00, which is '
-            f'by the clock of this node, or 2026-12-24T06:00Z'
+            f'{text!r} is not a valid time: use 06:00 or 2026-12-24T06:00 for '
+            f'the local time of this node, or 2026-12-24T06:00Z for UTC'
         ) from error
-    ahead = at // _SECOND - time.time()
-    if not 0 < ahead < _MOST_DAYS * _DAY_SECONDS:
+    seconds_left = seconds - time.time()
+    if seconds_left <= 0:
         raise argparse.ArgumentTypeError(
-            f'{text} is {"past" if ahead <= 0 else "years away"}'
+            f'{text} is in the past: give a future time'
         )
-    return at
+    if seconds_left >= _MAX_DAYS * _DAY_SECONDS:
+        raise argparse.ArgumentTypeError(
+            f'{text} is too far in the future: give a time within '
+            f'{_MAX_DAYS} days'
+        )
+    return seconds * _MICROSECONDS
 
 
-def _days(text):
-    if not (text.isascii() and text.isdigit() and 0 < int(text) <= _MOST_DAYS):
-        raise argparse.ArgumentTypeError(f'{text!r} is no number of days')
+def _parse_days(text):
+    if not (text.isascii() and text.isdigit() and 0 < int(text) <= _MAX_DAYS):
+        raise argparse.ArgumentTypeError(
+            f'{text!r} is not a valid number of days: give an integer from 1 '
+            f'to {_MAX_DAYS}'
+        )
     return int(text)
 
 
-def _names(text):
-    found = [name.strip() for name in text.split(',') if name.strip()]
-    if not found:
-        raise argparse.ArgumentTypeError('it names none')
-    return found
+def _parse_sites(text):
+    names = [name.strip() for name in text.split(',') if name.strip()]
+    if not names:
+        raise argparse.ArgumentTypeError(
+            'the list is empty: give at least one site name or pattern'
+        )
+    return names
 
 
-def _property(text):
+def _parse_property(text):
     name, equals, value = text.partition('=')
     if not (name and equals):
-        raise argparse.ArgumentTypeError(f'{text!r} is not NAME=VALUE')
+        raise argparse.ArgumentTypeError(
+            f'{text!r} is not a valid property: use the form NAME=VALUE'
+        )
     return name, value
 
 
-class _OnImages(output.Lister):
-    """The arguments that say which images, and which sites."""
+class _PrefetchCommand(output.Lister):
+    """A command whose arguments select images and sites."""
+
+    empty_message = 'No prefetch requests found.'
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
@@ -101,84 +125,89 @@ class _OnImages(output.Lister):
             '--image',
             action='append',
             default=[],
-            help='id of an image, or its name where one image has it; may be '
-            'repeated',
+            help='Select the image with this name or ID; can be given more '
+            'than once',
         )
         parser.add_argument(
-            '--project', metavar='ID', help='all images of a project'
+            '--project',
+            metavar='ID',
+            help='Select all images of the project with this ID',
         )
         parser.add_argument(
             '--property',
             action='append',
             default=[],
-            type=_property,
+            type=_parse_property,
             metavar='NAME=VALUE',
-            help='all images that have it; may be repeated: that have all',
+            help='Select all images that have this property value. If given '
+            'more than once, an image must have all the values.',
         )
         parser.add_argument(
             '--sites',
-            type=_names,
-            metavar='SITE,…',
-            help='names of sites, or patterns for names of sites and zones, '
-            'such as "eu-*"',
+            type=_parse_sites,
+            metavar='SITE,...',
+            help='Select these sites: a comma-separated list of site names, '
+            'or of patterns such as "eu-*" that match site and zone names',
         )
 
-    def _open(self):
+    def _connect(self):
         conf = self.app.configuration()
         self._site = conf[options.GROUP].site_name
         self._records = metadata.records(conf)
         self._agent = local.local_agent(conf)
 
-    def _images(self, parsed_args):
-        """Return the images that are meant; None: no one is named."""
-        wanted = (
+    def _select_images(self, parsed_args):
+        """Return the selected images, or None if no option selects images."""
+        selection = (
             parsed_args.image,
             parsed_args.project,
             dict(parsed_args.property),
         )
-        if not any(wanted):
+        if not any(selection):
             return None
-        return prefetch.find_images(self._records, self._site, *wanted)
+        return prefetch.find_images(self._records, self._site, *selection)
 
-    def _sites(self, parsed_args):
-        """Return the sites that are meant; None: no one is named."""
+    def _select_sites(self, parsed_args):
+        """Return the selected sites, or None if --sites is not given."""
         if parsed_args.sites is None:
             return None
         return prefetch.find_sites(
             self._records, self._site, parsed_args.sites
         )
 
-    def _look(self, images, sites):
-        """Return what tells how far it is."""
+    def _make_poller(self, images, sites):
+        """Return a function that fetches the progress of the prefetches."""
         ids = None if images is None else {image.id for image in images}
 
-        def look():
-            found, self._silent = prefetch_status.look(
+        def poll():
+            prefetches, self._agent_error = prefetch_status.look(
                 self._records, self._agent, ids, sites
             )
-            return found
+            return prefetches
 
-        return look
+        return poll
 
-    def _shown(self, parsed_args, found):
-        if self._silent:
-            self.say(
-                f'{self._silent}: what is shown is what every site told last'
+    def _make_result(self, parsed_args, prefetches):
+        if self._agent_error:
+            self.report(
+                f'{self._agent_error}. Showing the last report of each site.'
             )
         if parsed_args.formatter == 'table':
-            self.notes = list(_notes(found))
-            return _FOR_PEOPLE, map(_for_people, found)
-        return _FOR_PROGRAMS, map(_for_programs, found)
+            self.notes = list(_format_notes(prefetches))
+            return _TABLE_COLUMNS, map(_make_table_row, prefetches)
+        return _DETAIL_KEYS, map(_make_detail_row, prefetches)
 
 
-class Stage(_OnImages):
-    """Bring images to sites before somebody asks for them there.
+class Prefetch(_PrefetchCommand):
+    """Replicate images to sites before users need them there.
 
-    They come as the links' budgets let planned copies come, those first that
-    should be there first. A site that is down gets them when it is back. They
-    stay for some days, and then as long as no other image needs the room. To
-    ask again changes the time. An image that may not be at a site is skipped
-    and named, and the command exits with status 1.
+    The sites download the images within their bandwidth limits, the earliest
+    deadline first. A site that is down starts when it is running again. A site
+    keeps the replica for --keep days. After that, the site may evict the
+    replica when it needs the space.
+
+    Run the command again to change the deadline. If an image is not allowed at
+    a site, the command reports and skips that image, and exits with status 1.
     """
 
     examples = (
@@ -189,66 +218,65 @@ class Stage(_OnImages):
         parser = super().get_parser(prog_name)
         parser.add_argument(
             '--by',
-            type=_by,
+            type=_parse_deadline,
             metavar='TIME',
-            help='when they should be there: 06:00 is the next one by the '
-            'clock of this node; or 2026-12-24T06:00 (default: soon)',
+            help='Deadline for completing the replicas, in the local time of '
+            'this node: 06:00 for the next occurrence of that time, or '
+            '2026-12-24T06:00 (default: as soon as possible)',
         )
         parser.add_argument(
             '--keep',
-            type=_days,
+            type=_parse_days,
             default=7,
             metavar='DAYS',
-            help='how long the sites keep them from then on (default: 7)',
+            help='Days to keep the replicas, counted from the deadline or '
+            'else from now (default: 7)',
         )
         parser.add_argument(
             '--wait',
             action='store_true',
-            help='until all are there, or that time has come; ends with 1 if '
-            'one is not there',
+            help='Wait until all replicas are complete or the deadline has '
+            'passed, and exit with status 1 if a replica is incomplete',
         )
         return parser
 
     def take_action(self, parsed_args):
-        self._open()
-        images = self._images(parsed_args)
-        sites = self._sites(parsed_args)
+        self._connect()
+        images = self._select_images(parsed_args)
+        sites = self._select_sites(parsed_args)
         if not images or not sites:
             raise errors.ConfigurationInvalid(
-                'say which images (--image, --project or --property), and '
-                'where they are to be (--sites)'
+                'nothing to prefetch: select images with --image, --project '
+                'or --property, and sites with --sites'
             )
-        by = parsed_args.by
-        since = time.time_ns() // 1000 if by is None else by
+        deadline = parsed_args.by
+        start = time.time_ns() // 1000 if deadline is None else deadline
+        kept_until = start + parsed_args.keep * _DAY_SECONDS * _MICROSECONDS
         skipped = prefetch.stage(
-            self._records,
-            images,
-            sites,
-            PrefetchRequest(
-                since + parsed_args.keep * _DAY_SECONDS * _SECOND, by
-            ),
+            self._records, images, sites, PrefetchRequest(kept_until, deadline)
         )
         if skipped:
             self.exit_code = 1
-            reasons = dict.fromkeys(each.reason for each in skipped)
-            self.say(*(f'Skipped: {reason}.' for reason in reasons))
-        look = self._look(images, sites)
+            reasons = dict.fromkeys(entry.reason for entry in skipped)
+            self.report(*(f'Skipped: {reason}.' for reason in reasons))
+        poll = self._make_poller(images, sites)
         if not parsed_args.wait:
-            return self._shown(parsed_args, look())
-        found = prefetch_status.wait(
-            look, Bars(in_bytes=True), self.say_waiting
+            return self._make_result(parsed_args, poll())
+        prefetches = prefetch_status.wait(
+            poll, ProgressBars(in_bytes=True), self.report_waiting
         )
-        is_all = len(found) == len(images) * len(sites)
-        if not is_all or not all(each.is_there for each in found):
+        complete_count = sum(status.is_there for status in prefetches)
+        if complete_count != len(images) * len(sites):
             self.exit_code = 1
-        return self._shown(parsed_args, found)
+        return self._make_result(parsed_args, prefetches)
 
 
-class ImagePull(Stage):
-    """Bring images to this site now, and keep them for some days.
+class ImagePull(Prefetch):
+    """Download images to this site and keep them for a time.
 
-    This is "prefetch" for this site: "prefetch list" shows how far they are, and
-    "prefetch cancel" takes it back.
+    This command is the same as "glance-geo prefetch" with the local site as
+    the only destination. Run "glance-geo prefetch list" to see the progress,
+    and "glance-geo prefetch cancel" to cancel the request.
     """
 
     examples = ('image pull debian-13 --wait',)
@@ -258,36 +286,43 @@ class ImagePull(Stage):
             'image',
             metavar='IMAGE',
             nargs='+',
-            help='id of an image, or its name where one image has it',
+            help='Name or ID of an image to download',
         )
 
-    def _images(self, parsed_args):
+    def _select_images(self, parsed_args):
         return prefetch.find_images(
             self._records, self._site, parsed_args.image
         )
 
-    def _sites(self, parsed_args):
+    def _select_sites(self, parsed_args):
         return prefetch.find_sites(self._records, self._site, [self._site])
 
 
-class StageList(_OnImages):
-    """List the images that are to be at sites early, and how far they are.
+class PrefetchList(_PrefetchCommand):
+    """List prefetch requests and their progress.
 
-    Held is as "image show" has it.
+    The states are the same as in "glance-geo image show". In addition,
+    "excluded" means that the image is no longer allowed at the site. Expected
+    is the estimated time of completion at the current transfer rate. Errors
+    and missed deadlines are printed below the table.
     """
 
-    examples = ('prefetch list --sites paris',)
+    examples = ('prefetch list', 'prefetch list --sites paris')
 
     def take_action(self, parsed_args):
-        self._open()
-        images, sites = self._images(parsed_args), self._sites(parsed_args)
-        return self._shown(parsed_args, self._look(images, sites)())
+        self._connect()
+        poll = self._make_poller(
+            self._select_images(parsed_args), self._select_sites(parsed_args)
+        )
+        return self._make_result(parsed_args, poll())
 
 
-class StageCancel(_OnImages):
-    """Take back what was asked for with "prefetch".
+class PrefetchCancel(_PrefetchCommand):
+    """Cancel prefetch requests.
 
-    What is under way ends. What is there stays until its room is needed.
+    Downloads for these requests stop. Data that is already downloaded stays in
+    the cache until the site needs the space. The output lists the cancelled
+    requests.
     """
 
     examples = ('prefetch cancel --image ubuntu-26.04',)
@@ -295,16 +330,20 @@ class StageCancel(_OnImages):
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
-            '--all', action='store_true', help='whatever was asked for'
+            '--all',
+            action='store_true',
+            help='Cancel the prefetch requests for all images and sites',
         )
         return parser
 
     def take_action(self, parsed_args):
-        self._open()
-        images, sites = self._images(parsed_args), self._sites(parsed_args)
+        self._connect()
+        images = self._select_images(parsed_args)
+        sites = self._select_sites(parsed_args)
         if images is None and sites is None and not parsed_args.all:
             raise errors.ConfigurationInvalid(
-                'say of which images or sites, or --all'
+                'no prefetch requests are selected: give --image, --project, '
+                '--property, --sites, or --all'
             )
         return ('Image', 'Site'), prefetch.cancel(
             self._records,
@@ -313,65 +352,72 @@ class StageCancel(_OnImages):
         )
 
 
-def _called(each):
-    """Return an image's name as it can be shown: users choose it."""
-    return few_words(each.name or each.image, _NAME_MAXIMUM)
+def _format_image_name(status):
+    """Return the image's name, shortened because a user has chosen it."""
+    return few_words(status.name or status.image, _MAX_NAME_LENGTH)
 
 
-def _moment(at):
-    return None if at is None else units.moment(at)
+def _format_timestamp(microseconds):
+    return None if microseconds is None else units.moment(microseconds)
 
 
-def _for_programs(each):
-    its = each.progress
+def _format_state(status):
+    return 'excluded' if status.refused else str(status.progress.state)
+
+
+def _make_detail_row(status):
+    progress = status.progress
     return (
-        each.image,
-        each.name,
-        each.site,
-        'excluded' if each.refused else str(its.state),
-        its.percent,
-        its.held,
-        its.wanted,
-        _moment(each.request.by),
-        _moment(each.expected),
-        each.is_late,
-        units.moment(each.request.until),
-        not each.away,
-        each.refused or its.error,
+        status.image,
+        status.name,
+        status.site,
+        _format_state(status),
+        progress.percent,
+        progress.held,
+        progress.wanted,
+        _format_timestamp(status.request.by),
+        _format_timestamp(status.expected),
+        status.is_late,
+        units.moment(status.request.until),
+        not status.away,
+        status.refused or progress.error,
     )
 
 
-def _for_people(each):
-    its = each.progress
+def _make_table_row(status):
+    progress = status.progress
+    total = progress.wanted
     return (
-        _called(each),
-        each.site,
-        'excluded' if each.refused else str(its.state),
-        its.percent,
-        '' if its.wanted is None else units.size(its.held, its.wanted),
-        _moment(each.request.by) or '',
-        _moment(each.expected) or '',
+        _format_image_name(status),
+        status.site,
+        _format_state(status),
+        progress.percent,
+        None if total is None else cells.size(progress.held, total),
+        _format_timestamp(status.request.by),
+        _format_timestamp(status.expected),
     )
 
 
-def _notes(found):
-    """Yield what is wrong, in few lines."""
-    said = []
-    for each in found:
-        if each.is_there:
+def _format_notes(prefetches):
+    """Yield the problems of incomplete prefetches, at most 20 of them."""
+    notes = []
+    for status in prefetches:
+        if status.is_there:
             continue
-        if each.away:
-            said.append(
-                f'{each.site} is unreachable: it gets them when it is back'
+        image, site = _format_image_name(status), status.site
+        if status.away:
+            notes.append(
+                f'{site} is unreachable: it will download the images when it '
+                f'reconnects'
             )
-        elif why := each.refused or each.progress.error:
-            said.append(f'{_called(each)} at {each.site}: {why}')
-        if each.is_late:
-            said.append(
-                f'{_called(each)} will not be at {each.site} by '
-                f'{_moment(each.request.by)}'
+        elif reason := status.refused or status.progress.error:
+            notes.append(f'{image} at {site}: {reason}')
+        if status.is_late:
+            notes.append(
+                f'{image} will not be at {site} by '
+                f'{_format_timestamp(status.request.by)}'
             )
-    said = list(dict.fromkeys(said))
-    yield from said[:_NOTES]
-    if len(said) > _NOTES:
-        yield f'and {len(said) - _NOTES} more: see -f json'
+    notes = list(dict.fromkeys(notes))
+    yield from notes[:_MAX_NOTES]
+    if len(notes) > _MAX_NOTES:
+        yield f'and {len(notes) - _MAX_NOTES} more: see -f json'

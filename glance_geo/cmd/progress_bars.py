@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Progress of commands that take long, on a terminal's standard error."""
+"""Progress display for slow commands.
+
+Progress is drawn on standard error, and only if that is a terminal. A command
+shows its elapsed time until its work reports a count, and then a progress bar.
+"""
 
 import contextlib
 import sys
@@ -10,19 +14,22 @@ from tqdm import tqdm
 
 from glance_geo.core import errors
 
-PATIENCE = 2.0
-"""Seconds after which a command shows that it is at work."""
-_TICK = 0.5
+ELAPSED_DELAY = 2.0
+"""Seconds that a command runs before it starts to show its elapsed time."""
+_REFRESH_SECONDS = 0.5
 
-_open: list[tqdm] = []
-_clocks: list['_Clock'] = []
+_open_bars: list[tqdm] = []
+_timers: list['_ElapsedTimer'] = []
 
 
-class Bars:
-    """A progress bar, with rate and time left, for each thing that is worked
-    through.
+class ProgressBars:
+    """A progress callback that draws one bar for each step of an operation.
 
-    :param in_bytes: what is counted are bytes
+    Call the object with the label of a step, the amount done, and the total
+    amount or None. A bar shows the rate and the remaining time, and disappears
+    when its step is complete.
+
+    :param in_bytes: the amounts are bytes instead of items
     """
 
     def __init__(self, in_bytes=False):
@@ -33,104 +40,112 @@ class Bars:
             else {}
         )
 
-    def __call__(self, what, done, total):
-        if what not in self._bars:
-            _stop_clocks()
-            self._bars[what] = tqdm(
-                desc=what,
+    def __call__(self, label, done, total):
+        if label not in self._bars:
+            _stop_timers()
+            self._bars[label] = tqdm(
+                desc=label,
                 total=total,
                 initial=done,
                 disable=None,
                 leave=False,
                 **self._units,
             )
-            _open.append(self._bars[what])
-        bar = self._bars[what]
+            _open_bars.append(self._bars[label])
+        bar = self._bars[label]
         bar.total = total
         bar.update(done - bar.n)
         if total is not None and done >= total:
             bar.close()
 
 
-class Followed:
-    """An agent whose calls show how far it is with them."""
+class AgentWithProgress:
+    """Wraps an agent client to draw a progress bar during each call."""
 
     def __init__(self, agent):
         self._agent = agent
-        self._drawing = threading.Lock()
+        self._draw_lock = threading.Lock()
 
-    def call(self, path, document):
-        over = threading.Event()
+    def call(self, path, request):
+        """Send a request to the agent, and return the agent's response.
+
+        On a terminal, a thread polls the agent for the progress of the request
+        twice a second.
+        """
+        finished = threading.Event()
         if sys.stderr.isatty():
-            # Nobody joins it: the agent may be silent.
+            # The thread is never joined, because the agent may not respond.
             threading.Thread(
-                target=self._follow, args=(path, over), daemon=True
+                target=self._poll, args=(path, finished), daemon=True
             ).start()
         try:
-            return self._agent.call(path, document)
+            return self._agent.call(path, request)
         finally:
-            with self._drawing:
-                over.set()
+            with self._draw_lock:
+                finished.set()
 
-    def _follow(self, path, over):
-        show = Bars()
-        # The command itself reports errors; a progress bar is optional.
+    def _poll(self, path, finished):
+        draw = ProgressBars()
+        # Progress is optional. The main call reports an agent that fails.
         with contextlib.suppress(errors.GeoError):
-            while not over.wait(_TICK):
+            while not finished.wait(_REFRESH_SECONDS):
                 step = self._agent.call('/headway', {}).get(path)
-                with self._drawing:
-                    if step and not over.is_set():
-                        show(*step)
+                with self._draw_lock:
+                    if step and not finished.is_set():
+                        draw(*step)
 
 
-class _Clock(threading.Thread):
-    """Shows the time that has passed, for work that is not counted."""
+class _ElapsedTimer(threading.Thread):
+    """Shows the elapsed time of work that reports no progress."""
 
-    def __init__(self, what: str):
+    def __init__(self, label: str):
         super().__init__(daemon=True)
-        self._what = what
-        self._over = threading.Event()
+        self._label = label
+        self._finished = threading.Event()
 
     def run(self) -> None:
         with tqdm(
-            desc=self._what,
+            desc=self._label,
             bar_format='{desc}: working, {elapsed}',
-            delay=PATIENCE,
+            delay=ELAPSED_DELAY,
             leave=False,
         ) as line:
-            while not self._over.wait(_TICK):
+            while not self._finished.wait(_REFRESH_SECONDS):
                 line.update()
 
     def stop(self) -> None:
-        self._over.set()
+        self._finished.set()
         self.join()
 
 
-def _stop_clocks() -> None:
-    while _clocks:
-        _clocks.pop().stop()
+def _stop_timers() -> None:
+    while _timers:
+        _timers.pop().stop()
 
 
-def show_elapsed(what: str) -> None:
-    """Show the time that passes, until a bar or other output comes."""
+def show_elapsed(label: str) -> None:
+    """Show a label and the elapsed time until a bar or other output appears.
+
+    Does nothing unless standard error is a terminal.
+    """
     if sys.stderr.isatty():
-        clock = _Clock(what)
-        clock.start()
-        _clocks.append(clock)
+        timer = _ElapsedTimer(label)
+        timer.start()
+        _timers.append(timer)
 
 
 def clear() -> None:
-    """Take all progress off the screen for good; may be repeated."""
-    _stop_clocks()
-    while _open:
-        _open.pop().close()
+    """Remove all progress bars and the elapsed time. Safe to call again."""
+    _stop_timers()
+    while _open_bars:
+        _open_bars.pop().close()
 
 
 @contextlib.contextmanager
-def aside() -> Iterator[None]:
-    """Take the bars off the screen while a line is written."""
-    _stop_clocks()
+def suspended() -> Iterator[None]:
+    """Hide the progress bars while the caller writes to standard error."""
+    _stop_timers()
     with contextlib.ExitStack() as stack:
-        if _open:
+        if _open_bars:
             stack.enter_context(tqdm.external_write_mode(sys.stderr))
         yield

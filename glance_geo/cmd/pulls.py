@@ -1,69 +1,68 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on the copies of this node: those on their way, and evicting."""
+"""Commands that list and retry this node's pulls, and evict its replicas."""
 
 import dataclasses
 
 from glance_geo.assembly import local, metadata
-from glance_geo.cmd import output
+from glance_geo.cmd import cells, output
+from glance_geo.cmd.output import Column
 from glance_geo.conf import options
 from glance_geo.operations import images, pulls
 
-_IMAGE = 'id of an image, or its name where one image has it'
 _COLUMNS = (
     'Image',
     'State',
-    'Percent',
-    'Held bytes',
-    'Wanted bytes',
-    'Seconds left',
-    'Since',
-    'Next attempt',
-    'Error',
+    Column('Progress', 'percent', cells.percent),
+    Column('Present', 'present_bytes', cells.size, is_detail=True),
+    Column('Total', 'total_bytes', cells.size, is_detail=True),
+    Column('ETA', 'seconds_left', cells.duration, is_detail=True),
+    Column('Since', 'since', cells.relative_time),
+    Column('Next Attempt', 'next_attempt', cells.relative_time),
+    Column('Error', 'error', is_detail=True),
 )
 
 
-def _id_of(conf, wanted):
+def _find_image_id(conf, name_or_id):
     site = conf[options.GROUP].site_name
-    return images.find(metadata.records(conf), wanted, site).id
+    return images.find(metadata.records(conf), name_or_id, site).id
 
 
 class PullList(output.Lister):
-    """List the images that this node has tried to fetch and does not have yet,
-    and why they failed."""
+    """List this node's unfinished image downloads.
 
-    examples = ('pull list --failed',)
+    A pull is the download of a replica from other sites. The list has every
+    pull that this node has attempted and not yet completed. The last error of
+    each pull is printed below the table.
+    """
+
+    examples = ('pull list', 'pull list --failed')
+    empty_message = 'No pulls found.'
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
             '--failed',
             action='store_true',
-            help='only those that failed, or do not fit',
+            help='List only pulls that failed or lack the free space',
         )
         return parser
 
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))
-        found = list(pulls.under_way(agent, parsed_args.failed))
-        if parsed_args.formatter != 'table':
-            return _COLUMNS, map(dataclasses.astuple, found)
+        unfinished = list(pulls.under_way(agent, parsed_args.failed))
         self.notes = [
-            f'{its.image}: {its.error}' for its in found if its.error
+            f'{pull.image}: {pull.error}' for pull in unfinished if pull.error
         ]
-        return ('Image', 'State', '%', 'Since', 'Next attempt'), [
-            (
-                its.image,
-                its.state,
-                its.percent,
-                its.since,
-                its.next_attempt or '',
-            )
-            for its in found
-        ]
+        return _COLUMNS, map(dataclasses.astuple, unfinished)
 
 
 class PullRetry(output.ShowOne):
-    """Try failed pulls again now, without waiting for their next attempt."""
+    """Retry this node's failed image downloads now.
+
+    The agent retries a failed pull automatically, after a delay that grows
+    with each failure. Use this command to skip the delay after you have fixed
+    the cause.
+    """
 
     examples = ('pull retry', 'pull retry debian-13')
 
@@ -73,32 +72,37 @@ class PullRetry(output.ShowOne):
             'image',
             metavar='IMAGE',
             nargs='?',
-            help=f'{_IMAGE} (default: all)',
+            help='Name or ID of the image to retry (default: all images)',
         )
         return parser
 
     def take_action(self, parsed_args):
-        conf, wanted = self.app.configuration(), parsed_args.image
-        image = None if wanted is None else _id_of(conf, wanted)
-        return ('retried',), (pulls.retry(local.local_agent(conf), image),)
+        conf, image = self.app.configuration(), parsed_args.image
+        image_id = None if image is None else _find_image_id(conf, image)
+        return ('Retried',), (pulls.retry(local.local_agent(conf), image_id),)
 
 
 class ImageEvict(output.ShowOne):
-    """Give up this node's copy of an image; it comes again when it is read.
+    """Remove this node's cached replica of an image.
 
-    The copy goes only if placement does not want it here, and enough other
-    sites promise to keep theirs. Nothing overrides that.
+    The image is downloaded again when a user reads it at this site. The
+    command fails if the placement policy requires a replica here, or if too
+    few other sites commit to keeping their replicas. No option overrides these
+    checks.
     """
 
     examples = ('image evict debian-13',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
-        parser.add_argument('image', metavar='IMAGE', help=_IMAGE)
+        parser.add_argument(
+            'image', metavar='IMAGE', help='Name or ID of the image to evict'
+        )
         return parser
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
-        image = _id_of(conf, parsed_args.image)
-        stored = pulls.evict(local.local_agent(conf), image)
-        return ('image', 'stored_bytes'), (image, stored)
+        image_id = _find_image_id(conf, parsed_args.image)
+        stored_bytes = pulls.evict(local.local_agent(conf), image_id)
+        columns = ('Image', Column('Stored', 'stored_bytes', cells.size))
+        return columns, (image_id, stored_bytes)

@@ -1,235 +1,268 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on records that were set aside, and on the writes of a site that is
-not to be trusted."""
+"""Commands that inspect quarantined records and revert a site's writes."""
 
 import argparse
 import datetime
 import sys
 
 from glance_geo.assembly import metadata
-from glance_geo.cmd import output
-from glance_geo.cmd.progress_bars import Bars
-from glance_geo.core import errors
+from glance_geo.cmd import arguments, cells, output
+from glance_geo.cmd.output import Column, format_count
+from glance_geo.cmd.progress_bars import ProgressBars
+from glance_geo.core import errors, units
 from glance_geo.core.records import limits, revert
 from glance_geo.operations import quarantine, site_writes
-from glance_geo.operations import site_writes as operations_written
 
-_FOUND = ('ID', 'What', 'Record', 'From', 'At', 'Reason', 'What can be done')
-_WRITTEN = (
+_QUARANTINE_COLUMNS = (
+    'ID',
+    'Kind',
     'Record',
-    'Owner',
+    'Peer',
+    Column('Quarantined', 'quarantined_at', cells.relative_time),
+    'Reason',
+    'Advice',
+)
+_WRITE_COLUMNS = (
+    'Record',
+    Column('Project', 'owner'),
     'Field',
     'Value',
-    'Written',
-    'Once dropped',
-    'Value then',
+    # The time is absolute, because operators choose --since from it.
+    'Written At',
+    'Revert Action',
+    'Value After Revert',
 )
 
 
-def _time(at_ms):
+def _format_timestamp(milliseconds):
+    return units.moment(milliseconds * 1000) if milliseconds else None
+
+
+def _make_quarantine_row(entry, advice):
     return (
-        None
-        if not at_ms
-        else datetime.datetime.fromtimestamp(
-            at_ms / 1000, datetime.UTC
-        ).isoformat(timespec='seconds')
+        entry.id,
+        entry.what,
+        entry.key,
+        entry.peer,
+        _format_timestamp(entry.at),
+        entry.why,
+        advice,
     )
 
 
-class ReviewList(output.Lister):
-    """List what was set aside, and what can't be read.
+class QuarantineList(output.Lister):
+    """List quarantined and unreadable metadata records.
 
-    "refused": a peer sent it, and it can't be meant; "damaged": it was here
-    and could not be read, until another site's took its place; "dropped": an
-    audit removed it, since it is deleted for good elsewhere; "unreadable":
-    it is here, and no other site has given a readable one yet.
+    Kind "refused" means that a record from a peer failed validation. Kind
+    "damaged" means that a local record was unreadable and has been replaced
+    with the version of another site. Kind "dropped" means that an audit
+    removed the record because it was permanently deleted elsewhere. Kind
+    "unreadable" means that a local record cannot be read, and no other site
+    has supplied a readable version yet.
+
+    The Advice column shows the actions that are possible for each entry.
     """
 
     examples = ('quarantine list',)
+    empty_message = 'The quarantine is empty.'
 
     def take_action(self, parsed_args):
         records = metadata.records(self.app.configuration())
-        return _FOUND, [
-            (
-                one.id,
-                one.what,
-                one.key,
-                one.peer,
-                _time(one.at),
-                one.why,
-                quarantine.advice(one),
-            )
-            for one in quarantine.found(records)
+        return _QUARANTINE_COLUMNS, [
+            _make_quarantine_row(entry, quarantine.advice(entry))
+            for entry in quarantine.found(records)
         ]
 
 
-class _OnOne(output.Command):
-    """The argument that names what was set aside."""
+class _QuarantineEntryCommand(output.Command):
+    """A command whose argument is one quarantine entry."""
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
-            'id', metavar='ID', help='as "quarantine list" shows it'
+            'id',
+            metavar='ID',
+            help='ID of the quarantine entry, as shown by "quarantine list"',
         )
         return parser
 
 
-class ReviewShow(_OnOne, output.ShowOne):
-    """Show something that was set aside, with the record's values."""
+class QuarantineShow(_QuarantineEntryCommand, output.ShowOne):
+    """Show a quarantined record and its values.
+
+    Bytes is the size of the record. If the record cannot be decoded, Bytes
+    shows its content in hexadecimal instead.
+    """
 
     examples = ('quarantine show $ID',)
 
     def take_action(self, parsed_args):
-        its = quarantine.details(
+        details = quarantine.details(
             metadata.records(self.app.configuration()), parsed_args.id
         )
-        return zip(
-            ('id', its.one.id),
-            ('what', its.one.what),
-            ('record', its.one.key),
-            ('from', its.one.peer),
-            ('at', _time(its.one.at)),
-            ('reason', its.one.why),
-            ('can_be_done', its.advice),
-            ('bytes', _bytes(its)),
-            ('values', its.values),
-            strict=True,
+        return (*_QUARANTINE_COLUMNS, 'Bytes', 'Values'), (
+            *_make_quarantine_row(details.one, details.advice),
+            _describe_content(details),
+            details.values,
         )
 
 
-def _bytes(its):
-    """Return how many bytes a record has, or those that can't be read."""
-    if its.one.value is None:
+def _describe_content(details):
+    """Return a record's size, or its bytes in hexadecimal if unreadable."""
+    content = details.one.value
+    if content is None:
         return None
-    return its.one.value.hex() if its.values is None else len(its.one.value)
+    if details.values is None:
+        return content.hex()
+    return cells.Cell(len(content), cells.size)
 
 
-class ReviewRestore(_OnOne, output.ShowOne):
-    """Write a record that was set aside anew, for every site."""
+class QuarantineRestore(_QuarantineEntryCommand, output.ShowOne):
+    """Restore a quarantined record at all sites.
+
+    The record is stored as a new write of this site, and is then replicated to
+    the other sites. Inspect the record with "glance-geo quarantine show"
+    first.
+    """
 
     examples = ('quarantine restore $ID',)
 
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
-        made = quarantine.restore(records, parsed_args.id)
-        return ('kind', 'id'), (made.kind, made.id)
+        record = quarantine.restore(records, parsed_args.id)
+        return ('Kind', 'ID'), (record.kind, record.id)
 
 
-class ReviewDiscard(_OnOne, output.ShowOne):
-    """Forget something that was set aside.
+class QuarantineDiscard(_QuarantineEntryCommand, output.ShowOne):
+    """Delete an entry from the quarantine.
 
-    What a peer sent is passed over from then on; what can't be read is
-    removed here, and comes back if another site has it.
+    If a peer sent the record, this site ignores that version from now on. An
+    unreadable record is removed from this site, and is replicated again if
+    another site has it.
     """
 
     examples = ('quarantine discard $ID',)
 
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
-        one = quarantine.discard(records, parsed_args.id)
-        return ('discarded', 'what'), (one.key, one.what)
+        entry = quarantine.discard(records, parsed_args.id)
+        return ('Discarded', 'Kind'), (entry.key, entry.what)
 
 
-def _since(text):
-    """Return a time that somebody typed, in ms since 1970."""
+def _parse_since(text):
+    """Return an ISO 8601 time, by default in UTC, in ms since 1970."""
     try:
-        time = datetime.datetime.fromisoformat(text)
+        since = datetime.datetime.fromisoformat(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(
-            f'{text!r} is no time: write 2026-12-17 or 2026-12-17T08:30, '
-            f'which is UTC'
+            f'{text!r} is not a valid time: use 2026-12-17 or '
+            f'2026-12-17T08:30, in UTC'
         ) from error
-    return int(
-        (
-            time if time.tzinfo else time.replace(tzinfo=datetime.UTC)
-        ).timestamp()
-        * 1000
-    )
+    if since.tzinfo is None:
+        since = since.replace(tzinfo=datetime.UTC)
+    return int(since.timestamp() * 1000)
 
 
-class _WrittenBySite(output.Lister):
-    """The arguments and the answer of both commands on a site's writes."""
+class _SiteWritesCommand(output.Lister):
+    """A command that selects and lists the values that one site wrote."""
+
+    empty_message = 'No values written by the site were found.'
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
-        parser.add_argument('site', metavar='SITE', help='name of the site')
+        parser.add_argument(
+            'site',
+            metavar='SITE',
+            help='Name of the site that made the writes',
+        )
         parser.add_argument(
             '--since',
-            type=_since,
+            type=_parse_since,
             default=0,
             metavar='TIME',
-            help='only what it wrote from then on, as its clock said '
-            '(2026-12-17T08:30, in UTC)',
+            help='Include only writes made at or after this UTC time, such as '
+            '2026-12-17T08:30, according to the clock of the writing site',
         )
         return parser
 
-    def _shows(self, records, found):
-        self.notes = list(_notes(records, found))
-        return _WRITTEN, [
+    def _make_result(self, records, writes):
+        self.notes = list(_format_notes(records, writes))
+        return _WRITE_COLUMNS, [
             (
-                row.key,
-                row.owner,
-                limits.called(row.field),
-                row.value,
-                _time(row.at),
-                row.becomes,
-                row.then,
+                write.key,
+                write.owner,
+                limits.called(write.field),
+                write.value,
+                _format_timestamp(write.at),
+                write.becomes,
+                write.then,
             )
-            for row in found
+            for write in writes
         ]
 
 
-def _notes(records, found):
-    staying = sum(row.becomes == revert.STAYS for row in found)
-    if staying:
+def _format_notes(records, writes):
+    remaining = sum(write.becomes == revert.STAYS for write in writes)
+    if remaining:
         yield (
-            f'{staying} values stay: nothing is known that could take their '
-            f'place, and what was deleted does not come back. Set them anew, '
-            f'or delete the records, if they are not to be trusted.'
+            f'{format_count(remaining, "value")} cannot be reverted: no '
+            f'replacement value is known, and deletions cannot be undone. If '
+            f'you do not trust these values, set them again or delete the '
+            f'records.'
         )
     if records.unreadable:
         yield (
-            f'{len(records.unreadable)} records can not be read: see "quarantine '
-            f'list".'
+            f'{format_count(len(records.unreadable), "record")} cannot be '
+            f'read: run "glance-geo quarantine list".'
         )
 
 
-class ReviewWrittenBy(_WrittenBySite):
-    """List what a site wrote that is there still.
+class SiteWrites(_SiteWritesCommand):
+    """List the metadata values that a site has written.
 
-    For a site that was hostile, or whose keys somebody had. "Once dropped"
-    says what "site revert" makes of each value: "deleted", the whole record,
-    which that site alone wrote; "removed"; "replaced", by another site's value
-    or one that does no harm; "stays". What was written over since, or was
-    deleted and is forgotten, is not found.
+    Use this command to investigate a compromised site, or a site whose keys
+    were stolen. Values that have been overwritten since, and deleted records
+    that have been garbage-collected, are not listed.
+
+    Revert Action shows the effect that "glance-geo site revert" would have.
+    "deleted": the entire record is deleted, because no other site wrote to it.
+    "removed": the value is removed. "replaced": the value is replaced with the
+    value of another site or with a harmless value. "stays": the value cannot
+    be reverted.
     """
 
     examples = ('site writes lyon --since 2026-12-17T08:30',)
 
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
-        operations_written.check_site(records, parsed_args.site, False)
-        return self._shows(
+        site_writes.check_site(records, parsed_args.site, False)
+        writes = site_writes.find(
             records,
-            site_writes.find(
-                records, parsed_args.site, parsed_args.since, progress=Bars()
-            ),
+            parsed_args.site,
+            parsed_args.since,
+            progress=ProgressBars(),
         )
+        return self._make_result(records, writes)
 
 
-def _keys(parsed_args):
-    """Return the keys of the records that are named; none: all are meant."""
+def _select_keys(records, parsed_args):
+    """Return the keys of the selected records. An empty list selects all."""
     return parsed_args.record or [
-        f'image/{id}' for id in parsed_args.image or ()
+        f'image/{arguments.resolve_image_id(records, image, records.site)}'
+        for image in parsed_args.image or ()
     ]
 
 
-class ReviewDrop(_WrittenBySite):
-    """Take what a site wrote out of the records, at every site.
+class SiteRevert(_SiteWritesCommand):
+    """Revert the metadata writes of a compromised site.
 
-    Values of other sites stay. It can't be undone; "site writes" or
-    --dry-run show before what goes. May be repeated: what a site had that was
-    cut off meanwhile comes later.
+    Warning: this command changes records at all sites and cannot be undone.
+    Preview the changes with --dry-run or "glance-geo site writes". Values that
+    other sites wrote are kept.
+
+    The command is safe to run again. Run it again after a disconnected site
+    reconnects, because that site may deliver more writes of the compromised
+    site.
     """
 
     examples = ('site revert lyon --since 2026-12-17T08:30 --all --dry-run',)
@@ -237,59 +270,70 @@ class ReviewDrop(_WrittenBySite):
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
-        which = parser.add_mutually_exclusive_group(required=True)
-        which.add_argument(
+        selection = parser.add_mutually_exclusive_group(required=True)
+        selection.add_argument(
             '--image',
             action='append',
-            metavar='ID',
-            help='from this image (repeatable)',
+            help='Revert the writes to this image (name or ID); can be given '
+            'more than once',
         )
-        which.add_argument(
+        selection.add_argument(
             '--record',
             action='append',
-            metavar='RECORD',
-            help='from this record, as "site writes" names it (repeatable)',
+            help='Revert the writes to this record, as named in the Record '
+            'column of "site writes"; can be given more than once',
         )
-        which.add_argument(
-            '--all', action='store_true', help='from all records'
-        )
-        parser.add_argument(
-            '--dry-run', action='store_true', help='show what would go'
-        )
-        parser.add_argument(
-            '--yes', action='store_true', help='do not ask before'
+        selection.add_argument(
+            '--all',
+            action='store_true',
+            help='Revert the writes of the site to all records',
         )
         parser.add_argument(
-            '--force', action='store_true', help='also if the site takes part'
+            '--dry-run',
+            action='store_true',
+            help='List the writes that would be reverted, and change nothing',
+        )
+        parser.add_argument(
+            '--yes',
+            action='store_true',
+            help='Revert the writes without asking for confirmation',
+        )
+        parser.add_argument(
+            '--force',
+            action='store_true',
+            help='Revert the writes even if the site is still a member',
         )
         return parser
 
     def take_action(self, parsed_args):
         site, since = parsed_args.site, parsed_args.since
         records = metadata.installed_data_api(self.app.configuration()).records
-        operations_written.check_site(
+        site_writes.check_site(
             records, site, not (parsed_args.force or parsed_args.dry_run)
         )
-        found = site_writes.find(
-            records, site, since, _keys(parsed_args), Bars()
-        )
+        keys = _select_keys(records, parsed_args)
+        writes = site_writes.find(records, site, since, keys, ProgressBars())
         if not parsed_args.dry_run:
-            self._ask(parsed_args, found)
-            found = site_writes.drop(records, site, found, since, Bars())
-        return self._shows(records, found)
+            self._confirm(parsed_args, writes)
+            writes = site_writes.drop(
+                records, site, writes, since, ProgressBars()
+            )
+        return self._make_result(records, writes)
 
-    def _ask(self, parsed_args, found):
-        going = [row for row in found if row.becomes != revert.STAYS]
-        if parsed_args.yes or not going:
+    def _confirm(self, parsed_args, writes):
+        reverted = [write for write in writes if write.becomes != revert.STAYS]
+        if parsed_args.yes or not reverted:
             return
-        whole = sum(row.becomes == revert.DELETED for row in going)
+        deleted = sum(write.becomes == revert.DELETED for write in reverted)
         self.app.stderr.write(
-            f'{whole} records that site {parsed_args.site} alone wrote are '
-            f'deleted at every site, and {len(going) - whole} values are '
-            f'taken out of others. This can not be undone. Go on? [y/N] '
+            f'At all sites, this deletes {format_count(deleted, "record")} '
+            f'that only site {parsed_args.site} wrote, and removes '
+            f'{format_count(len(reverted) - deleted, "value")} from other '
+            f'records. This cannot be undone. Continue? [y/N] '
         )
         self.app.stderr.flush()
         if sys.stdin.readline().strip().lower() not in ('y', 'yes'):
             raise errors.ConfigurationInvalid(
-                'nothing was dropped: answer y, or say --yes'
+                'nothing was reverted because you did not confirm: answer y, '
+                'or give --yes'
             )

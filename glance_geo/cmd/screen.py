@@ -1,41 +1,40 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Showing on a terminal, in place, what changes."""
+"""Redrawing of a text in place on a terminal, for ``--watch``."""
 
 import os
 import shutil
 
-_UP = '\x1b[{}F\x1b[J'
-# A line that is too long would take two, and the next picture begin too low.
-_NO_WRAP, _WRAP = '\x1b[?7l', '\x1b[?7h'
+_ERASE_LINES = '\x1b[{}F\x1b[J'
+# A wrapped line would take two rows, and the next frame would start too low.
+_DISABLE_WRAP, _ENABLE_WRAP = '\x1b[?7l', '\x1b[?7h'
 
 
 class Screen:
-    """Shows one picture in place of the one before."""
+    """An area of a terminal in which each text replaces the previous text."""
 
     def __init__(self, stream):
         self._stream = stream
-        self._lines = 0
+        self._line_count = 0
 
     @staticmethod
-    def fits(stream):
-        """Say whether a stream is a terminal that can do it."""
+    def is_supported(stream):
+        """Return True if a stream is a terminal that can move its cursor."""
         return stream.isatty() and os.environ.get('TERM', 'dumb') != 'dumb'
 
     def show(self, text):
-        """Show a text of some lines; as many as there is room for."""
-        room = shutil.get_terminal_size().lines - 1
+        """Replace the displayed text, truncated to the terminal's height."""
+        max_lines = shutil.get_terminal_size().lines - 1
         lines = text.splitlines()
-        if len(lines) > room:
-            lines = [*lines[: room - 1], '…']
+        if len(lines) > max_lines:
+            lines = [*lines[: max_lines - 1], '...']
         self.clear()
-        self._stream.write(
-            _NO_WRAP + ''.join(f'{line}\n' for line in lines) + _WRAP
-        )
+        frame = ''.join(f'{line}\n' for line in lines)
+        self._stream.write(_DISABLE_WRAP + frame + _ENABLE_WRAP)
         self._stream.flush()
-        self._lines = len(lines)
+        self._line_count = len(lines)
 
     def clear(self):
-        """Take away what is shown."""
-        if self._lines:
-            self._stream.write(_UP.format(self._lines))
-            self._lines = 0
+        """Erase the displayed text."""
+        if self._line_count:
+            self._stream.write(_ERASE_LINES.format(self._line_count))
+            self._line_count = 0

@@ -1,181 +1,207 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on the sites that take part."""
+"""Commands that list, admit, retire and reinitialize sites."""
 
 import dataclasses
 
 from glance_geo.assembly import agent, local, metadata
-from glance_geo.cmd import output
-from glance_geo.cmd.progress_bars import Bars
+from glance_geo.cmd import cells, output
+from glance_geo.cmd.output import Column, format_count
+from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import agent_options, options
 from glance_geo.operations import sites
 
-_FOR_PROGRAMS = (
+
+def _format_expiry(days):
+    return 'expired' if days < 0 else f'in {format_count(days, "day")}'
+
+
+_COLUMNS = (
     'Site',
     'State',
-    'RTT ms',
-    'Estimated RTT ms',
-    'Bytes per s',
-    'Synced s ago',
+    Column('RTT', 'rtt_ms', cells.milliseconds),
+    Column(
+        'Estimated RTT', 'estimated_rtt_ms', cells.milliseconds, is_detail=True
+    ),
+    Column('Rate', 'bytes_per_s', cells.rate),
+    Column('Last Sync', 'synced_seconds_ago', cells.age),
     'Release',
-    'Certificate days left',
+    Column('Certificate Expires', 'certificate_days_left', _format_expiry),
     'Error',
-)
-_FOR_PEOPLE = tuple(
-    name for name in _FOR_PROGRAMS if name != 'Estimated RTT ms'
 )
 
 
 class SiteList(output.Lister):
-    """List the sites, and how they are, as far as can be told from here.
+    """List the sites and their state as seen from this node.
 
-    Those that do not answer here are asked for at others: "suspect" ones
-    answer there, or nobody could be asked; "down" ones do not. It tries them,
-    which may take seconds. A round-trip time with "~" is an estimate: the site
-    was never reached from here.
+    The command contacts each site, which can take several seconds. If a site
+    does not respond, other sites are asked to probe it. The site is "down" if
+    those probes fail too. The site is "suspect" if another site reaches it, or
+    if no other site could be asked.
+
+    RTT is the round-trip time. A "~" marks an estimate for a site that this
+    node has never reached. Rate is the speed of the latest transfers from the
+    site.
     """
 
     examples = ('site list',)
 
     def take_action(self, parsed_args):
-        agent = local.local_agent(self.app.configuration())
-        found = sites.standings(agent)
+        states = sites.standings(local.local_agent(self.app.configuration()))
         if parsed_args.formatter == 'table':
-            return _FOR_PEOPLE, map(_for_people, found)
-        return _FOR_PROGRAMS, map(dataclasses.astuple, found)
+            return _COLUMNS, map(_make_table_row, states)
+        return _COLUMNS, map(dataclasses.astuple, states)
 
 
-def _for_people(site):
-    """Return a row that has an estimate where nothing was measured."""
+def _make_table_row(site):
+    """Return a site's row, with the estimated RTT if none was measured."""
     row = dataclasses.asdict(site)
-    estimate = row.pop('estimated_rtt_ms')
-    if site.rtt_ms is None and estimate is not None:
-        row['rtt_ms'] = f'~{estimate}'
+    if site.rtt_ms is None:
+        row['rtt_ms'] = cells.Cell(
+            site.estimated_rtt_ms, lambda rtt: f'~{cells.milliseconds(rtt)}'
+        )
     return tuple(row.values())
 
 
 class SiteRetire(output.ShowOne):
-    """Release a site that leaves: nothing waits for it any more.
+    """Permanently remove a site and revoke its certificates.
 
-    Its agents are refused from then on, and the certificates that it has
-    never count again, whoever has them. It takes no more writes once it hears
-    of it. Images that it alone holds are listed, and are given up with --force
-    only. "site admit" lets it come back.
+    Run this command at another site. The remaining sites stop waiting for the
+    retired site and reject its agents. Its current certificates never become
+    valid again. The retired site stops accepting writes when it learns of its
+    retirement.
+
+    If the site has the only replica of any image, the command lists those
+    images and fails unless you give --force. For a site that is still running,
+    use "glance-geo site leave" at that site instead. To let a retired site
+    return, use "glance-geo site admit".
     """
 
     examples = ('site retire lyon',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
-        parser.add_argument('site', help='name of the site')
+        parser.add_argument(
+            'site', metavar='SITE', help='Name of the site to retire'
+        )
         parser.add_argument(
             '--force',
             action='store_true',
-            help='also if it may have writes, or has the '
-            'bits of images, that are at no other '
-            'site: they are given up',
+            help='Retire the site even if it may have metadata writes or '
+            'image data that no other site has. That data is lost.',
         )
         return parser
 
     def take_action(self, parsed_args):
         conf, site = self.app.configuration(), parsed_args.site
         records = metadata.records(conf)
-        own = conf[options.GROUP].site_name
-        lost, taken_over = sites.retire(
+        local_site = conf[options.GROUP].site_name
+        lost_replicas, adopted_sites = sites.retire(
             records,
             site,
-            own,
+            local_site,
             None if parsed_args.force else lambda: agent.peer(conf, site),
-            [each for each, _, _ in agent_options.peers(conf)],
+            [name for name, _, _ in agent_options.peers(conf)],
         )
-        self.say(
-            *_lost(site, lost),
+        self.report(
+            *_format_lost_replicas(site, lost_replicas),
             *(
-                f'Site {each} was let in by site {site} alone, and is by site '
-                f'{own} now; if you do not know it, retire it too.'
-                for each in taken_over
+                f'Only site {site} vouched for site {name}. Site {local_site} '
+                f'now vouches for it. If you do not recognize site {name}, '
+                f'retire it too.'
+                for name in adopted_sites
             ),
             sites.way_back(records, site),
         )
-        given_up = [copy.image for copy in lost]
-        return ('site', 'state', 'given_up'), (site, 'retired', given_up)
+        lost_images = [replica.image for replica in lost_replicas]
+        return ('Site', 'State', 'Lost Images'), (site, 'retired', lost_images)
 
 
-def _lost(site, copies):
-    for copy in copies:
+def _format_lost_replicas(site, replicas):
+    for replica in replicas:
+        name = cells.Cell(replica.name).human_readable()
+        size = cells.Cell(replica.size, cells.size).human_readable()
         yield (
-            f'Only site {site} held image {copy.image} ({copy.name}, '
-            f'{copy.size} bytes).'
+            f'Site {site} had the only replica of image {replica.image} '
+            f'({name}, {size}).'
         )
 
 
 class SiteAdmit(output.ShowOne):
-    """Let a site in: a new one, or one that was retired.
+    """Admit a new site, or readmit a retired site.
 
-    At any site that takes part; all others let it in as well. One that was
-    retired needs new keys, and begins anew with "site bootstrap".
+    Run this command at any member site. All other sites then trust the
+    admitted site too. A site that was retired needs new keys, and must
+    reinitialize its metadata with "glance-geo site bootstrap".
     """
 
     examples = ('site admit lyon', 'site admit metz --new')
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
-        parser.add_argument('site', help='name of the site')
+        parser.add_argument(
+            'site', metavar='SITE', help='Name of the site to admit'
+        )
         parser.add_argument(
             '--new',
             action='store_true',
-            help='admit a site that no other site knows yet',
+            help='Admit a site that no other site knows yet',
         )
         return parser
 
     def take_action(self, parsed_args):
         conf, site = self.app.configuration(), parsed_args.site
-        done = sites.admit(
+        result = sites.admit(
             metadata.records(conf),
             site,
             conf[options.GROUP].site_name,
-            [each for each, _, _ in agent_options.peers(conf)],
+            [name for name, _, _ in agent_options.peers(conf)],
             parsed_args.new,
         )
-        if done.way_back is not None:
-            self.say(done.way_back)
-        return ('site', 'state'), (site, done.state)
+        if result.way_back is not None:
+            self.report(result.way_back)
+        return ('Site', 'State'), (site, result.state)
 
 
 class SiteResume(output.ShowOne):
-    """Let this site write although its metadata is an older copy.
+    """Allow writes at this site although its metadata is stale.
 
-    A site whose metadata was put back takes in what other sites have before
-    it writes, by itself. This is for when no other one can be reached. What
-    is changed here meanwhile may turn out to be deleted, or changed, already.
+    After its metadata is restored from a backup, a site rejects writes until
+    it has caught up with another site, which happens automatically. Use this
+    command only if no other site can be reached.
+
+    Warning: users may then change images that have already been changed or
+    deleted at other sites.
     """
 
     examples = ('site resume',)
 
     def take_action(self, parsed_args):
-        behind = sites.resume(metadata.records(self.app.configuration()))
-        return ('writes', 'was_behind'), (True, behind)
+        was_stale = sites.resume(metadata.records(self.app.configuration()))
+        return ('Writable', 'Was Stale'), (True, was_stale)
 
 
-def export_of(parser):
-    """Let a command say where it puts what only this site has."""
+def add_export_argument(parser):
+    """Add ``--export``, the file for records that only this site has."""
     parser.add_argument(
         '--export',
         metavar='FILE',
         default='unseen.geo',
-        help='new file for what only this site has (default: %(default)s); '
-        'what is fetched takes room beside it meanwhile',
+        help='New file in which to save the records that only this site has '
+        '(default: %(default)s). Its directory also needs temporary space for '
+        'the downloaded metadata.',
     )
-    return parser
 
 
 class SiteBootstrap(output.ShowOne):
-    """Begin this site's metadata anew from another site.
+    """Replace this site's metadata with that of another site.
 
-    For a new site, for one that was retired, or when its data can't be
-    trusted. All that the other site has is fetched first; if that fails,
-    nothing is changed. Then what is here is removed; what the other site has
-    not seen is written to a file for review. Stop glance-api and the agent
-    before.
+    Use this command for a new site, for a readmitted site, or if the local
+    metadata cannot be trusted. Stop glance-api and the agent first.
+
+    The command first downloads all metadata of the other site. If the download
+    fails, nothing is changed. The command then deletes the local metadata.
+    Local records that the other site has not seen are saved to the --export
+    file, so that you can inspect and import them.
     """
 
     examples = ('site bootstrap --from paris',)
@@ -187,36 +213,40 @@ class SiteBootstrap(output.ShowOne):
             dest='source',
             required=True,
             metavar='SITE',
-            help='any site, of [glance_geo] peers',
+            help='Site to copy the metadata from; must be listed in the '
+            'option [glance_geo] peers',
         )
-        return export_of(parser)
+        add_export_argument(parser)
+        return parser
 
     def take_action(self, parsed_args):
         conf, source = self.app.configuration(), parsed_args.source
         local.refuse_running_agent(conf)
         records, peer = metadata.records(conf), agent.peer(conf, source)
-        done = sites.begin_anew(records, peer, parsed_args.export, Bars())
-        self.say(*_left_out(done, source, parsed_args.export))
+        result = sites.begin_anew(
+            records, peer, parsed_args.export, ProgressBars()
+        )
+        self.report(*_format_omissions(result, source, parsed_args.export))
         return zip(
-            ('records', done.records),
-            ('differing', done.differing),
-            ('lacking', len(done.lacking)),
-            ('set_aside', done.unseen),
-            ('incarnation', done.incarnation),
+            ('Records', result.records),
+            ('Differing', result.differing),
+            ('Unreadable', len(result.lacking)),
+            ('Exported', result.unseen),
+            ('Incarnation', result.incarnation),
             strict=True,
         )
 
 
-def _left_out(done, source, file):
-    """Name the records that did not come, and those that no other site has."""
-    for key in done.lacking:
+def _format_omissions(result, source, export_path):
+    """Yield messages on records that were not downloaded or were exported."""
+    for key in result.lacking:
         yield (
-            f'{key} can not be read at site {source}: it comes from another '
-            f'site, if one has it'
+            f'Record {key} cannot be read at site {source}. It will be '
+            f'replicated from another site, if one has it.'
         )
-    if done.unseen:
+    if result.unseen:
         yield (
-            f'{done.unseen} records that site {source} has not seen are in '
-            f'{file}; "glance-geo metadata import" takes them in again, if '
-            f'they should be.'
+            f'Saved {format_count(result.unseen, "record")} that site '
+            f'{source} has not seen to {export_path}. To keep them, run '
+            f'"glance-geo metadata import {export_path}".'
         )

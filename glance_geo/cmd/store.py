@@ -1,41 +1,74 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on this node's chunk store."""
+"""Commands that show, clean up, check and repair this node's chunk store."""
 
 import dataclasses
 import random
 import re
 
 from glance_geo.assembly import image_data, local, stores
-from glance_geo.cmd import output
-from glance_geo.cmd.progress_bars import Bars, Followed
+from glance_geo.cmd import cells, output
+from glance_geo.cmd.output import Column, format_count
+from glance_geo.cmd.progress_bars import AgentWithProgress, ProgressBars
 from glance_geo.conf import store_options
 from glance_geo.core import errors
 from glance_geo.operations import stores as operations
 
-_FINDINGS = ('Kind', 'What', 'Problem', 'State')
-_UNKNOWN = (
-    '{} images are here that metadata does not list, or whose records can not '
-    'be read. They stay until their records come, or "glance-geo store '
-    'gc" learns that they are deleted.'
+_USAGE_COLUMNS = (
+    'Directory',
+    'Images',
+    'Chunks',
+    Column('Logical', 'logical_bytes', cells.size),
+    Column('Unique', 'unique_bytes', cells.size),
+    Column('Stored', 'stored_bytes', cells.size),
+    Column('Evictable', 'evictable_bytes', cells.size),
+    'Packs',
+    Column('Pack Size', 'pack_bytes', cells.size),
+    Column('Index Size', 'index_bytes', cells.size),
+    Column('Limit', 'limit_bytes', cells.size),
+    Column('Free', 'free_bytes', cells.size),
+    Column('Upload Reserve', 'reserve_bytes', cells.size),
+    'Leases',
+    'Damaged Chunks',
 )
 
 
-def _share(text: str) -> float:
-    """Return a percentage such as "10%" as a share of one."""
+def _parse_fraction(text: str) -> float:
+    """Convert a percentage such as "10%" to a fraction such as 0.1."""
     match = re.fullmatch(r'(\d+(?:\.\d+)?)%?', text)
     if match is None or not 0 < float(match[1]) <= 100:
         raise errors.ConfigurationInvalid(
-            f'--read-data={text}: say a part such as 10%, or leave it out'
+            f'--read-data={text} is not a valid percentage: give a value such '
+            f'as 10%, or no value to read all data'
         )
     return float(match[1]) / 100
 
 
-class StoreCollect(output.ShowOne):
-    """Remove chunks that no image refers to.
+def _make_result(figures):
+    """Return the columns and values of a mapping of counters, sorted by key.
 
-    Exits with 1 if something is in the way: "blocked" names images whose
-    manifests can't be read, so that nothing is removed; "kept" says why copies
-    stay that should make room.
+    A key that ends with ``_bytes`` is formatted as a size.
+    """
+    keys = sorted(figures)
+    columns = [
+        Column(
+            key.removesuffix('_bytes').replace('_', ' ').title(),
+            key,
+            cells.size if key.endswith('_bytes') else cells.text,
+        )
+        for key in keys
+    ]
+    return columns, [figures[key] for key in keys]
+
+
+class StoreGC(output.ShowOne):
+    """Free disk space by removing unreferenced chunks.
+
+    The agent also runs this garbage collection periodically. The output counts
+    the chunks, packs and stored bytes that were removed.
+
+    Exits with status 1 if space could not be freed. Blocked then lists the
+    images whose manifests cannot be read, which prevents all removal. Kept
+    lists the cached replicas that could not be evicted, with the reasons.
     """
 
     examples = ('store gc', 'store gc --compact')
@@ -45,47 +78,54 @@ class StoreCollect(output.ShowOne):
         parser.add_argument(
             '--compact',
             action='store_true',
-            help='also rewrite the packs that are partly '
-            'dead now, as fast as the disk goes',
+            help='Also rewrite the pack files that contain removed chunks, at '
+            'full disk speed, to reclaim their space now',
         )
         return parser
 
     def take_action(self, parsed_args):
-        agent = local.local_agent(self.app.configuration(with_glance=False))
-        done = operations.collect(Followed(agent))
-        figures = dict(done.figures)
-        for text in _in_the_way(done):
-            self.say(text)
+        agent = AgentWithProgress(
+            local.local_agent(self.app.configuration(with_glance=False))
+        )
+        result = operations.collect(agent)
+        figures = dict(result.figures)
+        for message in _format_gc_problems(result):
+            self.report(message)
             self.exit_code = 1
         if parsed_args.compact:
-            for name, value in operations.compact(Followed(agent)).items():
+            for name, value in operations.compact(agent).items():
                 figures[f'compacted_{name}'] = value
-        return zip(*sorted(figures.items()), strict=True)
+        return _make_result(figures)
 
 
-def _in_the_way(done):
-    """Yield the obstacles to freeing space, with advice."""
-    if done.blocked:
+def _format_gc_problems(result):
+    """Yield a message with advice for each obstacle to freeing space."""
+    if result.blocked:
         yield (
-            f'Nothing was removed: the manifest of {_images(done.blocked)} '
-            f'can not be read, so that what it needs is not known. Fetch it '
-            f'with "glance-geo store check --repair", or delete the image, '
-            f'and collect again.'
+            f'Nothing was removed: the manifest of '
+            f'{_format_images(result.blocked)} cannot be read, so the chunks '
+            f'in use are unknown. Run "glance-geo store check --repair" or '
+            f'delete the image, and then run "glance-geo store gc" again.'
         )
-    for image, why in done.kept.items():
-        yield f'The store is full, and its copy of image {image} stays: {why}'
+    for image, reason in result.kept.items():
+        yield (
+            f'The chunk store is full, but the replica of image {image} '
+            f'cannot be evicted: {reason}'
+        )
 
 
-def _images(ids):
+def _format_images(ids):
     return f'image{"s" if len(ids) > 1 else ""} {", ".join(ids)}'
 
 
 class StoreShow(output.ShowOne):
-    """Show what this node's chunk store holds.
+    """Show the disk usage of this node's chunk store.
 
-    logical: the sizes of the images; unique: what is left of them without
-    zeros and duplicates; stored: that compressed; packs: what the files take
-    now; evictable: stored bytes that only copies use which may go.
+    Logical is the total size of the images. Unique is the size without zeros
+    and duplicate chunks. Stored is the unique data after compression. Pack
+    Size is the disk space that the data files currently use. Evictable is the
+    stored data that only cached replicas use, which the agent can remove when
+    it needs space.
     """
 
     examples = ('store show',)
@@ -94,21 +134,23 @@ class StoreShow(output.ShowOne):
         conf = self.app.configuration()
         store = stores.chunk_store(conf)
         try:
-            shown = dataclasses.asdict(operations.figures(store))
+            usage = operations.figures(store)
         finally:
             store.close()
-        return tuple(shown), tuple(shown.values())
+        return _USAGE_COLUMNS, dataclasses.astuple(usage)
 
 
 class StoreCheck(output.Lister):
-    """Check this node's chunk store; list what is wrong.
+    """Check this node's chunk store for damage.
 
-    May run beside everything else. Damaged chunks are set aside, so that
-    they are fetched from another site when they are read, or now with
-    --repair. Exits with 2 if anything is wrong, and not repaired.
+    The command can run while glance-api and the agent are running. A damaged
+    chunk is quarantined, and is downloaded from another site when it is next
+    read, or immediately with --repair. Exits with status 2 if a problem was
+    found and not repaired.
     """
 
     examples = ('store check', 'store check --read-data 10% --repair')
+    empty_message = 'No problems were found.'
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
@@ -116,49 +158,56 @@ class StoreCheck(output.Lister):
             '--read-data',
             nargs='?',
             const='100%',
-            metavar='PART',
-            help='read and verify the data '
-            'too: all of it, or a part of the chunks, chosen '
-            'at random, such as 10%%',
+            metavar='PERCENT',
+            help='Also read and verify the chunks: all of them, or a random '
+            'sample of the given size, such as 10%%',
         )
-        parser.add_argument('--seed', type=int, help='of the choice')
+        parser.add_argument(
+            '--seed',
+            type=int,
+            help='Random seed that selects the chunks for --read-data. Use '
+            'the same seed to check the same sample again.',
+        )
         parser.add_argument(
             '--repair',
             action='store_true',
-            help='fetch what is missing from other sites',
+            help='Download missing and damaged chunks from other sites',
         )
         return parser
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
-        share = _share(parsed_args.read_data) if parsed_args.read_data else 0
-        seed = self._seed(share, parsed_args.seed)
-        done = operations.check_and_repair(
+        percentage = parsed_args.read_data
+        fraction = _parse_fraction(percentage) if percentage else 0
+        seed = self._choose_seed(fraction, parsed_args.seed)
+        result = operations.check_and_repair(
             stores.chunk_store(conf),
-            share,
+            fraction,
             seed,
             image_data.expected(conf),
             local.local_agent(conf) if parsed_args.repair else None,
-            Bars(),
+            ProgressBars(),
         )
-        if not done.findings:
-            self.say('Nothing is wrong.')
-        self.exit_code = 0 if done.is_whole else 2
-        return _FINDINGS, map(dataclasses.astuple, done.findings)
+        self.exit_code = 0 if result.is_whole else 2
+        return (
+            ('Kind', 'Object', 'Problem', 'State'),
+            map(dataclasses.astuple, result.findings),
+        )
 
-    def _seed(self, share, seed):
-        """Return the seed of a choice of chunks, and tell it."""
-        if 0 < share < 1:
+    def _choose_seed(self, fraction, seed):
+        """Return the seed for sampling chunks, and report it if it is used."""
+        if 0 < fraction < 1:
             seed = random.randrange(2**32) if seed is None else seed
-            self.say(f'Chunks chosen with --seed {seed}')
+            self.report(f'Chunks chosen with --seed {seed}')
         return seed
 
 
 class StoreRebuildIndex(output.ShowOne):
-    """Make the chunk store's index anew, from its packs and metadata.
+    """Rebuild the index of this node's chunk store.
 
-    Stop glance-api and the agent of this node before. The old index is kept
-    beside.
+    Use this command if the index is damaged or lost. The new index is built
+    from the pack files and the metadata. Stop glance-api and the agent of this
+    node first. The old index is kept in the same directory.
     """
 
     examples = ('store rebuild-index',)
@@ -166,15 +215,24 @@ class StoreRebuildIndex(output.ShowOne):
     def take_action(self, parsed_args):
         conf = self.app.configuration()
         local.refuse_running_agent(conf)
-        name, folder = store_options.store_folder(conf)
-        owner = store_options.store_owner(conf, name)
-        done = operations.rebuild_index(
-            folder, owner, image_data.known(conf, name), Bars()
+        store_name, directory = store_options.store_folder(conf)
+        owner = store_options.store_owner(conf, store_name)
+        result = operations.rebuild_index(
+            directory,
+            owner,
+            image_data.known(conf, store_name),
+            ProgressBars(),
         )
-        if done.unknown:
-            self.say(_UNKNOWN.format(done.unknown))
-        self.say(
-            '"glance-geo store check --read-data" verifies '
-            'the data that it points to.'
+        if result.unknown:
+            images = format_count(result.unknown, 'image')
+            self.report(
+                f'The store has data of {images} '
+                f'with a missing or unreadable record. The data is kept until '
+                f'the record is replicated, or until "glance-geo store gc" '
+                f'finds that the image was deleted.'
+            )
+        self.report(
+            'Run "glance-geo store check --read-data" to verify the data that '
+            'the new index refers to.'
         )
-        return zip(*sorted(dataclasses.asdict(done).items()), strict=True)
+        return _make_result(dataclasses.asdict(result))

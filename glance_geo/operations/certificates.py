@@ -95,7 +95,7 @@ def choose(
         )
     if not (sites or files or ending_within is not None or everything):
         raise errors.ConfigurationInvalid(
-            'name sites, or say --ending-within DAYS, or --all'
+            'name sites, or say --expiring-within DAYS, or --all'
         )
     now_us = time.time_ns() // 1000
     return [issued.read(path) for path in files] + [

@@ -10,7 +10,7 @@ import pytest
 
 from glance_geo.cmd.images import ImageList
 from glance_geo.cmd.links import LinkList
-from glance_geo.cmd.prefetch import ImagePull, StageCancel
+from glance_geo.cmd.prefetch import ImagePull, PrefetchCancel
 from glance_geo.cmd.pulls import ImageEvict, PullList, PullRetry
 from glance_geo.core import errors
 from glance_geo.operations import pulls, transfers
@@ -54,7 +54,7 @@ def test_p8_a_pulled_copy_goes_only_when_nobody_wants_it(sites, run):
     for site, why in ((paris, 'its home'), (rennes, 'prefetch cancel')):
         with pytest.raises(errors.ReplicaRequired, match=why):
             run(ImageEvict, site, IMAGE)
-    run(StageCancel, rennes, '--image', IMAGE)
+    run(PrefetchCancel, rennes, '--image', IMAGE)
     assert run(ImageEvict, rennes, IMAGE)['stored_bytes'] >= len(DATA)
     assert paris.store.refs.leases() and not rennes.store.kept_copies()
     assert run(ImageEvict, rennes, IMAGE)['stored_bytes'] == 0

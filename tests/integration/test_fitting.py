@@ -179,7 +179,7 @@ def collect(site, monkeypatch):
         lambda conf: SimpleNamespace(call=site.agent.local_server._answer),
     )
     app = App()
-    command = commands.StoreCollect(app, None)
+    command = commands.StoreGC(app, None)
     code = command.run(command.get_parser('x').parse_args([]))
     return code, app.stdout.getvalue(), app.stderr.getvalue()
 

@@ -150,7 +150,7 @@ def test_the_commands_ask_wait_list_and_cancel(sites, monkeypatch):
         )
 
     found = run(
-        commands.Stage,
+        commands.Prefetch,
         *('--property', 'os=linux', '--sites', 'rennes,nant*'),
         *('--by', '06:00', '--wait'),
     )
@@ -159,15 +159,15 @@ def test_the_commands_ask_wait_list_and_cancel(sites, monkeypatch):
         ('rennes', 'complete', False),
         ('nantes', 'complete', False),
     }
-    rows = run(commands.StageList, '--sites', 'rennes')
+    rows = run(commands.PrefetchList, '--sites', 'rennes')
     assert [(row['image'], row['site']) for row in rows] == [(IMAGE, 'rennes')]
-    assert 'rennes' in answer(commands.StageList, paris, monkeypatch)
-    assert run(commands.StageCancel, '--image', 'x', '--sites', 'rennes') == [
-        {'image': IMAGE, 'site': 'rennes'}
-    ]
-    assert len(run(commands.StageCancel, '--all')) == 1
-    assert run(commands.StageCancel, '--all') == []
-    assert run(commands.StageList) == []
+    assert 'rennes' in answer(commands.PrefetchList, paris, monkeypatch)
+    assert run(
+        commands.PrefetchCancel, '--image', 'x', '--sites', 'rennes'
+    ) == [{'image': IMAGE, 'site': 'rennes'}]
+    assert len(run(commands.PrefetchCancel, '--all')) == 1
+    assert run(commands.PrefetchCancel, '--all') == []
+    assert run(commands.PrefetchList) == []
 
 
 @pytest.mark.parametrize(
@@ -183,7 +183,7 @@ def test_the_commands_ask_wait_list_and_cancel(sites, monkeypatch):
 def test_what_is_not_known_is_refused(sites, monkeypatch, arguments, why):
     sites[0].create(data_of(1000))
     known(sites)
-    command, _ = at_site(commands.Stage, sites[0], monkeypatch)
+    command, _ = at_site(commands.Prefetch, sites[0], monkeypatch)
     parsed = command.get_parser('x').parse_args(list(arguments))
     with pytest.raises(errors.ConfigurationInvalid, match=why):
         command.run(parsed)
@@ -191,7 +191,7 @@ def test_what_is_not_known_is_refused(sites, monkeypatch, arguments, why):
 
 @pytest.mark.parametrize('text', ['6', '24:00', '2001-01-01', 'soon', ''])
 def test_times_that_are_none_or_past_are_refused(text, capsys):
-    parser = commands.Stage(SimpleNamespace(), None).get_parser('x')
+    parser = commands.Prefetch(SimpleNamespace(), None).get_parser('x')
     with pytest.raises(SystemExit):
         parser.parse_args(['--by', text])
     assert 'argument --by' in capsys.readouterr().err

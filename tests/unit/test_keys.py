@@ -66,9 +66,9 @@ def test_the_authority_knows_what_it_issued(ca):
     [
         (['paris'], ['paris']),
         (['rennes'], ['rennes.a', 'rennes.b']),
-        (['--ending-within', '30'], ['rennes.a']),
+        (['--expiring-within', '30'], ['rennes.a']),
         (['--all'], ['rennes.a', 'rennes.b', 'paris']),
-        (['paris', '--ending-within', '30'], ['rennes.a', 'paris']),
+        (['paris', '--expiring-within', '30'], ['rennes.a', 'paris']),
     ],
 )
 def test_renewing_takes_no_retyping(ca, tmp_path, arguments, folders):
@@ -112,7 +112,7 @@ def test_an_unknown_certificate_is_renewed_from_its_file(ca, tmp_path):
     renew = ('--ca-dir', str(ca), '--dir', str(tmp_path / 'out'))
     with pytest.raises(errors.ConfigurationInvalid, match='--certificate'):
         run(keys.KeysRenew, 'lyon', *renew)
-    with pytest.raises(errors.ConfigurationInvalid, match='--ending-within'):
+    with pytest.raises(errors.ConfigurationInvalid, match='--expiring-within'):
         run(keys.KeysRenew, *renew)
     with pytest.raises(errors.ConfigurationInvalid, match='no certificate'):
         run(keys.KeysRenew, *renew, '--certificate', str(ca / 'ca.key'))

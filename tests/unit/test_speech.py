@@ -96,7 +96,7 @@ def test_debug_shows_what_is_kept_back():
 
 def test_a_bar_has_rate_and_time_left_and_ctrl_c_leaves_one_line():
     code = (
-        'bar = bars.Bars(in_bytes=True)\n'
+        'bar = bars.ProgressBars(in_bytes=True)\n'
         'for n in range(9999): bar("copying", n << 20, 9999 << 20); '
         'time.sleep(0.05)'
     )
