@@ -1,38 +1,68 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on this node's agent."""
+"""Commands that show the agent's status and start metadata replication."""
 
 import dataclasses
 
 from glance_geo.assembly import local
-from glance_geo.cmd import output, progress_bars
+from glance_geo.cmd import output, progress_bars, status_summary
+from glance_geo.conf import references
+from glance_geo.core import health
 from glance_geo.operations import agents
 
 
 class Status(output.ShowOne):
-    """Show what this node's agent does."""
+    """Show the health of this node and its peers.
 
-    examples = ('status', 'status -f json')
+    The summary fits on one screen. It lists the problems that need attention,
+    the main figures of this node, and the state of the peer sites. Use -f json
+    for the complete status of the agent, or -c for single fields of that
+    status.
+
+    The exit status does not depend on the health. For monitoring, use
+    "glance-geo check".
+    """
+
+    examples = ('status', 'status -f json', 'status -c tombstones')
 
     def take_action(self, parsed_args):
-        agent = local.local_agent(self.app.configuration(with_glance=False))
-        return zip(*sorted(agents.status(agent).items()), strict=True)
+        self._conf = self.app.configuration(with_glance=False)
+        status = agents.status(local.local_agent(self._conf))
+        return zip(*sorted(status.items()), strict=True)
+
+    def produce_output(self, parsed_args, column_names, data):
+        if parsed_args.formatter != 'table' or parsed_args.columns:
+            return super().produce_output(parsed_args, column_names, data)
+        status = dict(zip(column_names, data, strict=True))
+        warnings = references.unmatched(self._conf, agents.site_zones(status))
+        problems = [
+            *health.findings(status),
+            *(health.Finding(health.Level.WARNING, text) for text in warnings),
+        ]
+        self.app.stdout.write(status_summary.format_summary(status, problems))
+        return 0
 
 
 class Audit(output.Lister):
-    """Compare this site's metadata with every peer's now, and heal it.
+    """Compare metadata with every peer and repair differences.
 
-    The line of this site itself is of its index, that lists are answered
-    from, held against the records: merged are those that it hid, removed
-    those that it had where they do not belong. Exits with status 1 if the
-    audit of any site failed.
+    The agent also runs this comparison (anti-entropy) periodically. In the row
+    of a peer, Merged counts the records that differed and were merged. Removed
+    counts the local records that had been permanently deleted elsewhere.
+
+    The row for the local site shows the result of checking its search index.
+    Merged counts missing entries that were added. Removed counts stale entries
+    that were deleted.
+
+    Exits with status 1 if the audit of any site failed.
     """
 
     examples = ('audit',)
+    empty_message = 'There are no sites to audit.'
 
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))
         results = agents.audit(progress_bars.AgentWithProgress(agent))
-        failed = [each.site for each in results if each.error]
+        failed = [result.site for result in results if result.error]
         if failed:
             self.exit_code = 1
             self.report(
@@ -45,10 +75,15 @@ class Audit(output.Lister):
 
 
 class Sync(output.ShowOne):
-    """Make the agent exchange records with every peer now."""
+    """Start a metadata synchronization with every peer.
+
+    The agent synchronizes automatically, so this command only shortens the
+    delay. The command does not wait for the synchronization to finish. Run
+    "glance-geo link list" to see the result.
+    """
 
     examples = ('sync',)
 
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))
-        return ('asked',), (agents.sync(agent),)
+        return ('Peers',), (agents.sync(agent),)

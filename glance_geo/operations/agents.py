@@ -21,6 +21,18 @@ def status(agent: AgentCalls) -> dict[str, Any]:
     return {**found, 'unreachable': ', '.join(away) or None}
 
 
+def site_zones(status: Mapping[str, Any]) -> dict[str, str]:
+    """Return the zone of each active site in an agent's status.
+
+    The zone is '' for a site that has no zone, or no record yet.
+    """
+    return {
+        site: status.get('zones', {}).get(site, '')
+        for site in status['sites']
+        if site not in status['retired']
+    }
+
+
 def check(
     agent: AgentCalls,
     unmatched: Callable[[Mapping[str, str]], Iterable[str]] = lambda zones: (),
@@ -33,13 +45,7 @@ def check(
     """
     try:
         status = agent.call('/status', {})
-        # A site in ``peers`` may have no record yet.
-        zones = {
-            site: status.get('zones', {}).get(site, '')
-            for site in status['sites']
-            if site not in status['retired']
-        }
-        return health.summary(status, list(unmatched(zones)))
+        return health.summary(status, list(unmatched(site_zones(status))))
     except errors.GeoError as error:
         return health.Level.CRITICAL, str(error)
 

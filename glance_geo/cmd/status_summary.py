@@ -1,0 +1,146 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The one-screen summary that ``glance-geo status`` prints.
+
+The agent's status has hundreds of values. The summary shows the health first,
+then a few key figures, and then the peers. Problems and peers that do not fit
+are counted, so the height of the summary does not depend on the cloud's size.
+"""
+
+import textwrap
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from glance_geo.cmd import cells
+from glance_geo.cmd.console import printable
+from glance_geo.cmd.output import format_count
+from glance_geo.core import health
+
+MAX_LINES = 23
+"""The height of the summary. The prompt takes the last of 24 lines."""
+
+_WIDTH = 79
+_MAX_PROBLEM_LINES = 7
+_MAX_LINES_PER_PROBLEM = 3
+_PEER_HEADINGS = ('Peer', 'State', 'RTT', 'Last sync')
+_FOOTER = 'Run "glance-geo status -f json" for all details.'
+
+Status = Mapping[str, Any]
+
+
+def format_summary(status: Status, problems: Sequence[health.Finding]) -> str:
+    """Return the summary of an agent's status, in at most 23 lines.
+
+    :param status: the agent's response to ``/status``
+    :param problems: the node's health problems, the most severe first
+    """
+    lines = [
+        *_format_health(problems),
+        '',
+        *(f'{label:<13}{text}' for label, text in _format_figures(status)),
+        '',
+    ]
+    lines += _format_peers(status, MAX_LINES - len(lines) - 1)
+    return ''.join(f'{printable(line)}\n' for line in (*lines, _FOOTER))
+
+
+def _format_health(problems: Sequence[health.Finding]) -> list[str]:
+    if not problems:
+        return ['Health: OK']
+    lines: list[str] = []
+    for index, problem in enumerate(problems):
+        wrapped = textwrap.wrap(
+            f'{problem.level.name}: {problem.text}',
+            _WIDTH,
+            initial_indent='  ',
+            subsequent_indent='    ',
+            break_on_hyphens=False,
+            max_lines=_MAX_LINES_PER_PROBLEM,
+            placeholder=' ...',
+        )
+        if len(lines) + len(wrapped) > _MAX_PROBLEM_LINES:
+            lines.append(
+                f'  ... and {len(problems) - index} more: run "glance-geo '
+                f'check"'
+            )
+            break
+        lines += wrapped
+    count = format_count(len(problems), 'problem')
+    return [f'Health: {problems[0].level.name} ({count})', *lines]
+
+
+def _format_figures(status: Status) -> Iterator[tuple[str, str]]:
+    """Yield the label and the text of each line of key figures."""
+    uptime = cells.duration(status['uptime_seconds'])
+    yield 'Node', f'{status["node"]}, release {status["release"]}, up {uptime}'
+    yield 'Chunk store', _format_store(status['store'])
+    yield 'Pulls', _format_pulls(status)
+    yield 'Replicas', _format_replicas(status)
+    conflicts = format_count(status['conflicts'], 'conflict')
+    quarantined = format_count(
+        len(status['quarantined']), 'quarantined record'
+    )
+    yield 'Metadata', f'{conflicts}, {quarantined}'
+    yield 'Certificate', _format_certificate(status['certificate'])
+
+
+def _format_store(store: Status) -> str:
+    """Return the disk usage, or ``-`` for a node without a chunk store."""
+    figures = [
+        f'{cells.size(store[key])} {label}'
+        for key, label in (('used_bytes', 'used'), ('free_bytes', 'free'))
+        if store.get(key) is not None
+    ]
+    if store.get('limit_bytes'):
+        figures.append(f'limit {cells.size(store["limit_bytes"])}')
+    return ', '.join(figures) or cells.EMPTY
+
+
+def _format_pulls(status: Status) -> str:
+    counts = [
+        f'{count} {state}'
+        for state, count in status.get('pulls', {}).items()
+        if count
+    ]
+    return ', '.join(counts) or 'none in progress'
+
+
+def _format_replicas(status: Status) -> str:
+    count = status.get('under_replicated', {}).get('images', 0)
+    text = format_count(count, 'under-replicated image')
+    return (
+        f'{text}; this site is being drained' if status.get('drain') else text
+    )
+
+
+def _format_certificate(certificate: Status | None) -> str:
+    if certificate is None:
+        return cells.EMPTY
+    days = certificate['days_left']
+    return 'expired' if days < 0 else f'expires in {format_count(days, "day")}'
+
+
+def _format_peers(status: Status, max_lines: int) -> list[str]:
+    """Return a table of the active peers, the unreachable ones first."""
+    peers = sorted(
+        (peer for peer in status['peers'] if not peer['retired']),
+        key=lambda peer: (peer['reachable'] is not False, peer['site']),
+    )
+    if not peers:
+        return ['This site has no peers.']
+    # The headings take one line, and so does the count of the omitted peers.
+    listed = peers if len(peers) < max_lines else peers[: max_lines - 2]
+    rows = [_PEER_HEADINGS, *map(_format_peer, listed)]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    lines = ['  '.join(map(str.ljust, row, widths)).rstrip() for row in rows]
+    if omitted := len(peers) - len(listed):
+        lines.append(f'... and {omitted} more: run "glance-geo site list"')
+    return lines
+
+
+def _format_peer(peer: Status) -> tuple[str, str, str, str]:
+    return (
+        peer['site'],
+        cells.Cell(peer.get('state')).human_readable(),
+        cells.Cell(peer['rtt_ms'], cells.milliseconds).human_readable(),
+        cells.Cell(peer['last_sync_seconds_ago'], cells.age).human_readable(),
+    )
