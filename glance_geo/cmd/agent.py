@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``glance-geo-agent``: run the agent of this node until told to stop."""
+"""``glance-geo-agent``, the daemon that replicates to and from other nodes.
+
+This module reads the configuration, starts the agent, and then waits for
+signals.
+"""
 
 from __future__ import annotations
 
@@ -25,39 +29,44 @@ LOG = log.getLogger(__name__)
 
 _PROGRAM = 'glance-geo-agent'
 _DESCRIPTION = (
-    'Exchange metadata and image data with the other sites. SIGTERM and '
-    'Ctrl-C stop it; SIGHUP reloads certificates and options.'
+    'Replicate metadata and image data between this node and the other '
+    'sites. SIGTERM and Ctrl-C stop the agent. SIGHUP reloads its '
+    'certificates and options.'
 )
-_SIGNALS = 4096
+_MAX_SIGNALS_PER_READ = 4096
 
 
-def _keep_memory_small() -> None:
-    """Let the C library's threads share two heaps instead of one each.
+def _limit_malloc_arenas() -> None:
+    """Limit glibc's allocator to two arenas, which all threads share.
 
-    The agent's threads take and free megabytes in turn: with a heap per
-    thread what they freed stays with each of them (measured: 195 MB above
-    idle after a large fetch, 105 with two heaps).
+    The agent's threads allocate and free megabytes in turn. With one arena for
+    each thread, every thread retains the memory that it has freed. After a
+    large download, the agent used 195 MB more than when idle, and 105 MB more
+    with two arenas.
     """
     m_arena_max = -8
     try:
         ctypes.CDLL(None).mallopt(m_arena_max, 2)
     except (OSError, AttributeError):
-        pass  # not the GNU C library
+        pass  # The C library is not glibc.
 
 
 def _raise_file_limit() -> None:
-    """Take as many file descriptors as this process may have: each
-    connection needs one."""
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    """Raise the soft limit on open files to the hard limit.
+
+    Each connection needs a file descriptor.
+    """
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
 
 
-def _signals() -> int:
-    """Return a file from which each signal that comes is read, as one byte.
+def _open_signal_pipe() -> int:
+    """Return a file descriptor that yields one byte for each received signal.
 
-    It is written at once, whichever thread the system interrupts. A handler in
-    Python waits for the main thread to go on, and that may just have begun to
-    wait for the handler, or hold the lock that the handler takes.
+    The byte is written immediately, whichever thread the kernel interrupts. A
+    Python signal handler would not be safe: it runs only when the main thread
+    continues, and that thread may have just started to wait for the handler,
+    or may hold a lock that the handler needs.
     """
     reader, writer = os.pipe()
     os.set_blocking(writer, False)
@@ -65,45 +74,49 @@ def _signals() -> int:
     return reader
 
 
-def _noted(number: int, frame: object) -> None:
-    """Do nothing: the signal is in the file already."""
+def _ignore_signal(number: int, frame: object) -> None:
+    """Do nothing, because the signal has already been written to the pipe."""
 
 
 def main() -> int:
-    """Run the agent; SIGTERM and SIGINT end it cleanly, SIGHUP makes it take
-    new certificates, and the options that may change."""
+    """Run the agent until SIGTERM or SIGINT, and return the exit status.
+
+    SIGHUP reloads the certificates and the options that can change at run
+    time. If the agent cannot start, the process reports the error and exits.
+    """
     warnings.filterwarnings('ignore', message=r'\s*Eventlet is deprecated')
-    _keep_memory_small()
+    _limit_malloc_arenas()
     _raise_file_limit()
-    told = _signals()
-    signal.signal(signal.SIGHUP, _noted)
+    signal_pipe = _open_signal_pipe()
+    signal.signal(signal.SIGHUP, _ignore_signal)
     try:
-        conf = _configuration(sys.argv[1:])
+        conf = _read_configuration(sys.argv[1:])
         _refuse_root(conf)
         log.setup(conf, 'glance_geo')
-        running = _start(conf)
+        running_agent = _start(conf)
     except (errors.GeoError, log.LogConfigError, OSError) as error:
         startup.end(cfg.CONF, error)
-    # Signals that came together are one.
-    while set(os.read(told, _SIGNALS)) == {signal.SIGHUP}:
-        _reload(conf, running)
+    # Signals that arrive together are handled once.
+    while set(os.read(signal_pipe, _MAX_SIGNALS_PER_READ)) == {signal.SIGHUP}:
+        _reload(conf, running_agent)
     LOG.info('Stopping')
-    running.stop()
+    running_agent.stop()
     return 0
 
 
-def _reload(conf: cfg.ConfigOpts, running: agent.Agent) -> None:
-    running.renew_certificates()
+def _reload(conf: cfg.ConfigOpts, running_agent: agent.Agent) -> None:
+    running_agent.renew_certificates()
     try:
-        agent.reload(conf, running)
+        agent.reload(conf, running_agent)
     except errors.ConfigurationInvalid as error:
         LOG.error('The options stay as they were: %s', error)
 
 
-def _configuration(arguments: list[str]) -> cfg.ConfigOpts:
-    """Read the configuration; load what is below Glance's data API only where
-    metadata is in Glance's own database. It takes a second, and 25 MB that an
-    agent would keep.
+def _read_configuration(arguments: list[str]) -> cfg.ConfigOpts:
+    """Read the configuration, and import Glance's modules only if needed.
+
+    The agent needs those modules only if metadata is stored in Glance's own
+    database. Importing them takes a second and 25 MB of memory.
 
     :raises ConfigurationInvalid: a file is missing or malformed
     """
@@ -111,12 +124,12 @@ def _configuration(arguments: list[str]) -> cfg.ConfigOpts:
         arguments, _PROGRAM, with_glance=False, description=_DESCRIPTION
     )
     if conf[options.GROUP].metadata_backend == options.SQL:
-        conf.clear()  # those modules register options of the command line
+        conf.clear()  # Glance's modules register command-line options.
         conf = configuration.read(arguments, _PROGRAM)
     return conf
 
 
-def _data_folders(conf: cfg.ConfigOpts) -> Iterator[str]:
+def _list_data_directories(conf: cfg.ConfigOpts) -> Iterator[str]:
     database, store = (
         options.database_file(conf),
         store_options.geo_store(conf),
@@ -128,32 +141,34 @@ def _data_folders(conf: cfg.ConfigOpts) -> Iterator[str]:
 
 
 def _refuse_root(conf: cfg.ConfigOpts) -> None:
-    """Refuse to run as root where the data is another user's, who could use
-    neither the log nor the sockets that root would make.
+    """Refuse to run as root if another user owns the node's data.
 
-    :raises SystemExit: with the command to type
+    That user could not use the log file and the sockets that root would
+    create.
+
+    :raises SystemExit: with the command that runs the agent as that user
     """
-    for folder in _data_folders(conf):
-        user = ownership.other_user(folder)
+    for directory in _list_data_directories(conf):
+        user = ownership.other_user(directory)
         if user is not None:
             command = shlex.join(['runuser', '-u', user, '--', *sys.argv])
             raise SystemExit(
-                f'{_PROGRAM}: {folder} belongs to {user}, and this is '
-                f'root: run "{command}"'
+                f'Error: {_PROGRAM} must not run as root, because {directory} '
+                f'belongs to {user}: run "{command}"'
             )
 
 
 def _start(conf: cfg.ConfigOpts) -> agent.Agent:
-    """Return the agent, which runs.
+    """Assemble and start the agent, and return it.
 
-    :raises GeoError, OSError: naming what can't be set up
+    :raises GeoError, OSError: a component cannot be set up
     """
-    # Tornado logs a line for each connection. Our own lines tell when
-    # trouble begins and ends.
+    # Tornado logs a warning for each failed connection. The agent logs the
+    # start and the end of a failure instead.
     log.getLogger('tornado.general').logger.setLevel('ERROR')
-    shows = agent.credentials(conf)
-    made = agent.assemble(conf, shows)
+    credentials = agent.credentials(conf)
+    new_agent = agent.assemble(conf, credentials)
     for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, _noted)
-    agent.start(conf, made, shows)
-    return made
+        signal.signal(number, _ignore_signal)
+    agent.start(conf, new_agent, credentials)
+    return new_agent

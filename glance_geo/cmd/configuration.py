@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reading glance-api.conf in our own commands, as Glance reads it."""
+"""Reading of glance-api.conf for the agent and the commands.
+
+Both programs must see the same configuration as glance-api, so this module
+searches for the files in the same way as Glance.
+"""
 
 import os
 from collections.abc import Sequence
@@ -14,10 +18,11 @@ from glance_geo.core import errors
 
 PROJECT = 'glance'
 PROGRAM = 'glance-api'
-_FOLDER = '/etc/glance'
+_DEFAULT_DIRECTORY = '/etc/glance'
 _FILES = ('glance-image-import.conf', 'glance-api.conf')
-# Glance 30 registers this with its eventlet server, which the agent does not
-# load. It has to equal Glance's own, help and all, in case that comes later.
+# Glance 30 registers this option in its eventlet server, which the agent does
+# not import. The definition must equal Glance's, including the help text, in
+# case Glance registers the option later.
 _BACKENDS = cfg.DictOpt(
     'enabled_backends',
     help=_(
@@ -28,16 +33,17 @@ _BACKENDS = cfg.DictOpt(
 
 
 def default_files() -> list[str]:
-    """Return the files that glance-api reads when it is told none.
+    """Return the paths of the files that glance-api reads by default.
 
-    Those of its WSGI application, in ``$OS_GLANCE_CONFIG_DIR`` or
-    /etc/glance; where these are missing, those that the server of Glance 30 to
-    32 looks for.
+    These are the files of Glance's WSGI application, in
+    ``$OS_GLANCE_CONFIG_DIR`` or else in /etc/glance. If the variable is not
+    set and /etc/glance has no glance-api.conf, the result is the files that
+    the standalone server of Glance 30 to 32 would find.
     """
-    named = os.environ.get('OS_GLANCE_CONFIG_DIR', '').strip()
-    folder = named or _FOLDER
-    optional, required = (os.path.join(folder, name) for name in _FILES)
-    if not named and not os.path.exists(required):
+    configured_directory = os.environ.get('OS_GLANCE_CONFIG_DIR', '').strip()
+    directory = configured_directory or _DEFAULT_DIRECTORY
+    optional, required = (os.path.join(directory, name) for name in _FILES)
+    if not configured_directory and not os.path.exists(required):
         return cfg.find_config_files(PROJECT, PROGRAM)
     return [
         path
@@ -52,25 +58,27 @@ def read(
     with_glance: bool = True,
     description: str | None = None,
 ) -> cfg.ConfigOpts:
-    """Parse ``--config-file`` and ``--config-dir`` and the files.
+    """Read the configuration files into oslo.config's global object.
 
-    Without either, the files and folders that glance-api itself would read: a
-    node's agent and commands must not see another configuration than it.
-
-    :param with_glance: whether the process may use Glance's own modules, such
-        as those below the data API; loading them takes two seconds
-    :param description: of the program, for its ``--help``
-    :raises ConfigurationInvalid: a file is missing or malformed
+    :param arguments: command-line arguments such as ``--config-file`` and
+        ``--config-dir``. Without these two, the function reads the files and
+        directories that glance-api would read.
+    :param program: the name of the program, for messages
+    :param with_glance: also import Glance's modules, which takes two seconds.
+        A process that uses the data API needs them.
+    :param description: the text for the program's ``--help``
+    :returns: ``cfg.CONF``, with the options of glance_geo registered
+    :raises ConfigurationInvalid: a file is missing, unreadable or malformed
     """
     if with_glance:
-        # They register command-line options when they are imported: that must
-        # come before the arguments are parsed.
+        # Glance's modules register command-line options on import, which must
+        # happen before the arguments are parsed.
         import glance.common.utils  # noqa: F401
     conf = cfg.CONF
     try:
         log.register_options(conf)
     except cfg.ArgsAlreadyParsedError:
-        pass  # a second read in one process
+        pass  # The process is reading the configuration a second time.
     if _BACKENDS.name not in conf:
         conf.register_opt(_BACKENDS)
     registration.register(conf)
@@ -80,13 +88,14 @@ def read(
             project=PROJECT,
             prog=program,
             description=description,
-            epilog=f'example: {program} --config-file {_FOLDER}/{_FILES[-1]}',
+            epilog=f'example: {program} --config-file {_DEFAULT_DIRECTORY}/{_FILES[-1]}',
             default_config_files=default_files(),
             default_config_dirs=cfg.find_config_dirs(PROJECT, PROGRAM),
         )
     except cfg.ConfigFilesNotFoundError as error:
         raise errors.ConfigurationInvalid(
-            f"{error}: name this node's glance-api.conf with --config-file"
+            f"{error}: give the path of this node's glance-api.conf with "
+            '--config-file'
         ) from error
     except cfg.ConfigFilesPermissionDeniedError as error:
         raise errors.ConfigurationInvalid(
