@@ -246,7 +246,7 @@ def _nodes(conf: cfg.ConfigOpts) -> SiteNodes | None:
     if Trait.SHARED not in log.engine.traits:
         return None
     return node_registry.Roster(
-        log.notes,
+        log.local_state,
         NodeName(options.node_name(conf)),
         f'{_host()} {conf[options.GROUP].agent_socket}',
         node_registry.ACROSS_SITES

@@ -162,7 +162,9 @@ def is_local(conf: cfg.ConfigOpts, bits: ImageInfo) -> bool:
     if bits.manifests and store_options.geo_store(conf) is not None:
         with contextlib.closing(chunk_store(conf)) as chunks:
             for manifest in bits.manifests:
-                here, total, _ = chunks.view(bits.names, manifest).held()
+                here, total, _ = chunks.view(
+                    bits.names, manifest
+                ).chunk_counts()
                 if here == total > 0:
                     return True
     ipfs_store = store_options.ipfs_store(conf)

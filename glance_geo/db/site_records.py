@@ -35,5 +35,5 @@ def open_records(
         has_peers=has_peers,
         limits=limits,
     )
-    engine.rest()  # some servers fork here, and tell nobody
+    engine.close_idle()  # some servers fork here, and tell nobody
     return records

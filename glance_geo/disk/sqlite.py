@@ -332,7 +332,7 @@ class Connections:
             connection, not (self._closed or connection.in_transaction)
         )
 
-    def rest(self) -> None:
+    def close_idle(self) -> None:
         """Close what nobody uses; it is opened again when needed."""
         mine = self._of.get(os.getpid())
         if mine is not None:
@@ -341,7 +341,7 @@ class Connections:
     def close(self) -> None:
         """Close all for good; those in use, when they are given back."""
         self._closed = True
-        self.rest()
+        self.close_idle()
 
     # -- around a fork ----------------------------------------------------
     def stop(self, deadline: float) -> None:

@@ -69,7 +69,7 @@ def needs(
         for ref in store.refs.all()
         if ref.nonce != COPY
     }
-    stored = store.copies()
+    stored = store.replicas()
     found, listed = [], set[tuple[str, bytes]]()
     for bits, manifest, is_reported, is_elsewhere, is_spread in _active(
         records, node

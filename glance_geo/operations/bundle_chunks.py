@@ -88,7 +88,7 @@ class Bits:
         images = [
             # Some of it may be here since long, among other chunks.
             dataclasses.replace(
-                each, project=self._store.keep_copy(*each.key, each.project)
+                each, project=self._store.add_replica(*each.key, each.project)
             )
             for each in images
         ]
@@ -139,7 +139,7 @@ class Bits:
         is begun that can't become whole."""
         fitting: list[Image] = []
         wanted: Wanted = {}
-        room = self._store.room().copies
+        room = self._store.capacity().copies
         for each, total, missing, _ in self._look(images):
             its = wanted.setdefault(each.project, set())
             missing -= its
@@ -150,7 +150,7 @@ class Bits:
                     f'{units.size(max(0, room))} of copies'
                 )
                 if each.fresh:
-                    self._store.drop_copy(*each.key)
+                    self._store.drop_replica(*each.key)
                 continue
             room -= need
             its |= missing

@@ -114,11 +114,11 @@ def opened(
         raise errors.BundleInvalid(
             f'{folder} is for site {bundle.site}, and this is {node.site}'
         )
-    if node.records.behind:
+    if node.records.stale_reason:
         # Another site has to tell what was deleted since, and forgotten.
         raise errors.SiteStale(
             f'the metadata of site {node.site} is an older copy '
-            f'({node.records.behind}): take the bundle when it has synced in, '
+            f'({node.records.stale_reason}): take the bundle when it has synced in, '
             f'or after "glance-geo site resume", if no other site answers'
         )
     return Opened(
@@ -215,12 +215,12 @@ def _preview(
     found = RecordStore(MemoryEngine(), node.site)
     for record in node.records.states(keys):
         if isinstance(record, Record):
-            found.absorb(record)
+            found.merge(record)
     for frame in itertools.chain(*(came[key] for key in keys)):
         record = codec.received(frame)
         assert isinstance(record, Record)
         with contextlib.suppress(errors.RecordInvalid):
-            found.absorb(record)
+            found.merge(record)
     return found
 
 
@@ -248,7 +248,7 @@ def _choose(
                 each,
                 bits.read_as,
                 chunk_project(bits, node.site_wide),
-                node.store.holder(bits.names, each.manifest) is None,
+                node.store.find_image_id(bits.names, each.manifest) is None,
             )
         )
     return chosen, refused
@@ -309,7 +309,7 @@ def take(
         missing = {
             each.key
             for each in chosen
-            if node.store.counted(*each.key) is None
+            if node.store.cached_count(*each.key) is None
         }
     try:
         if found.records and not node.records.replicates:
@@ -328,7 +328,7 @@ def take(
         bits.stored_bytes,
         bits.damaged,
         full,
-        node.records.behind,
+        node.records.stale_reason,
     )
 
 
@@ -368,7 +368,7 @@ def _keep_listed(
         if each.id in refused:
             continue
         if each.fresh and not _is_listed(node.records, each):
-            node.store.drop_copy(*each.key)
+            node.store.drop_replica(*each.key)
             refused[each.id] = 'its record was not taken'
         else:
             kept.append(each)

@@ -136,10 +136,10 @@ class Maker:
     def _members(self, site: str) -> Collection[str]:
         """Return the sites that take part; raises unless one is among them
         that can be given something."""
-        if self._records.behind:
+        if self._records.stale_reason:
             raise errors.SiteStale(
                 f'the metadata of site {self._site} is an older copy '
-                f'({self._records.behind}): make the bundle at another site'
+                f'({self._records.stale_reason}): make the bundle at another site'
             )
         since = membership.retired(self._records.get('site', site))
         if since:
@@ -243,7 +243,7 @@ class Maker:
             return {}, {}, b'', 0  # the engine brings them
         base: Context = (
             # Nobody told yet what a new one has.
-            records.passed_by_all(self._members(site)) or {}
+            records.stable_vector(self._members(site)) or {}
             if listed is None
             else listed.vector
         )

@@ -56,7 +56,7 @@ def _kept(its: StoreNode) -> Iterator[Kept]:
     from glance_geo.store.ipfs.pins import PinReferences
 
     refs = PinReferences(its.node, its.store)
-    pinned, asked = its.node.pins(), set(refs.asked())
+    pinned, asked = its.node.pins(), set(refs.unpin_requests())
     for ref in refs.all():
         why = 'copy' if ref.nonce == COPY else 'uploaded here'
         yield Kept(

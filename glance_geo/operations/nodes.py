@@ -62,7 +62,7 @@ def remove(
             f'{retirement.also_holds(lost)}. Start it until other nodes have '
             f'them, or give them up with --force'
         )
-    node_registry.forget(records.notes, node)
+    node_registry.forget(records.local_state, node)
     records.update(
         'site', records.site, lambda present: _without(present, node)
     )
@@ -93,7 +93,7 @@ def _only_there(
 
     :raises RecordCorrupt, RecordTooNew: an image's record can't be read
     """
-    read = records.list if skip_unreadable else records.listed
+    read = records.list if skip_unreadable else records.list_strict
     nodes = membership.nodes_at(
         site for site in read('site') if not membership.retired(site)
     )

@@ -34,7 +34,7 @@ copy yet."""
 
 def found(records: RecordStore) -> Iterator[QuarantineEntry]:
     """Yield all that waits for somebody's decision. Reads every record."""
-    yield from records.aside()
+    yield from records.list_quarantine()
     for record in records.all_states():
         if isinstance(record, Unreadable):
             entry = records.engine.get(record.key)
@@ -196,7 +196,7 @@ def discard(records: RecordStore, id: str) -> QuarantineEntry:
         return one
     entry = records.engine.get(one.key)
     if entry is not None and entry.values[0] == one.value:
-        records.forget(one.key, entry.token)
+        records.purge(one.key, entry.token)
         records.unreadable.pop(one.key, None)
     return one
 
@@ -207,7 +207,7 @@ def begin_anew(records: RecordStore) -> None:
     records.engine.reset()
     records.renew_incarnation()
     for one in kept:
-        records.set_aside(
+        records.add_to_quarantine(
             DAMAGED if one.what == UNREADABLE else one.what,
             one.key,
             one.why,

@@ -62,7 +62,7 @@ def listed(
                 if each['node'] == node and each['manifest']
             ]
             if replica_index.owner_of(record.id) == node:
-                held += records.noted_page(record.id).items()
+                held += records.load_page_images(record.id).items()
         if record.kind != 'image':
             continue
         read.add(record.id)

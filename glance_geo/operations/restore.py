@@ -211,5 +211,5 @@ def _restored(
         copied,
         images,
         None if records is None else records.incarnation,
-        records is not None and bool(records.behind),
+        records is not None and bool(records.stale_reason),
     )

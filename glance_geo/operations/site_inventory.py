@@ -75,9 +75,9 @@ def write(
     :raises SiteBehind: its records are an older copy
     :raises DiskFull: there is no room for the file
     """
-    if records.behind:
+    if records.stale_reason:
         raise errors.SiteStale(
-            f'the metadata of site {site} is an older copy ({records.behind})'
+            f'the metadata of site {site} is an older copy ({records.stale_reason})'
         )
     # Before the bits are looked at: what comes meanwhile comes again.
     head = {'format': _FORMAT, 'site': site, 'vector': records.vector()}

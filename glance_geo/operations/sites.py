@@ -203,7 +203,7 @@ def resume(records: RecordStore) -> str | None:
 
     :returns: what it lacked; None: nothing
     """
-    behind = records.behind
+    behind = records.stale_reason
     if behind:
         records.insist()
     return behind or None

@@ -56,7 +56,7 @@ class StoreFigures:
 def figures(store: ChunkStore) -> StoreFigures:
     """Return the content of a chunk store in figures."""
     chunks, unique, stored = store.index.totals()
-    copies, room = store.copies(), store.room()
+    copies, room = store.replicas(), store.capacity()
     logical = 0
     for image, manifest in copies:
         try:
@@ -167,7 +167,7 @@ def check_and_repair(
     :param source: gives what is missing; None: nothing is repaired
     """
     if source is not None:
-        store.agree()
+        store.check_consistency()
     findings = [
         Finding(
             problem.kind,

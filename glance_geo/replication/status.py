@@ -23,7 +23,7 @@ def of_records(log: SiteRecords) -> dict[str, Any]:
     sites = list(log.list('site'))
     return {
         'incarnation': log.incarnation,
-        'stale_reason': log.behind or None,
+        'stale_reason': log.stale_reason or None,
         'metadata_free_bytes': log.free_bytes,
         'vector': vectors.without_marks(log.vector()),
         'retired': sorted(membership.retired_sites(sites)),
@@ -46,7 +46,7 @@ def of_records(log: SiteRecords) -> dict[str, Any]:
                 'key': found.key,
                 'reason': found.why,
             }
-            for found in log.aside(_TOLD)
+            for found in log.list_quarantine(_TOLD)
         ],
     }
 
@@ -55,7 +55,7 @@ def of_nodes(known: Mapping[NodeName, Node]) -> dict[str, Any]:
     """Return how the nodes of this site are."""
     return {
         name: {
-            'state': 'leader' if its.leads else _STATES[its.runs],
+            'state': 'leader' if its.is_leader else _STATES[its.runs],
             'address': None if its.address is None else str(its.address),
         }
         for name, its in known.items()
@@ -64,7 +64,7 @@ def of_nodes(known: Mapping[NodeName, Node]) -> dict[str, Any]:
 
 def of_chunks(store: LocalChunks) -> dict[str, Any]:
     """Return how much the node's chunk store has, and may have."""
-    room = store.room()
+    room = store.capacity()
     return {
         'used_bytes': room.used,
         'limit_bytes': store.limit,

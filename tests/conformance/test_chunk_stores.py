@@ -28,7 +28,7 @@ def test_what_is_not_here_is_missing(store):
     view = store.view([IMAGE], NAME)
     assert view.missing([NAME, NAME]) == [NAME]
     assert view.load([NAME]) == ({}, [NAME])
-    assert view.held() == store.count([IMAGE], NAME) == (0, 0, 0)
+    assert view.chunk_counts() == store.count([IMAGE], NAME) == (0, 0, 0)
     assert not view.verify() and not view.coverage().here
     for read in (
         lambda: view.read(NAME),
@@ -40,19 +40,21 @@ def test_what_is_not_here_is_missing(store):
 
 
 def test_of_an_image_that_nobody_keeps_nothing_is_told(store):
-    assert store.holder([IMAGE], NAME) is None
-    assert store.counted(IMAGE, NAME) is None
-    assert not store.copies() and not store.kept_copies()
-    assert not store.kept_copies(IMAGE) and not store.images_after('', 10)
+    assert store.find_image_id([IMAGE], NAME) is None
+    assert store.cached_count(IMAGE, NAME) is None
+    assert not store.replicas() and not store.cached_replicas()
+    assert not store.cached_replicas(IMAGE) and not store.images_after('', 10)
     assert not store.take_unchecked(10) and not store.shareable('', 10)
-    store.drop_copy(IMAGE, NAME)
+    store.drop_replica(IMAGE, NAME)
     store.share(IMAGE, '')
-    assert store.release_unwanted(IMAGE, frozenset(), deleted=True) == 0
+    assert store.release_obsolete(IMAGE, frozenset(), deleted=True) == 0
 
 
 def test_p8_upkeep_of_nothing_does_nothing(store):
-    assert not store.agree() and not store.is_tight()
-    assert store.used_bytes() == store.live_bytes() == store.room().used == 0
+    assert not store.check_consistency() and not store.has_disk_pressure()
+    assert (
+        store.used_bytes() == store.live_bytes() == store.capacity().used == 0
+    )
     done = store.collect(frozenset(), always=True)
     assert done.ran and not done.chunks and not done.blocked
     assert not store.compact(0, lambda: False).packs
@@ -62,18 +64,18 @@ def test_p8_upkeep_of_nothing_does_nothing(store):
 
 def test_p1_a_copy_is_kept_or_refused(store):
     try:
-        store.keep_copy(IMAGE, NAME, '')
+        store.add_replica(IMAGE, NAME, '')
         session = store.session(copies=True)
         session.put(NAME, *store.compress(DATA), len(DATA))
         session.commit()
     except errors.StoreUnusable as error:
-        assert 'no geo store' in str(error) and not store.copies()
+        assert 'no geo store' in str(error) and not store.replicas()
         return
-    assert store.copies() == {(IMAGE, NAME)}
-    assert store.holder([IMAGE, 'x'], NAME) == IMAGE
+    assert store.replicas() == {(IMAGE, NAME)}
+    assert store.find_image_id([IMAGE, 'x'], NAME) == IMAGE
     store.collect(frozenset(), always=True)
     assert store.view([IMAGE], NAME).read(NAME) == DATA
     store.lease([(IMAGE, NAME)], 'rennes')
-    store.drop_copy(IMAGE, NAME)
+    store.drop_replica(IMAGE, NAME)
     store.collect(frozenset(), always=True)
-    assert not store.copies()
+    assert not store.replicas()

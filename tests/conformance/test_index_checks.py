@@ -50,7 +50,7 @@ def write(rng, stores):
 
 def found(store):
     done = store.check_index()
-    return done.hidden, done.strays, done.lost
+    return done.missing_entries, done.orphans, done.lost
 
 
 @pytest.fixture(params=engines.NAMES)
@@ -71,7 +71,7 @@ def test_p4_an_index_check_finds_nothing_after_any_writes(store, request):
         write(rng, (store, store, other))
         if rng.random() < 0.3:
             for record in other.everything():
-                store.absorb(record)
+                store.merge(record)
     assert list(store.everything())
     assert found(store) == ([], [], [])
 

@@ -50,7 +50,7 @@ def test_many_keys_at_once(engine):
 
 def test_what_is_at_all_copies_needs_no_spreading(engine):
     engine.put('a', b'1', None, [Term('i', b'1')])
-    assert engine.spread([]) == engine.spread(['a', 'b']) == []
+    assert engine.propagate([]) == engine.propagate(['a', 'b']) == []
     assert engine.scan('i') == [(b'1', 'a')]
 
 

@@ -49,7 +49,7 @@ def test_what_is_written_is_read(log):
     assert write(log, node='a').id == 'paris'
     write(log, 'rennes', node='b')
     assert shown(log.get('site', 'paris')) == {'node': 'a'}
-    for found in (log.list('site'), log.listed('site'), log.sites()):
+    for found in (log.list('site'), log.list_strict('site'), log.sites()):
         assert {each.id for each in found} == {'paris', 'rennes'}
     keys = ['site/rennes', 'site/nantes', 'site/paris']
     assert {each.key for each in log.states(keys)} == {
@@ -88,8 +88,8 @@ def test_p4_what_comes_again_changes_nothing(log):
     write(with_peer, 'rennes', node='b')
     write(log, 'rennes', region='west')
     incoming = with_peer.get('site', 'rennes')
-    assert log.absorb(incoming)
-    assert not log.absorb(incoming)
+    assert log.merge(incoming)
+    assert not log.merge(incoming)
     assert shown(log.get('site', 'rennes')) == {'node': 'b', 'region': 'west'}
 
 
@@ -98,18 +98,20 @@ def test_what_changed_since_it_was_read_is_not_forgotten(log):
     stale = log.engine.get('site/paris').token
     write(log, node='b')
     if log.engine.get('site/paris').token != stale:
-        forgotten = log.forget('site/paris', stale)
+        forgotten = log.purge('site/paris', stale)
         # Where writes meet as siblings, only what was read goes.
         assert not forgotten or Trait.SIBLINGS in log.engine.traits
         assert shown(log.get('site', 'paris')) == {'node': 'b'}
-    assert log.forget('site/paris', log.engine.get('site/paris').token)
+    assert log.purge('site/paris', log.engine.get('site/paris').token)
     assert log.get('site', 'paris') is None
     assert not log.drop('site/paris')
 
 
 def test_p4_what_is_set_aside_waits_for_somebody(log):
-    assert log.set_aside(REFUSED, 'site/x', 'no reason', b'value', 'rennes')
-    (found,) = log.aside()
+    assert log.add_to_quarantine(
+        REFUSED, 'site/x', 'no reason', b'value', 'rennes'
+    )
+    (found,) = log.list_quarantine()
     assert (found.key, found.why, found.peer, found.value) == (
         'site/x',
         'no reason',
@@ -123,7 +125,7 @@ def test_p4_what_is_set_aside_waits_for_somebody(log):
     [
         lambda log: log.update('image', IMAGE, lambda present: {'name': 'x'}),
         lambda log: log.create('image', IMAGE, lambda present: {'name': 'x'}),
-        lambda log: log.absorb(_elsewhere()),
+        lambda log: log.merge(_elsewhere()),
     ],
     ids=['update', 'create', 'absorb'],
 )
@@ -147,8 +149,8 @@ def test_p1_nothing_of_an_image_is_removed_from_other_tables(log):
         pytest.skip("does not apply: the backend is not Glance's SQL database")
     for call in (
         lambda: log.drop(f'image/{IMAGE}'),
-        lambda: log.forget(f'image/{IMAGE}', None),
-        lambda: log.bury(Record('image', IMAGE), None),
+        lambda: log.purge(f'image/{IMAGE}', None),
+        lambda: log.compact_tombstone(Record('image', IMAGE), None),
         lambda: list(log.walk('image.deleted')),
     ):
         with pytest.raises(errors.ConfigurationInvalid, match='Glance'):

@@ -53,43 +53,46 @@ def longest(site):
 def take_over(site, node):
     """Let a node tell until it leads."""
     began = site.now
-    while not node.leads:
+    while not node.is_leader:
         site.wait(AT_SITE.interval)
-        node.tell(None)
+        node.send_heartbeat(None)
         assert site.now - began <= longest(site)
 
 
 def test_one_node_alone_leads_at_once_and_after_each_start(site):
-    assert site.start(NAMES[0]).leads
-    assert site.start(NAMES[0]).leads
+    assert site.start(NAMES[0]).is_leader
+    assert site.start(NAMES[0]).is_leader
     assert site.now == 0
 
 
 def test_another_one_leads_when_the_first_is_gone(site):
     first, second = site.start(NAMES[0]), site.start(NAMES[1])
-    assert first.leads and not second.leads
-    assert second.known()[NAMES[0]].leads
+    assert first.is_leader and not second.is_leader
+    assert second.list_nodes()[NAMES[0]].is_leader
     take_over(site, second)
-    assert not first.leads
-    first.tell(None)
-    assert not first.leads and second.number > first.number
+    assert not first.is_leader
+    first.send_heartbeat(None)
+    assert not first.is_leader and second.number > first.number
 
 
 def test_another_one_leads_at_once_after_a_stop(site):
     first, second = site.start(NAMES[0]), site.start(NAMES[1])
     first.leave()
-    assert not first.leads
-    second.tell(None)
-    assert second.leads and not second.known()[NAMES[0]].runs
+    assert not first.is_leader
+    second.send_heartbeat(None)
+    assert second.is_leader and not second.list_nodes()[NAMES[0]].runs
 
 
 def test_of_two_that_take_the_lead_at_once_one_has_it(site):
     first, second, third = (site.start(name) for name in NAMES)
     site.wait(100)
-    second.tell(None), third.tell(None)  # they see that the first is gone
+    (
+        second.send_heartbeat(None),
+        third.send_heartbeat(None),
+    )  # they see that the first is gone
     for _ in range(10):
-        site.engine.meanwhile = lambda: third.tell(None)
-        second.tell(None)
+        site.engine.meanwhile = lambda: third.send_heartbeat(None)
+        second.send_heartbeat(None)
         assert len(site.leaders) <= 1
         site.wait(AT_SITE.interval)
     assert site.leaders in ([NAMES[1]], [NAMES[2]])
@@ -100,17 +103,17 @@ def test_p7_a_second_agent_of_one_name_is_refused(site):
 
     def wait(seconds):
         Nodes.wait(site, seconds)
-        first.tell(None)
+        first.send_heartbeat(None)
 
     site.wait = wait
     with pytest.raises(errors.ConfigurationInvalid, match='host of paris/a'):
         site.start(NAMES[0], 'another host')
-    assert first.leads
+    assert first.is_leader
 
 
 def test_an_agent_that_moved_to_another_host_starts_after_a_while(site):
     site.start(NAMES[0])
-    assert site.start(NAMES[0], 'another host').leads
+    assert site.start(NAMES[0], 'another host').is_leader
     assert site.now <= AT_SITE.timeout + AT_SITE.interval
 
 
@@ -119,19 +122,19 @@ def test_an_agent_that_was_replaced_while_it_stood_still_says_so(site):
     site.wait(60)
     second = site.start(NAMES[0], 'another host')
     with pytest.raises(errors.ConfigurationInvalid, match='another host'):
-        first.tell(None)
-    assert second.leads and not first.leads
+        first.send_heartbeat(None)
+    assert second.is_leader and not first.is_leader
 
 
 def test_a_node_that_will_not_return_is_forgotten(site):
     first, second = site.start(NAMES[0]), site.start(NAMES[1])
     node_registry.forget(site.notes, NAMES[0])
-    second.tell(None)
-    assert list(second.known()) == [NAMES[1]]
+    second.send_heartbeat(None)
+    assert list(second.list_nodes()) == [NAMES[1]]
     # It did return.
-    first.tell(None)
-    second.tell(None)
-    assert list(second.known()) == NAMES[:2] and second.leads
+    first.send_heartbeat(None)
+    second.send_heartbeat(None)
+    assert list(second.list_nodes()) == NAMES[:2] and second.is_leader
 
 
 def test_one_leads_at_any_moment_of_the_real_time(engine):
@@ -146,7 +149,7 @@ def test_one_leads_at_any_moment_of_the_real_time(engine):
     def run(number, node):
         signs = 0
         while not ends.is_set():
-            node.tell(None)
+            node.send_heartbeat(None)
             signs += 1
             still = signs % (8 + number) == 0
             time.sleep(0.6 if still else heartbeat.interval)
@@ -159,8 +162,8 @@ def test_one_leads_at_any_moment_of_the_real_time(engine):
     led, most = set(), 0
     until = time.monotonic() + 2.5
     while time.monotonic() < until:
-        before = {node for node in nodes if node.leads}
-        now = {node for node in nodes if node.leads}
+        before = {node for node in nodes if node.is_leader}
+        now = {node for node in nodes if node.is_leader}
         # Who led before and after did so in between.
         most = max(most, len(before & now))
         led |= now
@@ -181,7 +184,7 @@ class Work:
         self._standing = Standing(
             'paris',
             name,
-            leader_tasks.led(self.records, lambda: self.node.leads),
+            leader_tasks.led(self.records, lambda: self.node.is_leader),
             (),
         )
 
@@ -225,7 +228,7 @@ def test_a_leader_buries_nothing_once_another_one_leads(site):
     records.update('task', 'x', lambda present: {'deleted': True})
     (found,) = [its for its in records.list('task')]
     token = site.engine.get(found.key).token
-    led = leader_tasks.led(records, lambda: first.node.leads)
+    led = leader_tasks.led(records, lambda: first.node.is_leader)
     take_over(site, second.node)
-    assert not led.bury(found, token)
+    assert not led.compact_tombstone(found, token)
     assert records.get('task', 'x')

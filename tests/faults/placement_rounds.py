@@ -361,9 +361,9 @@ class Round:
         decision = placement.at(node.site)
         if decision.wanted:
             keeps = decision.share.has if decision.share else all_of
-            here, total, _ = node.store.view([image.id], image.manifest).held(
-                keeps
-            )
+            here, total, _ = node.store.view(
+                [image.id], image.manifest
+            ).chunk_counts(keeps)
             if not here == total > 0:
                 yield f'{where}: {here} of {total} chunks are here'  # P8
         if node.site in image.barred and self._has_bytes(node, image):
@@ -371,7 +371,9 @@ class Round:
 
     @staticmethod
     def _has_bytes(node, image):
-        return bool(node.store.view([image.id], image.manifest).held()[2])
+        return bool(
+            node.store.view([image.id], image.manifest).chunk_counts()[2]
+        )
 
     def _tidy(self):
         """Delete all that is left; P8: then nothing of it stays."""

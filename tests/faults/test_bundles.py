@@ -165,7 +165,7 @@ def test_p3_what_does_not_fit_is_not_begun(sites, tmp_path):
     assert done.images == [OTHER]
     assert 'there is room for' in done.refused[IMAGE]
     assert done.stored_bytes < 210_000
-    assert rennes.store.holder([IMAGE], large) is None
+    assert rennes.store.find_image_id([IMAGE], large) is None
     rennes.store.limit = 0
     assert set(take(rennes, tmp_path / 'usb', 'paris').images) == {
         IMAGE,
@@ -186,7 +186,7 @@ def test_p3_a_full_store_keeps_no_deletion_out(sites, tmp_path):
     done = take(rennes, tmp_path / 'next', 'paris')
     assert 'kept for uploads' in done.full or 'is reached' in done.full
     assert done.incomplete == [OTHER] and not is_listed(rennes, IMAGE)
-    rennes.store.release_unwanted(IMAGE, frozenset(), deleted=True)
+    rennes.store.release_obsolete(IMAGE, frozenset(), deleted=True)
     rennes.store.collect()
     rennes.store.roomy.close()
     rennes.store.compact()

@@ -63,7 +63,7 @@ def check(store, other, readable):
             assert shown(store.get('image', id))['name'] == f'name of {id}'
     listed = {record.id for record in store.list('image')}
     assert listed >= set(IDS) - {HURT}
-    store.absorb(other)
+    store.merge(other)
     store.update('image', HURT, lambda present: {'name': 'new'})
     assert shown(store.get('image', HURT))['name'] == 'new'
     assert [record.id for record in store.list('image')] == IDS
@@ -79,10 +79,10 @@ def check_lists(store, hidden=True):
     :param hidden: whether some record was hidden by it
     """
     done = store.check_index()
-    assert bool(done.hidden) == hidden
+    assert bool(done.missing_entries) == hidden
     again = store.check_index()
     assert again.entries == done.entries
-    assert not (again.hidden or again.strays or again.lost)
+    assert not (again.missing_entries or again.orphans or again.lost)
     due = {
         (*posting, key)
         for key, entry in store.engine.entries()
@@ -101,7 +101,7 @@ def check_lists(store, hidden=True):
     assert sent >= {f'image/{id}' for id in IDS}
     # What a write leaves is right, too.
     store.update('image', HURT, lambda present: {'name': 'new'})
-    assert not store.check_index().strays
+    assert not store.check_index().orphans
 
 
 def some(store, rng):
@@ -324,7 +324,7 @@ def test_p4_a_record_that_the_index_hides_is_passed_on_and_kept(store, path):
         anti_entropy.audit(other, Peer(store))
         anti_entropy.audit(store, Peer(other))
         assert shown(store.get('image', HURT))['name'] == f'name of {HURT}'
-    assert store.check_index().hidden == [KEY]
+    assert store.check_index().missing_entries == [KEY]
     anti_entropy.audit(other, Peer(store))
     assert shown(other.get('image', HURT))['name'] == f'name of {HURT}'
     assert other.digests() == store.digests()
@@ -332,23 +332,23 @@ def test_p4_a_record_that_the_index_hides_is_passed_on_and_kept(store, path):
 
 
 def test_p4_what_was_set_aside_is_found_after_an_audit(store, path):
-    store.set_aside('refused', KEY, 'why', b'1', 'rennes')
-    store.set_aside('damaged', KEY, 'why', b'2')
-    before = sorted(store.aside(), key=str)
+    store.add_to_quarantine('refused', KEY, 'why', b'1', 'rennes')
+    store.add_to_quarantine('damaged', KEY, 'why', b'2')
+    before = sorted(store.list_quarantine(), key=str)
     sql(path, "DELETE FROM terms WHERE idx LIKE 'aside%'")
-    assert list(store.aside()) == []
+    assert list(store.list_quarantine()) == []
     check_lists(store)
-    assert sorted(store.aside(), key=str) == before
+    assert sorted(store.list_quarantine(), key=str) == before
     for found in before:
         store.pass_over(found)
-    assert not store.check_index().hidden
+    assert not store.check_index().missing_entries
 
 
 def test_p4_a_lost_entry_is_taken_in_again(store, path):
     other = store.get('image', HURT)
     sql(path, 'DELETE FROM entries WHERE key = ?', (KEY,))
     assert store.get('image', HURT) is None
-    store.absorb(other)
+    store.merge(other)
     check(store, other, True)
 
 

@@ -56,7 +56,7 @@ def test_p3_on_a_full_disk_metadata_can_still_be_deleted(disk):
     # What other sites send comes in a little longer, deletions always.
     with pytest.raises(errors.BackendUnavailable, match='for deletions'):
         for number in itertools.count():
-            store.absorb(image(other, f'r{number}', 'y' * 5000))
+            store.merge(image(other, f'r{number}', 'y' * 5000))
     assert number > 50
     for id in [f'i{n}' for n in range(last)]:
         store.update(
@@ -77,7 +77,7 @@ def test_p3_on_a_full_disk_metadata_can_still_be_deleted(disk):
             'deletion': {'status': 'deleted', 'deleted': True, 'deleted_at': 1}
         },
     )
-    assert store.absorb(gone)
+    assert store.merge(gone)
     assert free_space.free(folder) > 0
     store.engine.close()
 
@@ -152,7 +152,7 @@ def test_p8_a_full_disk_without_a_limit_is_made_room_on(
         fetch(rennes, SMALL, copy)
         rennes.store.ask_room = rennes.agent.chunks.upkeep.make_room
         kept = create(rennes, OTHER, rng.randbytes(90 * MB))
-        assert not rennes.store.holder([SMALL], copy)
+        assert not rennes.store.find_image_id([SMALL], copy)
         # What is wanted and can't fit takes nothing from anybody.
         create(paris, BIG, rng.randbytes(150 * MB), geo_policy='everywhere')
         wait(
@@ -161,7 +161,7 @@ def test_p8_a_full_disk_without_a_limit_is_made_room_on(
                 and rennes.agent.chunks.puller.attempts.states()[BIG].error
             )
         )
-        assert rennes.store.holder([OTHER], kept)
+        assert rennes.store.find_image_id([OTHER], kept)
         assert free_space.free(chunks) > 40 * MB
         create(rennes, SMALL[:-1] + '6', rng.randbytes(10 * MB))
     finally:

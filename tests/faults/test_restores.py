@@ -96,7 +96,7 @@ def test_p4_no_number_is_given_twice_after_a_restore(tmp_path, way, writes):
     assert again.incarnation != first
     assert write(again, 'new').context == {again.incarnation: writes + 2}
     # Nobody else is known who may have more: nothing to wait for.
-    assert not again.behind
+    assert not again.stale_reason
     second = again.incarnation
     again.engine.close()
     assert opened(folder).incarnation == second  # a plain restart
@@ -186,7 +186,7 @@ def test_p4_a_host_that_came_up_again_writes_at_once(tmp_path, monkeypatch):
     monkeypatch.setattr(fence, 'boot_id', lambda: 'next-boot')
     again = opened(tmp_path)
     assert again.incarnation != store.incarnation
-    assert not again.behind
+    assert not again.stale_reason
     write(again)
 
 
@@ -198,12 +198,12 @@ def test_p4_two_processes_agree_on_what_was_found(tmp_path):
     with sqlite3.connect(tmp_path / 'm.db') as raw:
         raw.execute('UPDATE numbers SET put = 0')
     third = opened(tmp_path)
-    assert third.behind
+    assert third.stale_reason
     for each in (store, other, third):
         with pytest.raises(errors.SiteStale, match='site resume'):
             write(each)
     assert len({each.incarnation for each in (store, other, third)}) == 1
-    other.caught_up()
+    other.mark_caught_up()
     for each in (store, other, third):
         write(each)
 
@@ -243,7 +243,7 @@ def test_p4_a_redis_that_was_put_back(tmp_path, while_open):
     write(store, 'new')
     (dot,) = store.get('image', 'new').fields['name']
     assert dot[0] == store.incarnation != first
-    assert store.behind
+    assert store.stale_reason
     store.engine.close()
 
 
@@ -383,7 +383,7 @@ def test_p1_what_got_used_numbers_is_written_anew(rng, gossiped):
             {r.key: r for r in made[site].everything()} for site in SITES
         ]
         assert states[0] == states[1] == states[2]
-        assert not paris.behind
+        assert not paris.stale_reason
 
 
 def test_p4_a_peer_that_only_asks_is_evidence_enough():
@@ -400,11 +400,11 @@ def test_p4_a_peer_that_only_asks_is_evidence_enough():
     stability_rounds.exchange(
         made['rennes'], Wire(made['rennes'], made['paris'])
     )
-    assert made['paris'].behind and made['paris'].incarnation != first
+    assert made['paris'].stale_reason and made['paris'].incarnation != first
     with pytest.raises(errors.SiteStale):
         write(made['paris'])
     pull(made['paris'], Wire(made['paris'], made['rennes']))
-    assert not made['paris'].behind
+    assert not made['paris'].stale_reason
     assert shown(made['paris'].get('image', 'i'))['name'] == 'x'
 
 
@@ -485,7 +485,9 @@ def test_p4_a_write_that_came_in_between_revives_nothing(tmp_path):
     assert made['rennes'].get('image', 'i') is None
     peer_sync(made, 'paris', 'rennes').upkeep.audit()
     assert made['paris'].get('image', 'i') is None
-    assert [kept.key for kept in made['paris'].aside()] == ['image/i']
+    assert [kept.key for kept in made['paris'].list_quarantine()] == [
+        'image/i'
+    ]
     assert made['paris'].digests() == made['rennes'].digests()
 
 
@@ -500,10 +502,10 @@ def test_p3_an_operator_lets_a_site_write_that_reaches_nobody(tmp_path):
         write(again)
     store.insist()  # another process: the command
     write(again)
-    assert again.behind
+    assert again.stale_reason
     # Until somebody is reached.
-    again.caught_up()
-    assert not store.behind
+    again.mark_caught_up()
+    assert not store.stale_reason
     write(store)
 
 

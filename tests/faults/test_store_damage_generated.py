@@ -135,7 +135,7 @@ class Made:
             store, id, nonce, io.BytesIO(data), 0, 'sha512', project=project
         )
         if deleted:
-            store.release_unwanted(id, frozenset(), deleted=True)
+            store.release_obsolete(id, frozenset(), deleted=True)
         view = store.view([id], stored.manifest)
         return Image(
             id,
@@ -162,7 +162,7 @@ class Made:
         self.images[0].project = ''
         copied = self._upload(other, '')
         copied.nonce = COPY
-        store.keep_copy(copied.id, copied.manifest, '')
+        store.add_replica(copied.id, copied.manifest, '')
         session = store.session()
         for name, data in (
             other.view([copied.id], copied.manifest)

@@ -53,7 +53,7 @@ class Image:
         )
         view = site.store.view([self.id], self.manifest)
         self.names = [name for names, _ in view.walk() for name in names]
-        self.stored = view.held()[2]
+        self.stored = view.chunk_counts()[2]
 
 
 class Read(threading.Thread):
@@ -158,7 +158,7 @@ class Round:
         node.kill()
         if node.site in READERS:
             durable = sum(
-                node.store.view([image.id], image.manifest).held()[2]
+                node.store.view([image.id], image.manifest).chunk_counts()[2]
                 for image in (self.image, self.kept)
             )
             self._lost[node.site] = max(0, self._came(node.site) - durable)

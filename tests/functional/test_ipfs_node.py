@@ -170,11 +170,11 @@ def test_p8_a_file_stays_until_its_last_image_goes(here):
     first, second = str(uuid.uuid4()), str(uuid.uuid4())
     cid = store(node, data, image=first).cid
     assert store(node, data, image=second).cid == cid
-    refs.leave(PinReference(first, cid, NONCE))
+    refs.unpin(PinReference(first, cid, NONCE))
     node.collect()
     assert read(node, cid) == data and node.is_pinned(cids.parse(cid))
-    refs.leave(PinReference(first, cid, NONCE))  # once more: no error
-    refs.leave(PinReference(second, cid, NONCE))
+    refs.unpin(PinReference(first, cid, NONCE))  # once more: no error
+    refs.unpin(PinReference(second, cid, NONCE))
     assert not node.is_pinned(cids.parse(cid))
     node.collect()
     with pytest.raises(errors.ChunkMissing):
@@ -205,7 +205,7 @@ def test_p8_storing_and_giving_up_one_file_at_once(here, times, rng):
         for number in range(times):
             new = PinReference(str(uuid.uuid4()), cid, NONCE)
             if number % 2:  # what is short meets more often
-                longest, what = 0.006, [(keeping.keep, new)]
+                longest, what = 0.006, [(keeping.pin, new)]
             else:
                 longest, what = 0.03, [(put, new.image)]
             if number % 8 == 0:
@@ -237,14 +237,14 @@ def test_p8_what_is_stored_just_before_the_unpin_stays_pinned(here):
 
     class HeldBack(IPFSNode):
         def unpin(self, cid):
-            PinReferences(node, 'held').keep(new)
+            PinReferences(node, 'held').pin(new)
             super().unpin(cid)
 
-    PinReferences(HeldBack(node.address, here.secret), 'held').leave(
+    PinReferences(HeldBack(node.address, here.secret), 'held').unpin(
         PinReference(image, cid, NONCE)
     )
     assert node.is_pinned(cids.parse(cid))
-    PinReferences(node, 'held').leave(new)
+    PinReferences(node, 'held').unpin(new)
     assert not node.is_pinned(cids.parse(cid))
 
 

@@ -35,9 +35,7 @@ def test_between_engines_and_back(source, target, tmp_path):
     config = configure(tmp_path, urls[1])
     # Cut off in the middle, it goes on.
     half = api.load(urls[1], site=SITE)
-    half.records.absorb(
-        api.load(urls[0], site=SITE).records.get('image', 'i7')
-    )
+    half.records.merge(api.load(urls[0], site=SITE).records.get('image', 'i7'))
     half.close()
     done = json.loads(
         command(config, 'metadata', 'migrate', '--from', urls[0], '-f', 'json')

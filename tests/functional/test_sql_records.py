@@ -61,7 +61,7 @@ def test_an_image_has_its_home_its_bits_and_its_policy(api, log):
     assert found.manifests == [MANIFEST]
     assert policy.decide(found.properties, found.home, 'rennes').wanted
     assert [record.id for record in log.images_of(image)] == [image]
-    for records_of in (log.list, log.listed):
+    for records_of in (log.list, log.list_strict):
         assert image in {record.id for record in records_of('image')}
     assert log.get('image', str(uuid.uuid4())) is None
 
@@ -122,4 +122,4 @@ def test_what_agents_write_is_beside(log):
     holding |= dict.fromkeys(('here', 'total', 'stored'), 1)
     log.update('holding', 'a.b', lambda record: {'holding': holding})
     assert log.get('holding', 'a.b').fields['holding']
-    assert log.replicates and not log.feeds
+    assert log.replicates and not log.has_change_feed

@@ -87,7 +87,7 @@ def begin_anew(world: World, step: Step, source: str) -> None:
     if (
         not world.sites[source].retires(step.at)
         or (step.at, source) in world.cuts
-        or (world.sites[source].records.behind)
+        or (world.sites[source].records.stale_reason)
     ):
         return
     model, recorded = world.model, world.recorded(step.at)

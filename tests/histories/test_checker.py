@@ -135,7 +135,7 @@ def restore_unnoticed(monkeypatch):
 
 def close_early(monkeypatch):
     """A site closes what it has of a name before all said what they have."""
-    meet = RecordStore.meet
+    meet = RecordStore.join_round
 
     def hasty(self, *arguments, **options):
         names = self._ended_with_gaps(
@@ -144,7 +144,7 @@ def close_early(monkeypatch):
         self.advance(dict.fromkeys(names, vectors.CLOSED))
         return meet(self, *arguments, **options)
 
-    monkeypatch.setattr(RecordStore, 'meet', hasty)
+    monkeypatch.setattr(RecordStore, 'join_round', hasty)
 
 
 A, B, C = 'paris', 'rennes', 'nantes'

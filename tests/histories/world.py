@@ -91,7 +91,7 @@ class Site:
                 lambda path, frame, other=other: world.took(
                     other, name, path, frame
                 ),
-                lambda: self.records.passed(),
+                lambda: self.records.replicated_position(),
                 world.certificate,
             )
             for other in world.names

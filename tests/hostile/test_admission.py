@@ -288,7 +288,7 @@ def test_p7_nobody_revokes_what_is_yet_to_be_issued(sites):
     )
     create(rennes, IMAGE, name='x')
     sync(sites, 'paris', 'rennes')
-    (aside,) = paris.records.aside()
+    (aside,) = paris.records.list_quarantine()
     assert aside.key == 'site/nantes' and 'clock' in aside.why
     assert paris.records.get('image', IMAGE)
     assert len(answers(paris, sites['nantes'])) > 5

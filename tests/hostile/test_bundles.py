@@ -156,7 +156,7 @@ def test_p2_whatever_became_of_a_bundle_nothing_wrong_is_read(
             path.write_bytes(data)
         # All has to come again.
         for copy in manifests.items():
-            rennes.store.drop_copy(*copy)
+            rennes.store.drop_replica(*copy)
         rennes.store.collect()
     done = take(rennes, tmp_path / 'usb', 'paris')
     assert set(done.images) == set(contents) and not done.damaged

@@ -174,8 +174,10 @@ def test_p4_a_removal_is_folded_only_once_what_met_it_is_here():
         world.pull('rennes', 'paris')
         world.pull('nantes', 'paris')
         for site in (rennes, nantes):
-            said = site.records.meet(paris.records.meet(None, begin=True))
-            paris.records.meet(said)
+            said = site.records.join_round(
+                paris.records.join_round(None, begin=True)
+            )
+            paris.records.join_round(said)
         record_compaction.fold(paris.records, 'paris', SITES)
         world.cuts = set()
         settle(world)

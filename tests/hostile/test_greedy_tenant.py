@@ -254,13 +254,13 @@ def test_p4_what_many_sites_wrote_at_once_is_made_smaller_and_kept(scaled):
             assert site.records.get('image', theirs)
         assert equal(world)
         # Its home made it smaller, and has the others.
-        kept = list(world.sites['paris'].records.aside())
+        kept = list(world.sites['paris'].records.list_quarantine())
         assert [one.what for one in kept] == [TAKEN]
         assert 'made way' in kept[0].why
         settled = quarantine.record_of(kept[0])
         assert all(len(settled.fields[name]) == 5 for name in settled.fields)
         assert settled.fields
-        assert not list(world.sites['lille'].records.aside())
+        assert not list(world.sites['lille'].records.list_quarantine())
 
 
 def test_what_made_way_does_not_fill_the_disk(monkeypatch):
@@ -271,9 +271,9 @@ def test_what_made_way_does_not_fill_the_disk(monkeypatch):
         records = world.sites['paris'].records
         for n in range(10):
             world.tick()
-            records.keep_taken(f'image/{n}', 'why', b'x')
-        assert len(list(records.aside())) == 3
-        assert any(one.key == 'image/9' for one in records.aside())
+            records.quarantine_pruned(f'image/{n}', 'why', b'x')
+        assert len(list(records.list_quarantine())) == 3
+        assert any(one.key == 'image/9' for one in records.list_quarantine())
 
 
 PART = MIB // 16
@@ -324,7 +324,7 @@ def test_p4_an_oversized_record_that_is_there_holds_up_nothing(
             kept = [
                 one
                 for site in world.sites.values()
-                for one in site.records.aside()
+                for one in site.records.list_quarantine()
                 if one.what == TAKEN
             ]
             assert kept and all(quarantine.record_of(one) for one in kept)
@@ -510,8 +510,8 @@ def _one_greedy_day(seed, steps):
             assert max(sizes) <= codec.MAX_RECORD_BYTES
             # Each site may have come to the limit before it heard of others.
             assert sum(sizes) <= len(SITES) * given.project + MIB
-            assert not list(site.records.aside(1)) or all(
-                one.what == TAKEN for one in site.records.aside()
+            assert not list(site.records.list_quarantine(1)) or all(
+                one.what == TAKEN for one in site.records.list_quarantine()
             )
 
 

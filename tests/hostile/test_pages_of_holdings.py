@@ -85,10 +85,10 @@ def test_p6_pages_without_end_hold_up_no_image(met, monkeypatch):
     """Each time that it is asked there are others, and all say that what they
     tell of thousands of images takes the place of what was told before."""
     paris, rennes, nantes = met
-    drop, looked_for = paris.records.drop_taken, []
+    drop, looked_for = paris.records.drop_compacted_reports, []
     monkeypatch.setattr(
         paris.records,
-        'drop_taken',
+        'drop_compacted_reports',
         lambda page: looked_for.extend(page.taken) or drop(page),
     )
     digits = itertools.product('0123456789abcdef', repeat=3)

@@ -268,7 +268,7 @@ def test_p4_a_site_begins_anew_once_for_one_lie(met):
     for _ in range(2):
         assert exchange(paris.agent.syncs['nantes'])
     again = paris.records.incarnation
-    assert again != own and not paris.records.behind
+    assert again != own and not paris.records.stale_reason
     assert exchange(paris.agent.syncs['rennes'])
     assert paris.records.incarnation == again
     is_well(paris, rennes, 1)
@@ -306,7 +306,7 @@ def test_p4_nobody_is_kept_away_for_what_he_was_told(met, tell, monkeypatch):
         for _ in range(2):
             sync = paris.agent.syncs['rennes']
             assert exchange(sync), sync.error
-        assert not paris.records.behind
+        assert not paris.records.stale_reason
         names.add(paris.records.incarnation)
     assert len(names) <= 4
     is_well(paris, rennes, 1)

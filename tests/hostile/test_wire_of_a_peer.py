@@ -264,7 +264,7 @@ def test_p4_no_record_of_a_member_does_harm(met, share, rng):
         some = cases[start : start + _AT_ONCE]
         why = hurts(some)
         assert why is None, (why, [what for what, *_ in culprit(some, hurts)])
-    found = list(paris.records.aside())
+    found = list(paris.records.list_quarantine())
     assert found and {each.peer for each in found} == {'nantes'}
     assert all(each.key and each.why for each in found)
     assert shown(paris.records.get('image', OWN))['name'] == 'own'

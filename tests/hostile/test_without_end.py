@@ -109,7 +109,7 @@ def test_p7_what_is_refused_does_not_fill_the_disk(met):
         ),
     )
     assert exchange(paris.agent.syncs['nantes'])
-    found = list(paris.records.aside())
+    found = list(paris.records.list_quarantine())
     assert len(found) == 8 and {each.value for each in found} == {None}
     assert sum(
         file.stat().st_size for file in paris.folder.glob('metadata.db*')

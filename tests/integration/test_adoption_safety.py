@@ -251,7 +251,7 @@ def test_p7_data_is_not_adopted_outside_its_zones(site):
     image = site.image(properties={'geo_zones': 'eu-*'})
     (outcome,) = site.copier.run([image])
     assert outcome.state == 'failed' and 'geo_zones=eu-*' in outcome.detail
-    assert not site.chunks.copies()
+    assert not site.chunks.replicas()
 
 
 @pytest.mark.parametrize('is_same', [True, False])
@@ -294,4 +294,4 @@ def test_a_second_region_adopts_the_same_image_as_a_replica(
         assert second.delete(image) == ['deleted']
         assert second.serves(image)
         assert second.bits(image).locations == site.bits(image).locations
-        assert len(second.chunks.kept_copies(image)) == 1
+        assert len(second.chunks.cached_replicas(image)) == 1

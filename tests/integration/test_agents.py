@@ -73,7 +73,7 @@ def test_p5_many_readers_cause_one_transfer(sites, monkeypatch):
     for thread in threads:
         thread.join()
     assert results == [True] * 6
-    total = paris.store.view([IMAGE], manifest).held()[1]
+    total = paris.store.view([IMAGE], manifest).chunk_counts()[1]
     assert paris.agent.peer_server.chunks_sent == total
 
 

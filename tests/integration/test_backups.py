@@ -73,7 +73,7 @@ def test_p4_what_was_deleted_does_not_come_back_with_its_packs(paris):
     # As the agent does, when it holds the store against metadata.
     for image in paris.store.take_unchecked(9):
         if image not in paris.told:
-            paris.store.release_unwanted(image, frozenset(), deleted=True)
+            paris.store.release_obsolete(image, frozenset(), deleted=True)
     paris.store.collect()
     assert {ref.image for ref in paris.store.refs.all()} == {OTHER}
     assert paris.read() == paris.told
@@ -149,7 +149,7 @@ def test_p1_images_are_whole_whatever_ran_beside(paris):
         if number % 2:
             image = f'{IMAGE[:-2]}{number:02}'
             paris.delete(image)
-            paris.store.release_unwanted(image, frozenset(), deleted=True)
+            paris.store.release_obsolete(image, frozenset(), deleted=True)
     before, over, failed = dict(paris.told), threading.Event(), []
 
     def repeat(work):
@@ -540,7 +540,7 @@ def test_a_lost_pack_is_pruned_once_its_image_is_deleted(paris):
     paris.store.collect()
     assert paris.save().pack_bytes > 1_500_000
     paris.delete(IMAGE)
-    paris.store.release_unwanted(IMAGE, frozenset(), deleted=True)
+    paris.store.release_obsolete(IMAGE, frozenset(), deleted=True)
     paris.store.collect()
     done = paris.save()
     assert not done.damaged_images and done.pack_bytes < 1000

@@ -49,7 +49,7 @@ def answers(paris, change):
 def is_behind(paris):
     """It must sync in itself, and refuses."""
     paris.records._writer.renew('a test')
-    return paris.records.caught_up
+    return paris.records.mark_caught_up
 
 
 def is_cut(paris):

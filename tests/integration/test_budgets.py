@@ -125,7 +125,7 @@ def test_p6_a_narrow_link_holds_up_no_read_that_another_one_can_serve(
     assert read(nantes, manifest) == data
     wait(
         lambda: all(
-            each.standing is SourceRank.WHOLE
+            each.rank is SourceRank.WHOLE
             for each in rennes.agent.transfers.fetcher._find(IMAGE, manifest)
         )
     )
@@ -187,7 +187,7 @@ def test_a_pause_outlives_the_agent(sites, seen):
     rennes.agent.transfers.traffic.pause(
         {'kind': 'site', 'name': 'paris', 'names': []}
     )
-    again = Pauses(rennes.records.notes)
+    again = Pauses(rennes.records.local_state)
     again.look()
     with pytest.raises(errors.TransferPaused, match='site paris'):
         again.check('paris', IMAGE)
@@ -264,7 +264,7 @@ def test_p6_a_tiny_limit_holds_up_no_copy_that_comes_by_another_link(
     manifest = create(nantes, other, 3_000_000)
 
     def has_come():
-        here, total, _ = rennes.store.view([other], manifest).held()
+        here, total, _ = rennes.store.view([other], manifest).chunk_counts()
         return total and here == total
 
     wait(has_come, 120)

@@ -93,7 +93,7 @@ def test_p9_zones_and_room_are_kept(start):
     assert (found.sites, found.lacking) == (('nantes', 'paris'), 2)
     assert '2 more would need other sites' in found.why
     wait(lambda: sites[3].records.get('image', IMAGE))
-    assert not sites[3].store.copies()
+    assert not sites[3].store.replicas()
 
 
 def test_p9_another_site_is_chosen_if_one_has_no_room_after_all(start):

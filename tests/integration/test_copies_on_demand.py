@@ -56,7 +56,7 @@ def test_p8_a_pulled_copy_goes_only_when_nobody_wants_it(sites, run):
             run(ImageEvict, site, IMAGE)
     run(PrefetchCancel, rennes, '--image', IMAGE)
     assert run(ImageEvict, rennes, IMAGE)['stored_bytes'] >= len(DATA)
-    assert paris.store.refs.leases() and not rennes.store.kept_copies()
+    assert paris.store.refs.leases() and not rennes.store.cached_replicas()
     assert run(ImageEvict, rennes, IMAGE)['stored_bytes'] == 0
     assert read(rennes, manifest) == DATA
 
@@ -78,7 +78,8 @@ def test_p8_of_the_last_two_copies_one_stays_whoever_asks_at_once(sites):
         errors.ReplicaRequired
     }
     assert any(
-        site.store.kept_copies() and whole(site, manifest) for site in others
+        site.store.cached_replicas() and whole(site, manifest)
+        for site in others
     )
 
 

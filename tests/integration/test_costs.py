@@ -147,11 +147,11 @@ def everything_often(node, manifest):
     view = store.view([id], manifest)
     yield 'read', lambda: view.load([manifest])
     yield 'is read', lambda: store.refs.used(id, manifest)
-    yield 'room', store.check_room
-    yield 'tight', store.is_tight
+    yield 'room', store.check_space
+    yield 'tight', store.has_disk_pressure
     yield 'room soon', kept.upkeep.make_room_soon
-    yield 'copy', lambda: store.keep_copy(image_id(2), manifest, 'red')
-    yield 'no copy', lambda: store.drop_copy(image_id(2), manifest)
+    yield 'copy', lambda: store.add_replica(image_id(2), manifest, 'red')
+    yield 'no copy', lambda: store.drop_replica(image_id(2), manifest)
     yield 'share', lambda: store.share(id, 'red')
     yield 'check', lambda: store.refs.queue_check(id, manifest, 'x')
     yield 'settle', lambda: kept._releaser.release(id)
@@ -191,7 +191,7 @@ def everything_often(node, manifest):
         ),
     )
     records = node.records
-    yield 'round', lambda: records.meet(None, begin=True)
+    yield 'round', lambda: records.join_round(None, begin=True)
     yield 'newer', lambda: list(records.newer(records.vector()))
     yield 'page', lambda: list(records.newer_page({}, 2, b'').found)
     for asked in ({}, {'each': True}, {'counts': True}):
@@ -205,7 +205,7 @@ def everything_often(node, manifest):
     yield 'states', lambda: list(records.states([f'image/{id}']))
     yield 'images', lambda: list(records.walk('image.name', b'a', b'z'))
     yield 'by location', lambda: records.images_of(id)
-    yield 'aside', lambda: list(records.aside(10))
+    yield 'aside', lambda: list(records.list_quarantine(10))
 
 
 def test_nothing_often_reads_all_of_a_table(tmp_path, statements):
@@ -455,7 +455,7 @@ class Busy:
 
     def delete(self):
         if self._live:
-            self.store.release_unwanted(
+            self.store.release_obsolete(
                 self._rng.choice(self._live), frozenset(), deleted=True
             )
 
@@ -475,7 +475,7 @@ class Busy:
         found = self.store.pack_files()
         if not self.sessions and found and self._rng.random() < 0.3:
             self._rng.choice(found).unlink()
-            self.store.agree()
+            self.store.check_consistency()
 
     def act(self):
         self._rng.choice(
@@ -507,8 +507,8 @@ def test_what_packs_take_is_known_without_a_look_at_them(
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(directory.StoreFolder, 'pack_sizes', None)
             known = store.used_bytes()
-            store.check_room()
-            assert not store.is_tight()
+            store.check_space()
+            assert not store.has_disk_pressure()
         assert known == sum(sizes(store.folder).values())
     sessions = busy.sessions
     while sessions:
@@ -520,7 +520,7 @@ def test_what_packs_take_is_known_without_a_look_at_them(
                 f"{value} WHERE key IN ('pack_bytes', 'damage')"
             )
         store.collect(always=False)
-        assert store.damage() > 0
+        assert store.damage_count() > 0
         assert store.used_bytes() == sum(sizes(store.folder).values())
     store.close()
 
@@ -591,13 +591,13 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
     node.create(1, home='rennes', manifest=manifest)
     kept, told, counted = node.agent.chunks, [], []
     node.agent.storage.follower.once()
-    held = ChunkView.held
+    held = ChunkView.chunk_counts
 
     def count(view):
         counted.append(threading.get_ident())
         return held(view)
 
-    monkeypatch.setattr(ChunkView, 'held', count)
+    monkeypatch.setattr(ChunkView, 'chunk_counts', count)
 
     def given():
         kept.held.report_touched()

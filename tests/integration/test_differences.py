@@ -51,7 +51,7 @@ def test_p2_a_base_that_goes_meanwhile_costs_nothing_but_bytes(sites, slow):
     paris, rennes, _ = sites
     update = Update(paris, rennes)
     update.begin(rennes)
-    rennes.store.drop_copy(IMAGE, update.base)
+    rennes.store.drop_replica(IMAGE, update.base)
     assert update.rest(rennes) > 2_000_000
     # It was no failure of the other site's.
     assert not failures(rennes)

@@ -186,7 +186,7 @@ def test_p3_a_site_finds_more_others_than_it_tries_at_a_time(monkeypatch):
     log = RecordStore(MemoryEngine(), 'paris')
     others = [f'x{number}' for number in range(4 * discovery._UNTRIED)]
     for name in others:
-        log.absorb(
+        log.merge(
             RecordStore(MemoryEngine(), name).create(
                 'site', name, lambda _: {'site': {'address': '10.0.0.1:1'}}
             )

@@ -107,11 +107,11 @@ def conflict_resolution(world, offer):
     usual = {'owner': 'offering', field: 1 if field == 'min_ram' else 'a'}
     records = world.site.records
     created = records.create('image', offer.id, lambda present: usual)
-    world.other.records.absorb(created)
+    world.other.records.merge(created)
     for each in (records, world.other.records):
         concurrent = {field: usual[field] * (2 if each is records else 3)}
         changed = each.update('image', offer.id, lambda _, c=concurrent: c)
-    records.absorb(changed)
+    records.merge(changed)
     conflicts.resolve(
         records, 'image', offer.id, field, conflicts.Other(value)
     )
@@ -119,8 +119,12 @@ def conflict_resolution(world, offer):
 
 def review_restore(world, offer):
     record, records = world.forge(offer), world.site.records
-    records.set_aside(DROPPED, record.key, 'a test', codec.encode(record))
-    (entry,) = (each for each in records.aside() if each.key == record.key)
+    records.add_to_quarantine(
+        DROPPED, record.key, 'a test', codec.encode(record)
+    )
+    (entry,) = (
+        each for each in records.list_quarantine() if each.key == record.key
+    )
     operations_quarantine.restore(records, entry.id)
 
 
@@ -337,7 +341,7 @@ def test_a_restore_finishes_and_names_an_invalid_record(world):
     world.forge(bad)
     backup_restore(world, good)
     assert world.has(good)
-    assert [each.key for each in world.site.records.aside()] == [
+    assert [each.key for each in world.site.records.list_quarantine()] == [
         f'image/{bad.id}'
     ]
 
@@ -357,17 +361,17 @@ def test_p4_a_quarantined_record_holds_the_vector_for_a_limited_time(
     later = quarantine.wall_ms() + quarantine.HOLD_MS
     monkeypatch.setattr(quarantine, 'wall_ms', lambda: later)
     assert counted_as_seen() == theirs
-    assert len(list(world.site.records.aside())) == 1
+    assert len(list(world.site.records.list_quarantine())) == 1
 
 
 def test_p7_a_bundle_brings_no_data_outside_its_zones(world):
     site, other, image = world.site, world.other, agents.IMAGE
     bundles.create(other, image, b'data', geo_policy='everywhere')
     assert bundles.make(other, site, world.folder / 'bundle').images
-    site.records.absorb(other.records.get('image', image))
+    site.records.merge(other.records.get('image', image))
     site.place(geo_zones=other.name)
     bundles.take(site, world.folder / 'bundle', other.name, tell=False)
-    assert not site.store.copies()
+    assert not site.store.replicas()
 
 
 def test_an_image_whose_id_another_region_deleted_is_reported(world):
@@ -375,7 +379,7 @@ def test_an_image_whose_id_another_region_deleted_is_reported(world):
     deleted = sql_database(world.folder, offer, deleted=True, deleted_at=_AT)
     with contextlib.closing(open_source(deleted, 'other')) as source:
         copier.migrate(source, world.other.records)
-    world.site.records.absorb(world.other.records.get('image', offer.id))
+    world.site.records.merge(world.other.records.get('image', offer.id))
     live = sql_database(world.folder, offer)
     with contextlib.closing(open_source(live, world.site.name)) as source:
         (problem,) = copier.migrate(source, world.site.records).problems

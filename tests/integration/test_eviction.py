@@ -102,7 +102,7 @@ def test_what_is_too_many_goes_before_what_was_read(sites):
         uploads.record(
             rennes.records, 'paris', image, bytes(32), 9, geo_policy=policy
         )
-        rennes.store.keep_copy(image, bytes(32), '')
+        rennes.store.add_replica(image, bytes(32), '')
         with rennes.store.index.transaction() as connection:
             connection.execute(
                 'UPDATE refs SET used = used - ? WHERE image = ?',
@@ -141,7 +141,7 @@ def test_p8_two_that_try_at_once_do_not_both_succeed_on_each_other(sites):
         left = [
             site
             for site in (rennes, nantes)
-            if site.store.holder({IMAGE}, manifest)
+            if site.store.find_image_id({IMAGE}, manifest)
         ]
         assert left, 'both copies went'
         for site in gone:
@@ -188,7 +188,7 @@ def test_make_room_takes_the_least_recently_read_and_no_more(sites):
     assert whole(rennes, manifest)
     rennes.store.limit = 1 << 20
     rennes.agent.chunks.collector.collect()
-    assert not rennes.store.copies()
+    assert not rennes.store.replicas()
     assert rennes.agent.storage.evictor.done.replicas == 1
     assert rennes.agent.status()['evicted']['bytes'] > 1_000_000
     # What is dead is no reason to evict: compaction frees it.

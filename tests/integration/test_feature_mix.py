@@ -65,7 +65,9 @@ class Node(Site):
         return None if record is None else read_image_info(record)
 
     def has(self, bits):
-        here, total, _ = self.store.view(bits.names, *bits.manifests).held()
+        here, total, _ = self.store.view(
+            bits.names, *bits.manifests
+        ).chunk_counts()
         return here == total > 0
 
 
@@ -307,7 +309,7 @@ class Cloud:
             wait(lambda at=reader, image=image: self.can_read(at, image))
         # The disk is back, as after a repair.
         hidden.rename(pack)
-        node.store.agree()
+        node.store.check_consistency()
         node.call('/collect')
 
     @contextlib.contextmanager

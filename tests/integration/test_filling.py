@@ -111,7 +111,7 @@ def test_p5_the_rest_comes_if_the_image_says_so(sites, fill, do, comes):
         assert moved(rennes) > 0
     else:
         assert moved(rennes) == 0
-    assert not nantes.store.copies()
+    assert not nantes.store.replicas()
 
 
 def test_an_image_goes_before_what_is_usual_at_a_site(sites):
@@ -198,7 +198,7 @@ def test_p8_no_copy_goes_for_what_nobody_waits_for(sites, rng):
     # Nobody is woken for it.
     assert rennes.agent.status()['pulls']['does not fit'] == 0
     rennes.agent.chunks.collector.collect()
-    assert rennes.store.holder([SMALL], other)
+    assert rennes.store.find_image_id([SMALL], other)
     assert rennes.agent.storage.evictor.done.replicas == 0
     rennes.store.limit = 20_000_000
     rennes.agent.chunks.hurry()

@@ -34,7 +34,7 @@ def _impatient(monkeypatch):
 
 
 def is_whole(site, image, manifest):
-    here, total, _ = site.store.view([image], manifest).held()
+    here, total, _ = site.store.view([image], manifest).chunk_counts()
     return bool(total) and here == total
 
 
@@ -127,7 +127,7 @@ def test_p8_copies_leave_even_a_small_reserve(tmp_path, rng, writers, before):
             put(session)
     for session in sessions:
         session.commit()
-    assert store.room().copies > -2 * size * writers
+    assert store.capacity().copies > -2 * size * writers
     store.close()
 
 
@@ -146,9 +146,9 @@ def test_what_takes_the_room_meanwhile_stops_a_pull(sites, rng, monkeypatch):
     monkeypatch.setattr(rennes.agent.chunks.puller.fitting, 'check', late)
     create(paris, BIG, rng.randbytes(11 * MB), geo_policy='everywhere')
     wait(lambda: state(rennes, BIG) is State.DOES_NOT_FIT)
-    assert rennes.store.room().uploads > 2 * MB
+    assert rennes.store.capacity().uploads > 2 * MB
     # What came of it is of no use here, and goes since uploads need the room.
-    wait(lambda: rennes.store.room().uploads > 7 * MB)
+    wait(lambda: rennes.store.capacity().uploads > 7 * MB)
     assert is_whole(rennes, OTHER, took[0])
 
 
@@ -165,7 +165,7 @@ def test_p8_the_end_of_the_disk_is_a_limit(sites, rng, monkeypatch):
     rennes.store.ask_room = rennes.agent.chunks.upkeep.make_room
     kept = create(rennes, OTHER, rng.randbytes(8 * MB))
     assert is_whole(rennes, OTHER, kept)
-    assert not rennes.store.holder([SMALL], copy), 'it made room'
+    assert not rennes.store.find_image_id([SMALL], copy), 'it made room'
     with pytest.raises(errors.StoreFull):
         create(rennes, BIG, rng.randbytes(8 * MB))
     assert is_whole(rennes, OTHER, kept)

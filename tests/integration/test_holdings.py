@@ -54,7 +54,7 @@ def copied(sites, **properties):
     wait(
         lambda: (
             holdings_at(nantes, 'rennes')[-1:]
-            == [rennes.store.view([IMAGE], manifest).held()[1]]
+            == [rennes.store.view([IMAGE], manifest).chunk_counts()[1]]
         )
     )
     return manifest
@@ -141,7 +141,9 @@ def test_p8_no_promise_is_given_on_rows(sites, part):
         place.offset + place.stored // 2,
     )
     if part == 'chunk':
-        assert view.held()[0] == view.held()[1], 'the rows say nothing'
+        assert view.chunk_counts()[0] == view.chunk_counts()[1], (
+            'the rows say nothing'
+        )
     with pytest.raises(errors.PeerRefused, match='whole'):
         paris.agent.storage.evictor.promise('rennes', IMAGE, manifest)
     assert not paris.store.refs.leases()
@@ -196,19 +198,19 @@ def test_p8_what_a_transfer_finds_here_is_kept_from_a_collection(
     paris, rennes, _ = sites
     manifest = copied(sites)
     other = IMAGE[:-1] + '6'
-    rennes.store.keep_copy(other, manifest, '')
+    rennes.store.add_replica(other, manifest, '')
     from glance_geo.store.chunks import gc
 
     start = gc._begin
     view = rennes.store.view([IMAGE], manifest)
     names = [name for names, _ in view.walk() for name in names]
     for image in (IMAGE, other):
-        rennes.store.drop_copy(image, manifest)
+        rennes.store.drop_replica(image, manifest)
 
     def begun(store):
         found = start(store)
         # The copy begins again, and finds everything here.
-        store.keep_copy(IMAGE, manifest, '')
+        store.add_replica(IMAGE, manifest, '')
         rennes.agent.transfers.fetcher.ensure(IMAGE, manifest, names)
         return found
 

@@ -117,7 +117,7 @@ def test_p7_who_never_heard_of_it_gives_way(sites, tmp_path):
     take(new)
     (record,) = new.records.list('image')
     for name in ('paris', 'nantes'):
-        sites[name].records.absorb(record)
+        sites[name].records.merge(record)
         assert sites[name].records.get('image', ID) is None
         (moved,) = sites[name].records.list('image')
         assert shown(moved)['visibility'] == 'private'
@@ -126,7 +126,7 @@ def test_p7_who_never_heard_of_it_gives_way(sites, tmp_path):
     marker = next(
         one for one in sites['paris'].records.markers() if one.id == ID
     )
-    new.records.absorb(marker)
+    new.records.merge(marker)
     assert [r.id for r in new.records.list('image')] == [moved.id]
     new.store.close()
 
@@ -159,7 +159,7 @@ def test_p4_a_live_copy_goes_by_the_evidence_of_a_marker(sites):
         assert sites[name].records.get('image', ID) is None
     assert compare(sites, 'rennes', 'paris')[0] == 1
     assert rennes.get('image', ID) is None
-    (kept,) = rennes.aside()
+    (kept,) = rennes.list_quarantine()
     assert (kept.what, kept.key) == ('dropped', f'image/{ID}')
     assert len({site.records.digests() for site in sites.values()}) == 1
     # No audit takes a marker for something to be dropped.
@@ -206,7 +206,7 @@ def test_a_namespaces_name_is_free_again_but_not_its_past(sites):
     assert list(rennes.list('namespace')) == []
     paris.metadef_namespace_create(ADMIN, {**values, 'display_name': 'second'})
     assert sites['paris'].records.is_marked('namespace/OS::X', stale.creation)
-    sites['nantes'].records.absorb(stale)
+    sites['nantes'].records.merge(stale)
     meet(sites)
     for site in sites.values():
         (found,) = site.records.list('namespace')
@@ -229,7 +229,9 @@ def buried(store, id=ID, owner='p'):
         },
     )
     entry = store.engine.get(f'image/{id}')
-    assert store.bury(store.state(f'image/{id}', entry), entry.token)
+    assert store.compact_tombstone(
+        store.state(f'image/{id}', entry), entry.token
+    )
 
 
 def test_exports_and_migrations_carry_markers(tmp_path):
@@ -241,7 +243,7 @@ def test_exports_and_migrations_carry_markers(tmp_path):
     total, found, _ = record_files.read(path)
     imported = RecordStore(MemoryEngine(), 'rennes')
     for record in found:
-        imported.absorb(record)
+        imported.merge(record)
     migrated = RecordStore(open_engine(f'sqlite:///{tmp_path}/m.db'), 'paris')
     source = copy.RecordSource(origin)
     assert source.count() == 2
@@ -261,7 +263,7 @@ def test_every_engine_keeps_markers(name, tmp_path):
     for id in ids[:3]:
         buried(store, id)
     for id in ids[3:]:
-        store.absorb(
+        store.merge(
             Record(
                 'image',
                 id,
@@ -304,7 +306,8 @@ def test_a_marker_is_small(tmp_path):
             calls.image_destroy(ADMIN, made['id'])
         if kind == 'markers':
             assert all(
-                store.bury(*each) for each in list(store.tombstones(1 << 60))
+                store.compact_tombstone(*each)
+                for each in list(store.tombstones(1 << 60))
             )
         with store.engine._transaction():
             pass
@@ -418,9 +421,9 @@ def test_tombstones_of_images_become_markers_by_themselves():
             },
         },
     )
-    store.meet(None, begin=True)
+    store.join_round(None, begin=True)
     found = tombstone_gc.Tombstones()
-    store.meet(None, begin=True)
+    store.join_round(None, begin=True)
     tombstone_gc.collect(store, ['paris'], 0, found)
     assert found.collected == 1
     tombstone_gc.collect(store, ['paris'], 0, found)

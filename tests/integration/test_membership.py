@@ -140,7 +140,7 @@ def test_p4_a_restored_backup_does_not_bring_back_what_was_forgotten(sites):
     assert compare(sites, 'rennes', 'paris', 'nantes') == (1, 0)
     assert rennes.get('image', 'i') is None
     assert rennes.get('image', 'other') == other
-    (kept,) = rennes.aside()
+    (kept,) = rennes.list_quarantine()
     assert (kept.what, kept.key) == ('dropped', 'image/i')  # for review
     assert shown(rennes.get('image', 'k'))['name'] == 'stays'
 

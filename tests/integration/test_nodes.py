@@ -60,20 +60,20 @@ def test_one_leads_and_another_takes_over(make, redis):
     first, second, rennes = make(
         ('paris', 'a', redis), ('paris', 'b', redis), ('rennes', 'rennes')
     )
-    if second.leads:
+    if second.is_leader:
         first, second = second, first
     until(lambda: states(first).get(second.name) == 'running')
     assert sorted(states(second).values()) == ['leader', 'running']
     # It stands still: another one leads, and goes on with what is due.
     first.signal(signal.SIGSTOP)
-    until(lambda: second.leads, 60, 'another one leads')
+    until(lambda: second.is_leader, 60, 'another one leads')
     rennes.records.update('task', 'x', lambda present: {'message': 'new'})
     until(lambda: second.records.get('task', 'x'))
     first.signal(signal.SIGCONT)
     until(lambda: states(first).get(second.name) == 'leader')
-    assert not first.leads
+    assert not first.is_leader
     second.kill()
-    until(lambda: first.leads, 60, 'the first one leads again')
+    until(lambda: first.is_leader, 60, 'the first one leads again')
     assert states(first) == {first.name: 'leader', second.name: 'down'}
     rennes.records.update('task', 'x', lambda present: {'message': 'newer'})
     until(lambda: shown(first.records.get('task', 'x'))['message'] == 'newer')
@@ -81,11 +81,11 @@ def test_one_leads_and_another_takes_over(make, redis):
 
 def test_an_agent_that_stops_hands_over_at_once(make, redis):
     first, second = make(('paris', 'a', redis), ('paris', 'b', redis))
-    if second.leads:
+    if second.is_leader:
         first, second = second, first
     first.signal(signal.SIGTERM)
     first.process.wait(20)
-    until(lambda: second.leads, 60)
+    until(lambda: second.is_leader, 60)
 
 
 def test_p3_the_loss_of_a_node_is_not_that_of_its_site(make, redis):
@@ -105,7 +105,7 @@ def test_p3_the_loss_of_a_node_is_not_that_of_its_site(make, redis):
     )
     # The one that rennes has in ``peers``, and that may lead.
     first.kill()
-    until(lambda: second.leads, 60)
+    until(lambda: second.is_leader, 60)
 
     def is_read():
         try:
@@ -147,9 +147,9 @@ def test_one_leads_where_sites_share_an_engine(make, shared):
     first, second, rennes = make(
         ('paris', 'a', shared), ('paris', 'b', shared), ('rennes', 'c', shared)
     )
-    assert rennes.leads
-    until(lambda: first.leads or second.leads, 60)
-    if second.leads:
+    assert rennes.is_leader
+    until(lambda: first.is_leader or second.is_leader, 60)
+    if second.is_leader:
         first, second = second, first
     until(lambda: len(states(second)) == 2)
     until(lambda: named(rennes) == first.name)
@@ -157,7 +157,7 @@ def test_one_leads_where_sites_share_an_engine(make, shared):
     until(lambda: named(rennes) == second.name, 60, 'another one leads')
     first.signal(signal.SIGCONT)
     until(lambda: states(first).get(second.name) == 'leader')
-    assert not first.leads and named(rennes) == second.name
+    assert not first.is_leader and named(rennes) == second.name
     if not shared.startswith('sql'):
         _serves_when_one_is_lost(first, second, rennes)
 

@@ -178,7 +178,7 @@ def test_what_can_not_be_freed_now_is_freed_later(sites):
         # Not for the sake of a site that does not take part any more.
         assert not owing(data_api.records.get('image', ID), ['rennes'])
     assert freed_by(paris) == [(FILE, 'file')]
-    paris.records.meet(None, begin=True)
+    paris.records.join_round(None, begin=True)
     found = tombstone_gc.Tombstones()
     tombstone_gc.collect(paris.records, ['paris'], 0, found)
     assert found.collected == 1

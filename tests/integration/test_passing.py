@@ -53,14 +53,14 @@ def _read_only(site, monkeypatch):
         raise errors.StoreUnusable('the disk is read-only')
 
     monkeypatch.setattr(site.store, 'session', refuse)
-    monkeypatch.setattr(site.store, 'keep_copy', refuse)
+    monkeypatch.setattr(site.store, 'add_replica', refuse)
 
 
 def _index_full(site, monkeypatch):
     def refuse(*arguments):
         raise errors.StoreFull('disk full')
 
-    monkeypatch.setattr(site.store, 'keep_copy', refuse)
+    monkeypatch.setattr(site.store, 'add_replica', refuse)
 
 
 UNABLE = {
@@ -132,7 +132,7 @@ def test_p5_many_readers_of_what_is_not_kept_cause_one_transfer(
     assert results == [True] * 5
     assert (
         paris.agent.peer_server.chunks_sent
-        == paris.store.view([IMAGE], manifest).held()[1]
+        == paris.store.view([IMAGE], manifest).chunk_counts()[1]
     )
 
 

@@ -215,13 +215,13 @@ def test_p9_progress_does_not_fall_back_while_all_is_looked_for():
     class Store:
         here = 10
 
-        def holder(self, images, manifest):
+        def find_image_id(self, images, manifest):
             return IMAGE
 
-        def counted(self, holder, manifest):
+        def cached_count(self, holder, manifest):
             return None
 
-        def damage(self):
+        def damage_count(self):
             return 0
 
         def view(self, images, manifest):
@@ -249,13 +249,13 @@ def test_an_image_is_known_to_be_whole_when_its_last_chunk_came():
     class Store:
         here, looks = 30, 0
 
-        def holder(self, images, manifest):
+        def find_image_id(self, images, manifest):
             return IMAGE
 
-        def counted(self, image, manifest):
+        def cached_count(self, image, manifest):
             return None
 
-        def damage(self):
+        def damage_count(self):
             return 0
 
         def view(self, images, manifest):

@@ -60,11 +60,11 @@ def test_p8_what_a_site_has_of_its_images_stays(store, tmp_path, monkeypatch):
     listing(glance, IMAGE, mine, 'red')
     listing(glance, OTHER, copy, 'blue', 'rennes')
     again = rebuild(store)
-    here, total, _ = again.view([IMAGE], mine).held()
+    here, total, _ = again.view([IMAGE], mine).chunk_counts()
     assert here == total - 1
     assert (
-        again.view([OTHER], copy).held()[:2]
-        == (other.view([OTHER], copy).held()[:2])
+        again.view([OTHER], copy).chunk_counts()[:2]
+        == (other.view([OTHER], copy).chunk_counts()[:2])
     )
     assert {ref.image for ref in again.refs.all()} == {IMAGE, OTHER}
     again.close()
@@ -77,6 +77,6 @@ def test_p8_where_no_agent_reads_the_database_uploads_stay(store, monkeypatch):
     monkeypatch.setattr(image_data, 'records', refuse)
     mine = damaged_upload(store)
     again = rebuild(store)
-    here, total, _ = again.view([IMAGE], mine).held()
+    here, total, _ = again.view([IMAGE], mine).chunk_counts()
     assert here == total - 1
     again.close()

@@ -112,7 +112,7 @@ def test_what_is_at_the_bound_or_merged_beyond_it_can_be_got_rid_of(
     with pytest.raises(webob.exc.HTTPRequestEntityTooLarge):
         data_api.image_update(ADMIN, ID, {'name': 'x' * 2000})
     other = api.load('memory://', site='other', limits=limits.WIDEST)
-    other.records.absorb(data_api.records.get('image', ID))
+    other.records.merge(data_api.records.get('image', ID))
     other.image_destroy(ADMIN, ID)
     data_api.image_update(ADMIN, ID, {'properties': {'p': 'small'}})
     data_api.image_update(ADMIN, ID, {'name': 'x' * 200})

@@ -86,7 +86,7 @@ def test_p8_an_upload_while_the_backup_was_made_stays(paris, monkeypatch):
     paris.restore()
     collect(paris)
     assert not paris.read()
-    paris.records.absorb(known)
+    paris.records.merge(known)
     assert paris.read() == told
 
 
@@ -96,7 +96,9 @@ def test_p8_of_an_image_that_all_have_forgotten_nothing_stays(paris):
     paris.create(OTHER, data_of(400_000, 2))
     paris.delete(IMAGE)
     entry = paris.records.engine.get(f'image/{IMAGE}')
-    assert paris.records.bury(paris.records.get('image', IMAGE), entry.token)
+    assert paris.records.compact_tombstone(
+        paris.records.get('image', IMAGE), entry.token
+    )
     paris.save()
     paris.lose()
     paris.restore()

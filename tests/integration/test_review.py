@@ -126,7 +126,7 @@ def configured(tmp_path):
 def test_the_commands_show_and_settle_what_is_kept(tmp_path):
     made, config = configured(tmp_path)
     damage(made.records, 'namespace/i', 'cut short')
-    made.records.set_aside(
+    made.records.add_to_quarantine(
         'dropped',
         'namespace/k',
         'it was deleted for good at other sites',
@@ -165,7 +165,7 @@ def test_the_commands_show_and_settle_what_is_kept(tmp_path):
 def test_what_is_kept_for_review_outlives_a_bootstrap(store):
     store.create('namespace', 'n', lambda present: {'name': 'n'})
     dropped(store)
-    store.set_aside('damaged', 'namespace/n', 'a test', b'\1x')
+    store.add_to_quarantine('damaged', 'namespace/n', 'a test', b'\1x')
     kept = list(quarantine.found(store))
     quarantine.begin_anew(store)
     assert store.get('namespace', 'n') is None

@@ -98,7 +98,7 @@ def test_p5_an_image_comes_to_a_site_once(make, monkeypatch):
     beside(a), beside(b), knows_nodes(rennes, 'paris', 2)
     manifest = rennes.create(DATA, geo_policy='everywhere')
     wait(lambda: whole(a, manifest) and whole(b, manifest), 60)
-    total = a.store.view([IMAGE], manifest).held()[1]
+    total = a.store.view([IMAGE], manifest).chunk_counts()[1]
     assert rennes.agent.peer_server.chunks_sent <= total + 1
 
 
@@ -209,7 +209,7 @@ def test_p3_another_site_reaches_whichever_node_is_left(make):
 
     wait(came, 60)
     assert fares == {True}, 'one node is not the site'
-    wait(lambda: b.agent.contacts.presence.leads(), 60)
+    wait(lambda: b.agent.contacts.presence.is_leader(), 60)
     rennes.records.update('task', 'y', lambda present: {'message': 'new'})
     rennes.agent.exchange.written()
     wait(lambda: b.records.get('task', 'y'), 60)
@@ -248,7 +248,7 @@ def test_a_second_node_is_refused_where_the_metadata_is_a_file(make):
     b.serve()
     b.connect([], finds=True)
     # It hears of the first one by another site.
-    b.records.absorb(a.records.get('site', 'paris'))
+    b.records.merge(a.records.get('site', 'paris'))
     with pytest.raises(errors.ConfigurationInvalid, match='share'):
         b.agent.contacts.presence.join()
     # A node that was renamed is none.
@@ -277,7 +277,9 @@ def test_a_node_that_will_not_return_is_removed(make):
     wait(lambda: a.agent.status()['nodes']['paris/b']['state'] == 'down', 60)
     assert nodes.remove(a.records, agent, 'paris/b', False) == []
     assert not _told(a, 'paris/b')
-    wait(lambda: list(a.agent.contacts.presence.known()) == ['paris/a'], 60)
+    wait(
+        lambda: list(a.agent.contacts.presence.list_nodes()) == ['paris/a'], 60
+    )
 
 
 def _told(site, node):

@@ -23,7 +23,7 @@ DATA = data_of(8_000_000)
 
 def held(site, manifest):
     """Return how much of the image a site has, from 0 to 1."""
-    here, total, _ = site.store.view([IMAGE], manifest).held()
+    here, total, _ = site.store.view([IMAGE], manifest).chunk_counts()
     return here / total if total else 0.0
 
 
@@ -63,7 +63,7 @@ def test_p8_no_site_has_to_have_all_of_it(spread):
     assert not give_up(sites[0])
     (told,) = sites[0].agent.chunks.held.holdings(IMAGE)
     assert told['here'] < told['total'] and is_good(told)
-    assert sites[0].store.counted(IMAGE, manifest) is None
+    assert sites[0].store.cached_count(IMAGE, manifest) is None
     # It is so for good, and nobody takes it for damage.
     sites[0].agent.chunks.collector.compare()
     assert not sites[0].agent.chunks.held.damaged

@@ -61,7 +61,7 @@ def test_a_staged_image_comes_and_stays_until_its_time_is_over(sites):
     stage(nantes, 'rennes', by=2)
     wait(lambda: whole(rennes, manifest))
     wait(lambda: look(paris)['rennes'].is_there)
-    assert not nantes.store.copies()
+    assert not nantes.store.replicas()
     evictor = rennes.agent.storage.evictor
     assert not evictor.evictable()
     prefetch.cancel(paris.records)
@@ -128,7 +128,7 @@ def test_narrower_zones_end_it(sites):
         {'paris': RateSchedule(500_000)}
     )
     stage(paris, 'rennes')
-    wait(lambda: rennes.store.copies())
+    wait(lambda: rennes.store.replicas())
     paris.place(geo_zones='paris,nantes')
     wait(lambda: look(rennes)['rennes'].refused)
     queue = rennes.agent.chunks.puller.queue
@@ -262,4 +262,4 @@ def test_many_images_at_once(sites):
     found = prefetch.find_images(paris.records, 'paris', images)
     assert not prefetch.stage(paris.records, found, ['rennes'], request(by=1))
     paris.agent.exchange.written()
-    wait(lambda: len(rennes.store.copies()) == 5)
+    wait(lambda: len(rennes.store.replicas()) == 5)

@@ -71,7 +71,7 @@ def test_p8_an_equal_image_is_deleted_while_a_collection_marks(
             if deletion == 'drop':
                 store.refs.drop(IMAGE, stored.manifest, '0' * 16)
             else:
-                store.release_unwanted(IMAGE, frozenset(), deleted=True)
+                store.release_obsolete(IMAGE, frozenset(), deleted=True)
         return mark(*arguments)
 
     monkeypatch.setattr(sweep, 'mark', delete_then)
@@ -90,7 +90,7 @@ def test_p8_a_copy_beside_begins_while_a_collection_sweeps(store, monkeypatch):
 
     def beside(store):
         found = begin(store)
-        store.keep_copy(OTHER, stored.manifest, 'red')
+        store.add_replica(OTHER, stored.manifest, 'red')
         store.refs.drop(IMAGE, stored.manifest, '0' * 16)
         return found
 
@@ -141,7 +141,7 @@ def test_p8_damage_to_a_manifest_destroys_nothing_that_it_names(
     data = data_of(1_500_000, holes=False)
     stored = put(store, data)
     gone = put(store, data_of(900_000, 2, False), OTHER)
-    store.release_unwanted(OTHER, frozenset(), deleted=True)
+    store.release_obsolete(OTHER, frozenset(), deleted=True)
     view = store.view([IMAGE], stored.manifest)
     names = names_of(view)
     name = (
@@ -165,7 +165,7 @@ def test_p8_damage_to_a_manifest_destroys_nothing_that_it_names(
     assert set(view.places(names)) == set(names) - {name}
     assert gone and IMAGE in {p.what for p in check.check(store)}
     # Fetched again, or deleted: then it goes on.
-    store.release_unwanted(IMAGE, frozenset(), deleted=True)
+    store.release_obsolete(IMAGE, frozenset(), deleted=True)
     store.collect()
     assert store.index.totals()[0] == 0 and not store.pack_files()
 
@@ -191,9 +191,9 @@ def test_p8_damage_to_a_copy_s_manifest_destroys_nothing_either(
 def test_p8_a_copy_in_part_blocks_nothing(store, tmp_path):
     other = ChunkStore(tmp_path / 'other')
     copy = put(other, data_of(900_000, 4, False))
-    store.keep_copy(THIRD, copy.manifest, '')
+    store.add_replica(THIRD, copy.manifest, '')
     put(store, data_of(300_000), IMAGE)
-    store.release_unwanted(IMAGE, frozenset(), deleted=True)
+    store.release_obsolete(IMAGE, frozenset(), deleted=True)
     done = store.collect()
     assert done.chunks and not done.blocked
     other.close()
@@ -211,7 +211,7 @@ def test_p2_what_was_set_aside_keeps_its_bytes_and_is_taken_back(store):
     tidy(store)
     store.folder.packs.rmdir()
     hidden.rename(store.folder.packs)
-    assert store.agree()
+    assert store.check_consistency()
     assert get(store, stored) == data
     tidy(store)
     assert get(store, stored) == data
@@ -289,7 +289,7 @@ def test_p1_an_index_replaced_under_a_running_store(store, tmp_path):
         connection.execute('DELETE FROM packs')
         connection.execute('DELETE FROM chunks')
         connection.execute('DELETE FROM refs')
-    for work in (store.collect, store.compact, store.agree):
+    for work in (store.collect, store.compact, store.check_consistency):
         with pytest.raises(errors.StoreUnusable, match='rebuild-index'):
             work()
     assert len(store.pack_files()) == 1
@@ -305,7 +305,7 @@ def test_p1_a_lost_reference_is_found_in_its_pack(store):
     store.collect()
     store.compact()
     assert get(store, stored) == data
-    store.release_unwanted(IMAGE, frozenset(), deleted=True)
+    store.release_obsolete(IMAGE, frozenset(), deleted=True)
     store.collect()
     assert not store.pack_files() and not store.refs.all()
 

@@ -71,7 +71,7 @@ def test_p5_a_read_waits_in_its_middle_for_the_only_holder(sites, caplog):
     ]
     assert len(told) == 1
     assert 'site paris' in told[0]
-    total = paris.store.view([IMAGE], manifest).held()[1]
+    total = paris.store.view([IMAGE], manifest).chunk_counts()[1]
     # On a busy machine one connection may be a second behind the others, which
     # then bring some of the same; what was on its way at the cut is much more.
     assert rennes.agent.transfers.fetcher.chunks_received <= 1.1 * total
@@ -115,7 +115,7 @@ def test_p2_a_read_that_began_on_a_full_disk_goes_on_when_there_is_room(
         raise errors.StoreFull('no room')
 
     with monkeypatch.context() as full:
-        full.setattr(rennes.store, 'check_room', is_full)
+        full.setattr(rennes.store, 'check_space', is_full)
         first, rest = begin(rennes, manifest)
     assert first + b''.join(rest) == data
     assert rennes.store.view([IMAGE], manifest).manifest().size == len(data)
@@ -159,7 +159,7 @@ def test_p5_two_readers_at_different_places_share_one_transfer(
     for each in readers:
         each.join()
     assert found == {0: data, 5_000_000: data[5_000_000:]}
-    total = paris.store.view([IMAGE], manifest).held()[1]
+    total = paris.store.view([IMAGE], manifest).chunk_counts()[1]
     assert paris.agent.peer_server.chunks_sent == total
     # A chunk can be read a moment before it is counted.
     wait(lambda: rennes.agent.transfers.fetcher.chunks_received == total)
@@ -191,7 +191,7 @@ def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
         writer.Arrivals, '_keep', write_only_the_manifest_early
     )
     assert read(rennes, manifest) == data
-    total = paris.store.view([IMAGE], manifest).held()[1]
+    total = paris.store.view([IMAGE], manifest).chunk_counts()[1]
     assert paris.agent.peer_server.chunks_sent == total
 
 
@@ -263,7 +263,7 @@ def test_p2_a_read_goes_on_when_its_chunks_are_kept_for_others(
     (transfer,) = fetcher._streams.transfers.values()
     wait(lambda: transfer._waiters)
     monkeypatch.setattr(fetcher, '_permit', lambda *image: 'another')
-    rennes.store.drop_copy(IMAGE, manifest)
+    rennes.store.drop_replica(IMAGE, manifest)
     fetcher.ensure(IMAGE, manifest, [manifest])
     assert fetcher._streams.transfers != {(IMAGE, manifest): transfer}
     go_on.set()
@@ -330,7 +330,7 @@ def test_p5_a_crowd_takes_an_image_from_its_origin_about_once(
         for each in crowd:
             each.join()
         assert found == [True] * 4
-        total = origin.store.view([IMAGE], manifest).held()[1]
+        total = origin.store.view([IMAGE], manifest).chunk_counts()[1]
         # Four times, if nobody gave anything to the others.
         assert origin.agent.peer_server.chunks_sent <= 2 * total
     finally:

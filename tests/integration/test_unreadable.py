@@ -77,7 +77,7 @@ def test_p4_a_damaged_row_is_removed_nowhere_and_comes_back(
     assert all(store.get('image', 'i') == good for store in made)
     assert not made[0].unreadable
     assert len({store.digests() for store in made}) == 1
-    (kept,) = made[0].aside()
+    (kept,) = made[0].list_quarantine()
     assert (kept.what, kept.key) == ('damaged', 'image/i')
     for store in made:
         store.engine.close()
@@ -250,7 +250,7 @@ def test_what_is_unreadable_at_both_sites_is_named_and_not_asked_for():
     paris, rennes = sites(2)
     for store in (paris, rennes):
         damage(store, 'image/i', 'zeros')
-    (found, _), _ = rennes.digested('kind/image', b'', None, 10)
+    (found, _), _ = rennes.list_digests('kind/image', b'', None, 10)
     assert (found.key, found.digest) == ('image/i', digests.UNREADABLE)
     found = anti_entropy.audit(rennes, Peer(paris))
     assert (found.merged, found.dropped, found.unreadable) == (0, 0, 1)
@@ -311,5 +311,5 @@ def test_p8_locations_of_an_image_that_the_index_lost_are_not_given_up(noted):
     for positions in paris.engine._indexes.values():
         positions[:] = [each for each in positions if each[1] != aside.key]
     assert aside in paris.images_of('i')
-    assert paris.check_index().hidden == [aside.key]
+    assert paris.check_index().missing_entries == [aside.key]
     assert len(paris.images_of('i')) == 2

@@ -248,7 +248,7 @@ def test_p7_what_it_said_in_the_name_of_others_ends(sites):
     )
     # A release that did not look at who may say so took it in.
     for record in list(nantes.records.everything()):
-        paris.records.absorb(record)
+        paris.records.merge(record)
     retirement.retire(paris.records, 'nantes', 'paris', True)
 
     def believed():
@@ -383,16 +383,16 @@ def test_p3_what_can_not_be_meant_goes_too(kind, beside):
     for field in good.fields:
         for junk in JUNK:
             paris.records.engine.delete(key)
-            paris.records.absorb(
+            paris.records.merge(
                 write(good, 'nantes.1', 1 << 50, {field: junk}, 7)
             )
             if beside:
-                paris.records.absorb(
+                paris.records.merge(
                     write(
                         good, 'lyon.1', 1 << 49, {field: shown(good)[field]}, 7
                     )
                 )
-            paris.records.absorb(
+            paris.records.merge(
                 write(good, 'lille.1', 1 << 49, {field: junk}, 7)
             )
             for site in ('nantes', 'lille'):

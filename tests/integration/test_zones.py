@@ -62,7 +62,7 @@ def test_no_other_policy_brings_them_elsewhere(zoned):
     )
     wait(lambda: whole(rennes, manifest))
     wait(lambda: nantes.records.get('image', IMAGE))
-    assert not nantes.store.copies()
+    assert not nantes.store.replicas()
 
 
 def test_p7_nothing_is_sent_once_zones_are_narrower(zoned):

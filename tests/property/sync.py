@@ -47,7 +47,7 @@ class Peer:
         return audits.told(audits.digests_of(self.origin), sums)
 
     def round(self, mine):
-        return self.origin.meet(mine, 'a peer')
+        return self.origin.join_round(mine, 'a peer')
 
 
 def pull(to, source):

@@ -315,7 +315,9 @@ class Convergence(RuleBasedStateMachine):
         """Nothing was damaged: a check of the index has nothing to mend."""
         for store in self.sites.values():
             done = store.check_index()
-            assert not (done.hidden or done.strays or done.lost), done
+            assert not (done.missing_entries or done.orphans or done.lost), (
+                done
+            )
 
     def check(self):
         shows = [

@@ -177,16 +177,16 @@ class Site:
     def pull(self, other):
         vector = other.log.vector()
         for record in list(other.log.newer(self.log.vector())):
-            self.log.absorb(record)
+            self.log.merge(record)
         self.log.advance(vector)
 
     def audit(self, other):
         """Take what another one has, as an audit does."""
         for record in list(other.log.everything()):
-            if self.log.get(record.kind, record.id) or not self.log.is_over(
-                record
-            ):
-                self.log.absorb(record)
+            if self.log.get(
+                record.kind, record.id
+            ) or not self.log.may_have_been_purged(record):
+                self.log.merge(record)
 
     def shown(self):
         """What is told of each image: its bits, and how much is there."""

@@ -210,7 +210,7 @@ def test_p4_news_spread_between_sites_that_never_meet():
     for target, origin in ((b, a), (c, b)):
         vector = origin.vector()
         for record in list(origin.newer(target.vector())):
-            target.absorb(record)
+            target.merge(record)
         target.advance(vector)
     assert resolution.shown(c.get('image', 'i'))['name'] == 'x'
     assert c.vector()[a.incarnation] == a.vector()[a.incarnation]
@@ -219,27 +219,27 @@ def test_p4_news_spread_between_sites_that_never_meet():
 def test_p4_concurrent_values_are_kept_until_a_write_that_saw_them():
     a, b = (RecordStore(MemoryEngine(), site) for site in SITES[:2])
     a.create('image', 'i', lambda present: {'name': 'first'})
-    b.absorb(a.get('image', 'i'))
+    b.merge(a.get('image', 'i'))
     a.update('image', 'i', lambda present: {'name': 'by-a'})
     b.update('image', 'i', lambda present: {'name': 'by-b'})
-    a.absorb(b.get('image', 'i'))
+    a.merge(b.get('image', 'i'))
     found = resolution.conflicts(a.get('image', 'i'))['name']
     assert {value['value'] for value in found} == {'by-a', 'by-b'}
     a.update('image', 'i', lambda present: {'name': 'settled'})
-    b.absorb(a.get('image', 'i'))
+    b.merge(a.get('image', 'i'))
     assert not resolution.conflicts(b.get('image', 'i'))
 
 
 def test_p4_a_namespace_deleted_and_created_again_replaces_the_old():
     a, b = (RecordStore(MemoryEngine(), site) for site in SITES[:2])
     a.create('namespace', 'N', lambda present: {'owner': 'one'})
-    b.absorb(a.get('namespace', 'N'))
+    b.merge(a.get('namespace', 'N'))
     b.update('namespace', 'N', lambda present: {'description': 'old'})
     a.update('namespace', 'N', lambda present: {'deleted': True})
     a.create('namespace', 'N', lambda present: {'owner': 'two'})
     for target, origin in ((a, b), (b, a), (a, b)):
         for record in list(origin.list('namespace')):
-            target.absorb(record)
+            target.merge(record)
     for store in (a, b):
         (record,) = store.list('namespace')
         assert resolution.shown(record) == {'owner': 'two'}
@@ -260,7 +260,7 @@ def test_p4_a_key_written_after_its_first_holder_moved_aside():
     def pull(to, source):
         vector = source.vector()
         for record in list(source.newer(to.vector())):
-            to.absorb(record)
+            to.merge(record)
         to.advance(vector)
 
     nantes.create('image', 'j', lambda present: {'name': 'nantes'})
@@ -294,7 +294,7 @@ def test_p4_a_deletion_is_overtaken_by_what_no_deletion_knew(steps):
     stores = {site: RecordStore(MemoryEngine(), site) for site in SITES}
     stores['paris'].create('image', 'i', lambda present: {'name': 'first'})
     for site in SITES[1:]:
-        stores[site].absorb(stores['paris'].get('image', 'i'))
+        stores[site].merge(stores['paris'].get('image', 'i'))
     knows = {site: set() for site in SITES}
     deletions, changes = {}, {}
     in_trash = False
@@ -311,7 +311,7 @@ def test_p4_a_deletion_is_overtaken_by_what_no_deletion_knew(steps):
 
     for number, (step, site, other) in enumerate(steps):
         if step == 'meet':
-            stores[site].absorb(stores[other].get('image', 'i'))
+            stores[site].merge(stores[other].get('image', 'i'))
             knows[site] |= knows[other]
         elif step == 'delete':
             if not knows[site] & deletions.keys():
@@ -335,7 +335,7 @@ def test_p4_a_deletion_is_overtaken_by_what_no_deletion_knew(steps):
             )
             knows[site].add(number)
     for site in SITES[1:]:
-        stores['paris'].absorb(stores[site].get('image', 'i'))
+        stores['paris'].merge(stores[site].get('image', 'i'))
     unknown = [
         change
         for change, before in changes.items()

@@ -42,7 +42,7 @@ def test_p4_no_history_of_removals_leaves_an_image_without_data(steps):
     announce(*sites)
 
     def pull(to, source):
-        to.records.absorb(source.records.get('image', ID))
+        to.records.merge(source.records.get('image', ID))
 
     for step, at, url in steps:
         site = sites[at]

@@ -35,7 +35,7 @@ class Nodes(RuleBasedStateMachine):
     names = st.sampled_from(NAMES)
 
     def tell(self, name):
-        self.site.nodes[name].tell(None)
+        self.site.nodes[name].send_heartbeat(None)
         self.late.discard(name)
 
     @rule(name=names)
@@ -77,7 +77,7 @@ class Nodes(RuleBasedStateMachine):
             self.tell(name)
             self.site.wait(AT_SITE.interval)
         self.tell(name)
-        assert self.site.nodes[name].leads
+        assert self.site.nodes[name].is_leader
 
     @invariant()
     def one_leads(self):
@@ -88,9 +88,9 @@ class Nodes(RuleBasedStateMachine):
     def no_lease_is_given_twice(self):
         for node in self.site.nodes.values():
             if node.number:
-                assert self.holder(node) is node
+                assert self.find_image_id(node) is node
 
-    def holder(self, node):
+    def find_image_id(self, node):
         return self.leases.setdefault(node.number, node)
 
 
@@ -99,7 +99,7 @@ class NodesWithSiblings(Nodes):
 
     make_engine = site_nodes.Siblings
 
-    def holder(self, node):
+    def find_image_id(self, node):
         return node  # a number may be taken by two, of whom one leads
 
 

@@ -93,7 +93,7 @@ def run_random_history(made, rng, restores):
         act = rng.choice([*acts, *(['put back', 'leak'] * restores)])
         site, other = rng.sample(list(made), 2)
         store = made[site]
-        if act == 'write' and not store.behind:
+        if act == 'write' and not store.stale_reason:
             write(store, f'i{rng.randint(0, 4)}', f'{rng.random()}')
             order = incarnation_order(store.incarnation)
             needs_audit |= order <= last_settled[site]
@@ -164,13 +164,15 @@ def test_p4_a_round_from_before_a_restore_settles_no_later_incarnation():
     meet(made, rounds=8)  # no round is in progress afterwards
     made['paris'].renew_incarnation()
     bring(made, 'rennes', 'paris')
-    finished = made['rennes'].meet(made['paris'].meet(None, begin=True))
+    finished = made['rennes'].join_round(
+        made['paris'].join_round(None, begin=True)
+    )
     kept = snapshot(made['paris'])
     write(made['paris'], 'i0')
     bring(made, 'rennes', 'paris')
     put_back(made, 'paris', kept)
     made['paris'].renew_incarnation()
-    made['paris'].meet(finished, 'rennes')
+    made['paris'].join_round(finished, 'rennes')
     meet(made, rounds=8)
     assert made['paris'].get('image', 'i0')
     check_settled(made)

@@ -138,7 +138,7 @@ class Histories:
         self._recover()
         engine = self._sites[0].records.engine
         keys = [f'image/{id}' for id in self._images]
-        until(lambda: not engine.spread(keys), what='all copies')
+        until(lambda: not engine.propagate(keys), what='all copies')
         for site in range(len(self._sites)):
             until(
                 functools.partial(self._call, 'list all', site, ''),

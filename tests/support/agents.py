@@ -109,7 +109,7 @@ class Site:
                 else None
             ),
             nodes=(
-                Roster(self.records.notes, node, node, Heartbeat(0.2))
+                Roster(self.records.local_state, node, node, Heartbeat(0.2))
                 if self.shares
                 else None
             ),
@@ -224,7 +224,7 @@ def read(site, manifest, **arguments):
 
 
 def whole(site, manifest):
-    here, total, _ = site.store.view([IMAGE], manifest).held()
+    here, total, _ = site.store.view([IMAGE], manifest).chunk_counts()
     return total and here == total
 
 

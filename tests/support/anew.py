@@ -47,7 +47,7 @@ class Nantes:
         made.update('site', 'nantes', lambda present: {'site': {}})
         bootstrap.run(made, client(sites, 'nantes', 'paris'))
         made.create('image', 'alone', lambda present: {'name': 'mine'})
-        made.set_aside('damaged', 'image/z', 'a test', b'\1z')
+        made.add_to_quarantine('damaged', 'image/z', 'a test', b'\1z')
         made.engine.close()
         meet(sites)
         retirement.retire(sites['paris'].records, 'nantes', 'paris', True)

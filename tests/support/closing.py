@@ -60,7 +60,7 @@ def gossip(made, to, source):
 def leak(made, to, source, key):
     """Bring one record alone, as an audit or a torn pull does."""
     for record in made[source].states([key]):
-        made[to].absorb(record)
+        made[to].merge(record)
 
 
 def snapshot(store):

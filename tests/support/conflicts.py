@@ -13,7 +13,7 @@ def meet(*data_apis):
     for to in data_apis:
         for source in data_apis:
             for record in list(source.records.everything()):
-                to.records.absorb(record)
+                to.records.merge(record)
 
 
 def delayed_deletion(data_api):

@@ -56,7 +56,7 @@ class Wire:
         return audits.told(audits.kept(self.origin), sums)
 
     def round(self, mine):
-        return self.origin.meet(mine, 'a peer')
+        return self.origin.join_round(mine, 'a peer')
 
 
 class Frames(list):

@@ -123,7 +123,7 @@ class RunningNode:
             return None
 
     @property
-    def leads(self):
+    def is_leader(self):
         return self.status()['nodes'].get(self.name, {}).get('state') == (
             'leader'
         )
@@ -180,5 +180,5 @@ class RunningNode:
 
     def holds(self, manifest, image=IMAGE):
         """Say whether all of an image is here."""
-        here, total, _ = self.store.view([image], manifest).held()
+        here, total, _ = self.store.view([image], manifest).chunk_counts()
         return bool(total) and here == total

@@ -67,7 +67,7 @@ def names_of(view):
 
 def copied(source, target, manifest, image=IMAGE, to=THIRD):
     """Copy a manifest's chunks as a fetch does."""
-    target.keep_copy(to, manifest, '')
+    target.add_replica(to, manifest, '')
     view = source.view([image], manifest)
     found, _ = view.load(names_of(view))
     session = target.session()

@@ -89,4 +89,4 @@ class Nodes:
 
     @property
     def leaders(self):
-        return [name for name, node in self.nodes.items() if node.leads]
+        return [name for name, node in self.nodes.items() if node.is_leader]

@@ -30,7 +30,7 @@ def is_idle(*names):
 def holders(site, image, manifest):
     """Return how many others are said to have an image."""
     return sum(
-        each.standing is not None
+        each.rank is not None
         for each in site.agent.transfers.candidates(image, manifest)
     )
 

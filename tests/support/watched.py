@@ -102,18 +102,18 @@ class WatchedSite(agents.Site):
             lambda _: {'holding': holding},
         )
         if writer is not self.records:
-            self.records.absorb(report)
+            self.records.merge(report)
             self.records.advance(writer.vector())
             self.records.changed()
 
     def conflict(self, image, field='prop:os'):
         """Change a property here and at rennes at the same time."""
         other = RecordStore(MemoryEngine(), 'rennes')
-        other.absorb(self.records.get('image', image))
+        other.merge(self.records.get('image', image))
         for records in (other, self.records):
             value = {'value': f'secret of {records.site}', 'removed': False}
             records.update('image', image, lambda _, its=value: {field: its})
-        self.records.absorb(other.get('image', image))
+        self.records.merge(other.get('image', image))
 
 
 class _Peer:

@@ -38,7 +38,7 @@ def test_p4_concurrent_decisions_merge_and_a_later_one_replaces_both():
     def send(source, target):
         received = codec.decode(codec.encode(source.get('placement', ID)))
         validation.record(received)
-        assert target.absorb(received)
+        assert target.merge(received)
 
     decide(paris, 'paris', 'brest')
     decide(rennes, 'rennes')
@@ -65,15 +65,17 @@ def test_a_decision_goes_with_its_image():
     log = RecordStore(MemoryEngine(), 'paris')
     log.create('image', ID, lambda present: {'owner': 'one'})
     record = decide(log, 'paris')
-    assert not log.is_gone(record) and not log.is_dead(record)
+    assert not log.is_deleted_or_expired(record) and not log.is_dead(record)
     record = log.update('placement', ID, lambda _: {replica_set.FIELD: None})
-    assert log.is_gone(record)
+    assert log.is_deleted_or_expired(record)
     entry = log.engine.get(f'placement/{ID}')
-    assert not log.bury(record, entry.token)  # it may come back yet
+    assert not log.compact_tombstone(
+        record, entry.token
+    )  # it may come back yet
     deletion = {'deletion': {'deleted': True, 'deleted_at': 1}}
     image = log.update('image', ID, lambda present: deletion)
-    assert log.bury(image, log.engine.get(f'image/{ID}').token)
-    assert log.bury(record, entry.token)
+    assert log.compact_tombstone(image, log.engine.get(f'image/{ID}').token)
+    assert log.compact_tombstone(record, entry.token)
     assert log.engine.get(f'placement/{ID}') is None
 
 

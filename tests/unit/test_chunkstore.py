@@ -143,9 +143,9 @@ def test_p8_collection_keeps_what_is_referred_to(store):
     kept = put(store, shared + data_of(500_000, 2, False))
     put(store, shared + data_of(500_000, 3, False), OTHER)
     # Not listed is not enough: the record may be on its way, or restored.
-    store.release_unwanted(OTHER, frozenset(), deleted=False)
+    store.release_obsolete(OTHER, frozenset(), deleted=False)
     assert store.collect().chunks == 0
-    store.release_unwanted(OTHER, frozenset(), deleted=True)
+    store.release_obsolete(OTHER, frozenset(), deleted=True)
     collected = store.collect()
     assert collected.chunks > 0
     assert get(store, kept) == shared + data_of(500_000, 2, False)
@@ -154,9 +154,9 @@ def test_p8_collection_keeps_what_is_referred_to(store):
 def test_p8_a_deletion_asked_for_goes_once_metadata_agrees(store):
     stored = put(store, data_of(300_000, holes=False))
     store.refs.queue_check(IMAGE, stored.manifest, '0' * 16)
-    store.release_unwanted(IMAGE, {(stored.manifest, '0' * 16)}, deleted=False)
+    store.release_obsolete(IMAGE, {(stored.manifest, '0' * 16)}, deleted=False)
     assert store.refs.all(IMAGE)
-    store.release_unwanted(IMAGE, frozenset(), deleted=False)
+    store.release_obsolete(IMAGE, frozenset(), deleted=False)
     assert not store.refs.all()
     assert not store.index.query('SELECT * FROM checks')
 
@@ -288,7 +288,7 @@ def test_a_reader_that_lacks_something_fetches_ahead(store, tmp_path):
     class Source:
         def ensure(self, image_id, manifest, names, reading=None):
             asked.append(len(names))
-            store.keep_copy(image_id, manifest, '')
+            store.add_replica(image_id, manifest, '')
             found, _ = good.view([IMAGE], manifest).load(names)
             session = store.session()
             for name in session.unknown(names):

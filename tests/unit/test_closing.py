@@ -123,7 +123,7 @@ def test_p4_a_site_whose_present_name_was_closed_takes_another():
         write(made['paris'], f'after{number}')
     meet(made, rounds=4)
     assert made['paris'].incarnation != old
-    assert not made['paris'].behind
+    assert not made['paris'].stale_reason
     for number in range(9):
         assert made['rennes'].get('image', f'after{number}') is not None
     check_closed(made)
@@ -230,7 +230,7 @@ def test_p4_a_round_knows_what_was_written_while_the_vector_was_read(
         return beyond()
 
     monkeypatch.setattr(paris, '_beyond', late)
-    entered = paris.meet(None, begin=True)
+    entered = paris.join_round(None, begin=True)
     last = paris.engine.last_number()
     assert entered.wrote[paris.incarnation] == last
     assert entered.least[paris.incarnation] == last - 1

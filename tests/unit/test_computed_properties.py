@@ -93,7 +93,7 @@ def by_a_peer(data_api, name):
     """Store the field itself, as one that computes nothing would."""
     other = api.load('memory://', site='rennes')
     for record in data_api.records.everything():
-        other.records.absorb(record)
+        other.records.merge(record)
     other.records.update(
         'image',
         ID,
@@ -101,7 +101,7 @@ def by_a_peer(data_api, name):
             f'prop:{name}': {'value': 'forged', 'removed': False}
         },
     )
-    data_api.records.absorb(other.records.get('image', ID))
+    data_api.records.merge(other.records.get('image', ID))
     assert f'prop:{name}' in data_api.records.get('image', ID).fields
 
 
@@ -132,7 +132,7 @@ def test_what_was_stored_once_is_no_conflict_and_hides_none(data_api, name):
     by_a_peer(data_api, name)
     other = api.load('memory://', site='rennes')
     for record in data_api.records.everything():
-        other.records.absorb(record)
+        other.records.merge(record)
     for side, value in ((data_api, 'a'), (other, 'b')):
         side.records.update(
             'image',
@@ -142,7 +142,7 @@ def test_what_was_stored_once_is_no_conflict_and_hides_none(data_api, name):
                 f'prop:{name}': {'value': value, 'removed': False},
             },
         )
-    data_api.records.absorb(other.records.get('image', ID))
+    data_api.records.merge(other.records.get('image', ID))
     shown = properties(data_api)
     assert list(json.loads(shown.pop('geo_conflicts'))) == ['name']
     assert shown == {'os': 'linux'}
@@ -151,10 +151,10 @@ def test_what_was_stored_once_is_no_conflict_and_hides_none(data_api, name):
 def test_a_client_may_send_back_what_it_was_shown(data_api):
     other = api.load('memory://', site='rennes')
     for record in data_api.records.everything():
-        other.records.absorb(record)
+        other.records.merge(record)
     data_api.image_update(OWNER, ID, {'name': 'a'})
     other.image_update(OWNER, ID, {'name': 'b'})
-    data_api.records.absorb(other.records.get('image', ID))
+    data_api.records.merge(other.records.get('image', ID))
     before = properties(data_api)
     assert 'geo_conflicts' in before
     data_api.image_update(OWNER, ID, {'properties': before}, purge_props=True)

@@ -35,7 +35,7 @@ def log():
     log = RecordStore(MemoryEngine(), 'paris')
     log.update('site', 'paris', lambda _: {'site': {'name': 'paris'}})
     for name, place in PLACES.items():
-        log.absorb(
+        log.merge(
             says(name, coordinates.document(Position(place / 1000, 0, 0.001)))
         )
     return log
@@ -112,7 +112,7 @@ def test_only_the_node_that_leads_writes(log, syncs, due):
 
 def test_p7_no_site_says_where_another_one_is():
     evil = RecordStore(MemoryEngine(), 'evil')
-    evil.absorb(says('rennes', [1, 2, 3]))
+    evil.merge(says('rennes', [1, 2, 3]))
     evil.update('site', 'rennes', lambda _: {'position': [9, 9, 9]})
     with pytest.raises(errors.RecordInvalid, match='only site rennes says'):
         validation.record(evil.get('site', 'rennes'))

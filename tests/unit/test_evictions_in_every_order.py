@@ -48,23 +48,23 @@ class Store(LocalChunks):
     def view(self, images, manifest):
         return self
 
-    def held(self, keeps=None):
+    def chunk_counts(self, keeps=None):
         return (1, 1, 10) if self.has else (0, 0, 0)
 
     def verify(self, keeps=None):
         step()
         return self.has
 
-    def holder(self, images, manifest):
+    def find_image_id(self, images, manifest):
         return IMAGE if self.has else None
 
-    def counted(self, image, manifest):
+    def cached_count(self, image, manifest):
         return None
 
     def lease(self, copies, node):
         assert self.has
 
-    def drop_copy(self, image, manifest):
+    def drop_replica(self, image, manifest):
         self.has = False
 
 
@@ -102,15 +102,15 @@ class Link:
         self._near, self._far = near, far
 
     def keep(self, image, manifest):
-        if not self._near.heard:
+        if not self._near.detect_rollback:
             step()
         try:
             self._far.evictor.promise(self._near.site, image, manifest)
         except errors.PeerRefused:
-            self._near.heard.append(False)
+            self._near.detect_rollback.append(False)
             step()  # the answer is under way
             raise
-        self._near.heard.append(True)
+        self._near.detect_rollback.append(True)
         step()
 
 

@@ -110,7 +110,7 @@ def test_p1_the_metadata_file_is_read_and_written(site, metadata):
     metadata.records.insist()
     metadata.image_update(ADMIN, IMAGE, {'name': 'renamed'})
     assert metadata.image_get(ADMIN, IMAGE)['name'] == 'renamed'
-    assert not metadata.records.check_index().hidden
+    assert not metadata.records.check_index().missing_entries
 
 
 def test_p7_a_location_keeps_its_signature(site, signed):

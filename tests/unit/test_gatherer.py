@@ -240,14 +240,14 @@ def heard(node, site):
     """Return another site that has all that a node wrote."""
     log = RecordStore(MemoryEngine(), site)
     for record in list(node.log.everything()):
-        log.absorb(record)
+        log.merge(record)
     log.advance(node.log.vector())
     return log
 
 
 def forget(log, monkeypatch):
     """Forget what was deleted, as if every site had passed it."""
-    monkeypatch.setattr(log, 'passed_by_all', lambda sites: log.vector())
+    monkeypatch.setattr(log, 'stable_vector', lambda sites: log.vector())
     tombstone_gc.collect(log, ['paris'], -1, tombstone_gc.Tombstones())
 
 
@@ -274,7 +274,7 @@ def test_many_images_that_come_and_go_leave_few_pages(node, monkeypatch):
         (record,) = log.list('holding')
         # Who has been away for long does not bring them back.
         assert all(
-            log.is_over(old)
+            log.may_have_been_purged(old)
             for old in before.list('holding')
             if old.id != record.id
         )
@@ -353,7 +353,7 @@ def test_p9_the_pages_of_a_retired_site_end(node, monkeypatch):
     paris = node.log
     rennes = RecordStore(MemoryEngine(), 'rennes')
     for record in list(paris.everything()):
-        rennes.absorb(record)
+        rennes.merge(record)
     rennes.advance(paris.vector())
     retirement.retire(rennes, 'paris', 'rennes', True)
     assert not any(map(replica_index.of, rennes.list('holding')))
@@ -361,7 +361,7 @@ def test_p9_the_pages_of_a_retired_site_end(node, monkeypatch):
     # another one bring it back.
     forget(rennes, monkeypatch)
     assert not [*rennes.list('holding')]
-    assert all(map(rennes.is_over, node.log.list('holding')))
+    assert all(map(rennes.may_have_been_purged, node.log.list('holding')))
 
 
 def test_a_hundred_thousand_images_are_few_records():

@@ -58,9 +58,9 @@ def test_p7_a_marker_tells_of_a_deletion_to_the_owner_alone(records):
 
 def test_a_conflict_is_not_ended_by_a_value_that_others_would_refuse(records):
     other = RecordStore(MemoryEngine(), 'rennes')
-    other.absorb(records.get('image', IMAGE))
+    other.merge(records.get('image', IMAGE))
     records.update('image', IMAGE, lambda _: {'name': 'b'})
-    records.absorb(other.update('image', IMAGE, lambda _: {'name': 'c'}))
+    records.merge(other.update('image', IMAGE, lambda _: {'name': 'c'}))
     with pytest.raises(errors.ConfigurationInvalid, match='image schema'):
         conflicts.resolve(records, 'image', IMAGE, 'name', conflicts.Other([]))
     conflicts.resolve(records, 'image', IMAGE, 'name', conflicts.Other('d'))

@@ -30,7 +30,7 @@ def test_p4_sites_that_load_apart_have_the_same(documents):
     assert not any(conflicts(record) for record in spaces)
     # And the sync takes them on.
     for record in list(paris.records.newer({})):
-        third.records.absorb(record)
+        third.records.merge(record)
     assert len(third.metadef_namespace_get_all(ADMIN)) == len(documents)
     name = documents[0]['namespace']
     assert third.metadef_property_count(ADMIN, name) == len(

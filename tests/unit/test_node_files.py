@@ -109,7 +109,7 @@ def test_those_of_an_image_that_all_sites_forgot_go_too(sites, tmp_path):
     assert (folder / ID).exists()
     delete(*sites)
     record, token = next(rennes.records.tombstones(1 << 60))
-    assert rennes.records.bury(record, token)
+    assert rennes.records.compact_tombstone(record, token)
     assert rennes.records.get('image', ID) is None
     # The follower asks for this every two seconds.
     for _, work in files.due():

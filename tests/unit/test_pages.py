@@ -46,7 +46,7 @@ def buried(store, count):
             },
         )
     for record, token in list(store.tombstones(10)):
-        assert store.bury(record, token)
+        assert store.compact_tombstone(record, token)
 
 
 @pytest.mark.parametrize('engine', ['memory', 'sqlite'])
@@ -138,7 +138,7 @@ def test_p4_markers_of_both_sorts_come_page_by_page(ends, rng):
                 },
             )
         for record, token in list(paris.tombstones(10)):
-            assert paris.bury(record, token)
+            assert paris.compact_tombstone(record, token)
         assert paris.engine.scan(index_terms.MARKERS_UNTIL)
     expected = sorted(found.key for found in paris.markers())
     marked, came = b'', []
@@ -167,7 +167,7 @@ def test_p4_a_gap_that_is_filled_between_two_pages_is_not_passed_over(rng):
     written = list(nantes.newer({}))
     for record in written:
         if record.key != middle:
-            paris.absorb(record)  # as an audit does
+            paris.merge(record)  # as an audit does
     for number in range(4 * STRETCH):
         paris.create('task', f't{number}', lambda present: {'name': 'x'})
     here = RecordStore(MemoryEngine(), 'rennes')
@@ -246,7 +246,7 @@ def test_p7_one_write_in_very_many_records_is_read_to_its_end():
     )
     first = harmful.create('image', 'x', lambda present: {'name': 'x'})
     for number in range(500):
-        paris.absorb(dataclasses.replace(first, id=f'x{number}'))
+        paris.merge(dataclasses.replace(first, id=f'x{number}'))
     assert len(list(paris.newer({}))) == 500
     assert len(list(paris.newer_page({}, 10).found)) == 500
 

@@ -140,7 +140,7 @@ def test_p4_a_bad_record_is_set_aside_and_holds_up_no_other(name, origin):
             'image/first',
             'image/last',
         ]
-        (aside,) = here.aside()
+        (aside,) = here.list_quarantine()
         assert (aside.what, aside.peer, aside.value) == (
             'refused',
             'paris',
@@ -155,7 +155,7 @@ def test_p4_a_bad_record_is_set_aside_and_holds_up_no_other(name, origin):
     # Once somebody said so, it is passed over.
     quarantine.discard(here, aside.id)
     pull(here, bad)
-    assert not list(here.aside())
+    assert not list(here.list_quarantine())
     assert here.vector()['lyon.1'] == 9
 
 
@@ -164,7 +164,7 @@ def test_p4_a_record_that_comes_from_elsewhere_counts_as_here(origin):
         RecordStore(MemoryEngine(), name) for name in ('rennes', 'nantes')
     )
     good = image(name='x', visibility='public')
-    third.absorb(good)
+    third.merge(good)
     third.advance({'lyon.1': 3})
     origin.advance({'lyon.1': 3})
     bad = Peer(origin, lambda found: [*found, FRAMES['a visibility']])
@@ -174,7 +174,7 @@ def test_p4_a_record_that_comes_from_elsewhere_counts_as_here(origin):
     pull(here, bad)
     assert here.vector()['lyon.1'] == 3
     assert here.get('image', 'bad') == good
-    assert not list(here.aside())  # settled by itself
+    assert not list(here.list_quarantine())  # settled by itself
 
 
 def test_a_peer_does_not_fill_the_disk(origin, monkeypatch):
@@ -192,7 +192,7 @@ def test_a_peer_does_not_fill_the_disk(origin, monkeypatch):
             ],
         ),
     )
-    assert here.get('image', 'last') and len(list(here.aside())) == 5
+    assert here.get('image', 'last') and len(list(here.list_quarantine())) == 5
     assert origin.incarnation not in here.vector()
 
 
@@ -277,7 +277,7 @@ def test_p4_what_nobody_sends_any_more_is_looked_for_once(origin):
     name = here.incarnation
     for _ in range(3):
         pull(here, Peer(origin))
-        assert here.incarnation == name and not here.behind
+        assert here.incarnation == name and not here.stale_reason
 
 
 def test_p4_an_absurd_claim_is_refused_and_renews_nothing(origin):
@@ -315,7 +315,7 @@ def test_p4_nobody_has_more_of_this_site_than_there_is(origin):
         entered=frozenset((origin.site, 'nantes')),
         least={origin.incarnation: 1000},
     )
-    found = origin.meet(lie, 'nantes')
+    found = origin.join_round(lie, 'nantes')
     assert found.id == (10, origin.site), 'it did not enter that one'
     assert found.floor == 10, 'what was found before counts no more'
     assert found.least == origin.vector()
@@ -436,4 +436,6 @@ def test_p4_an_audit_takes_in_only_what_it_asked_for(origin):
     anti_entropy.audit(here, peer)
     assert here.get('image', 'bad') is None
     assert shown(here.get('image', 'last')) == {'name': 'x'}
-    assert {aside.why for aside in here.aside()} == {'it was not asked for'}
+    assert {aside.why for aside in here.list_quarantine()} == {
+        'it was not asked for'
+    }

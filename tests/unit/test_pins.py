@@ -30,21 +30,21 @@ class Pins:
     def all(self):
         return list(self.kept)
 
-    def asked(self):
+    def unpin_requests(self):
         return []
 
-    def check_room(self, size):
+    def check_space(self, size):
         if size > self.room:
             raise errors.StoreFull('it takes 40.0 MiB')
 
-    def keep(self, ref, stopped=None, came=None):
+    def pin(self, ref, stopped=None, came=None):
         for count in range(0, self.gives + 1, 1 << 20):
             came(count)
         if self.gives < SIZE:
             raise errors.ChunkMissing('nothing came for 30 s')
         self.kept.append(ref)
 
-    def leave(self, ref):
+    def unpin(self, ref):
         self.kept.remove(ref)
 
     def repair(self):
@@ -153,7 +153,7 @@ def test_p8_a_file_goes_whose_image_all_have_forgotten(site):
             'deletion': {'deleted': True, 'deleted_at': 1, 'status': 'deleted'}
         },
     )
-    assert records.bury(
+    assert records.compact_tombstone(
         records.get('image', IMAGE), records.engine.get(f'image/{IMAGE}').token
     )
     pinner.tidy_soon()
@@ -176,7 +176,7 @@ class Node:
 
 
 def test_copies_leave_room_at_a_node_and_garbage_goes_first():
-    PinReferences(Node(500, 0), 'swarm').check_room(400)
-    PinReferences(Node(900, 500), 'swarm').check_room(400)
+    PinReferences(Node(500, 0), 'swarm').check_space(400)
+    PinReferences(Node(900, 500), 'swarm').check_space(400)
     with pytest.raises(errors.StoreFull, match='kept for uploads'):
-        PinReferences(Node(500, 0), 'swarm').check_room(470)
+        PinReferences(Node(500, 0), 'swarm').check_space(470)

@@ -302,7 +302,7 @@ def test_digests_follow_every_change(rng):
             )
         together([paris, rennes])
         for record, token in [*rennes.tombstones(1 << 50)][:2]:
-            rennes.bury(record, token)
+            rennes.compact_tombstone(record, token)
         own.follow()
         assert own._tree.records('') == as_read(rennes)
 

@@ -46,7 +46,7 @@ def test_p7_each_segment_is_looked_at_once(store, monkeypatch):
     monkeypatch.setattr(
         ChunkView, 'read', lambda *its: reads.append(its) or read(*its)
     )
-    assert view.held()[:2] == (3, 4)
+    assert view.chunk_counts()[:2] == (3, 4)
     found = view.coverage()
     assert found.size == TIMES * (len(HERE) + len(AWAY))
     assert found.here == TIMES * len(HERE)

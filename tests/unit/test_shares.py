@@ -69,7 +69,7 @@ def test_p8_a_site_leaves_only_when_others_promise_all_parts():
     found = world(TWO, ('rennes', 'nantes'))
     paris, rennes, nantes = found.nodes.values()
     for node in found.nodes.values():
-        node.log.heard = 1
+        node.log.detect_rollback = 1
     nantes.hear()
     told = [
         {'site': site, 'here': 1, 'total': 3, 'kept': True}

@@ -54,7 +54,7 @@ class Store(LocalChunks):
     def view(self, images, manifest):
         return self
 
-    def held(self, keeps=all_of):
+    def chunk_counts(self, keeps=all_of):
         # The manifest is a chunk, too.
         wanted = {chunk for chunk in CHUNKS if keeps(chunk)}
         here = len(wanted & self.chunks)
@@ -64,16 +64,16 @@ class Store(LocalChunks):
         step()
         return True  # that it is there is looked at afterwards
 
-    def holder(self, images, manifest):
+    def find_image_id(self, images, manifest):
         return IMAGE
 
     def lease(self, copies, node):
         pass
 
-    def keep_part(self, image, manifest):
+    def mark_partial(self, image, manifest):
         pass
 
-    def drop_copy(self, image, manifest):
+    def drop_replica(self, image, manifest):
         self.chunks.clear()
 
 
@@ -129,7 +129,7 @@ class Node:
 
     def hear(self):
         """Hear of the later decision, and fetch what that has here."""
-        self.log.heard = 1
+        self.log.detect_rollback = 1
         step()
         found = shards.spread(self.log, self.world.bits)
         share = Shard(self.site, found.sites, found.each)
@@ -157,10 +157,10 @@ class Link:
         try:
             answer = self._far.evictor.promise_share(self._near.site, asked)
         except errors.PeerRefused:
-            self._near.heard.append(False)
+            self._near.detect_rollback.append(False)
             step()  # the answer is under way
             raise
-        self._near.heard.append(True)
+        self._near.detect_rollback.append(True)
         step()
         return answer
 
@@ -186,7 +186,7 @@ class World:
         return tuple(
             (
                 frozenset(node.store.chunks),
-                node.log.heard,
+                node.log.detect_rollback,
                 len(node.evictor.shares._leaving),
                 frozenset(node.evictor.shares.given_up.items()),
                 len(node.evictor._verifier._read),

@@ -40,7 +40,7 @@ def test_packs_are_shared_until_they_are_large(store, monkeypatch):
         assert get(store, its, image=image) == data
     # What nobody writes now is collected like any other.
     for image, _ in images:
-        store.release_unwanted(image, frozenset(), deleted=True)
+        store.release_obsolete(image, frozenset(), deleted=True)
     store.collect()
     assert not store.pack_files()
 
@@ -82,7 +82,7 @@ def test_p2_nothing_is_written_behind_what_a_pack_lost(store, damage):
         os.truncate(path, SMALL // 2)
     data = data_of(SMALL, 2)
     assert get(store, put(store, data, OTHER), image=OTHER) == data
-    assert store.agree() and store.damage() > 0
+    assert store.check_consistency() and store.damage_count() > 0
 
 
 def test_p8_what_was_deleted_as_index_and_packs_were_held_against_each_other(
@@ -104,7 +104,7 @@ def test_p8_what_was_deleted_as_index_and_packs_were_held_against_each_other(
         return is_unused(path)
 
     monkeypatch.setattr(consistency, 'is_unused', after_all)
-    store.agree()
+    store.check_consistency()
     assert not store.refs.all()
 
 

@@ -128,11 +128,11 @@ def test_who_repeats_a_request_writes_nothing():
 def test_p4_requests_of_two_sites_unite_and_a_cancel_ends_what_it_saw():
     paris, rennes = store(), store('rennes')
     create(paris)
-    rennes.absorb(paris.get('image', ID))
+    rennes.merge(paris.get('image', ID))
     ask(paris, 'nantes')
     ask(rennes, 'rennes')
     for log, other in ((paris, rennes), (rennes, paris)):
-        log.absorb(other.get('placement', ID))
+        log.merge(other.get('placement', ID))
     assert (
         asked(paris)
         == asked(rennes)
@@ -142,7 +142,7 @@ def test_p4_requests_of_two_sites_unite_and_a_cancel_ends_what_it_saw():
     sooner = PrefetchRequest(LATER.until, NOW + HOUR)
     ask(rennes, 'nantes', request=sooner)
     for log, other in ((paris, rennes), (rennes, paris)):
-        log.absorb(other.get('placement', ID))
+        log.merge(other.get('placement', ID))
     assert asked(paris) == asked(rennes) == {'nantes': sooner}
 
 
@@ -151,13 +151,13 @@ def test_p4_clocks_that_are_apart_bring_nothing_back():
     for log, hours in ((ahead, 1), (behind, -1)):
         log.clock = HybridClock(lambda its=hours: wall_ms() + its * 3_600_000)
     create(ahead)
-    behind.absorb(ahead.get('image', ID))
+    behind.merge(ahead.get('image', ID))
     ask(ahead, 'rennes', 'nantes')
-    behind.absorb(ahead.get('placement', ID))
+    behind.merge(ahead.get('placement', ID))
     sooner = PrefetchRequest(LATER.until, NOW + HOUR)
     ask(behind, 'rennes', request=sooner)
     operations.cancel(behind, [ID], ['nantes'])
-    ahead.absorb(behind.get('placement', ID))
+    ahead.merge(behind.get('placement', ID))
     assert asked(ahead) == asked(behind) == {'rennes': sooner}
 
 
@@ -175,7 +175,7 @@ def test_decisions_and_requests_do_not_touch_each_other():
     assert wanted(log, 'rennes').wanted and wanted(log, 'nantes').wanted
     log.update('placement', ID, lambda _: {replica_set.FIELD: None})
     assert asked(log) == {'rennes': LATER}
-    assert not log.is_gone(log.get('placement', ID))
+    assert not log.is_deleted_or_expired(log.get('placement', ID))
 
 
 # -- what peers say -----------------------------------------------------------
@@ -211,12 +211,12 @@ def test_p7_requests_that_make_no_sense_are_refused(site, value):
 def test_p7_what_a_site_asked_for_goes_when_its_writes_do():
     log, evil = store(), store('nantes')
     create(log)
-    evil.absorb(log.get('image', ID))
+    evil.merge(log.get('image', ID))
     ask(evil, 'rennes')
     ask(log, 'paris')
     sent = codec.decode(codec.encode(evil.get('placement', ID)))
     validation.record(sent)
-    log.absorb(sent)
+    log.merge(sent)
     changes = revert.without(log.get('placement', ID), 'nantes', NOW)
     assert changes == {STAGED.field('rennes'): record.REMOVED}
     log.update('placement', ID, lambda _: changes)
@@ -272,7 +272,7 @@ def test_nothing_is_left_of_requests_for_a_deleted_image():
     assert follow(log, its) == 1 and not asked(log)
     for key in (f'image/{ID}', f'placement/{ID}'):
         gone = {each.key: token for each, token in log.tombstones(NOW)}
-        assert log.bury(log.get(*key.split('/')), gone[key])
+        assert log.compact_tombstone(log.get(*key.split('/')), gone[key])
     assert log.engine.get(f'placement/{ID}') is None
 
 

@@ -66,11 +66,9 @@ def test_p4_what_all_have_forgotten_stays_deleted(sites, what, name):
     assert not sites.live(kind)
     assert sites.forget() == 0
     # What a node says of itself, or any site can make again, is no loss.
-    assert {one.key.partition('/')[0] for one in sites[name].aside()} <= {
-        'image',
-        'namespace',
-        'task',
-    }
+    assert {
+        one.key.partition('/')[0] for one in sites[name].list_quarantine()
+    } <= {'image', 'namespace', 'task'}
 
 
 #: part -> (how the record is made, how the part is deleted, what is shown)
@@ -270,11 +268,11 @@ def test_a_task_that_a_marker_took_can_be_looked_at(sites):
     sites.api('paris').task_delete(ADMIN, ID)
     sites.forget()
     rennes = sites['rennes']
-    rennes.forget(f'task/{ID}', rennes.engine.get(f'task/{ID}').token)
-    rennes.absorb(live)
+    rennes.purge(f'task/{ID}', rennes.engine.get(f'task/{ID}').token)
+    rennes.merge(live)
     sites.compare()
     assert not sites.live('task')
-    (kept,) = rennes.aside()
+    (kept,) = rennes.list_quarantine()
     made = quarantine.restore(rennes, kept.id)
     assert made.kind == 'task' and made.id != ID
     sites.meet()

@@ -250,7 +250,7 @@ def test_p8_no_rebuild_gives_up_what_metadata_can_not_say(
     again = ChunkStore(store.path)
     again.collect()
     assert get(again, copy, image=OTHER) == data_of(250_000, 4, False)
-    here, total, _ = again.view([IMAGE], mine.manifest).held()
+    here, total, _ = again.view([IMAGE], mine.manifest).chunk_counts()
     assert here == total - 1
     # Each in its project's scope, as soon as that is known.
     again.share(OTHER, 'blue')
@@ -285,7 +285,7 @@ def test_p8_a_rebuild_gives_up_what_metadata_has_deleted(store, records):
         assert again.refs.all() == [], end
         again.close()
         store.folder.index.unlink()
-        records.bury(
+        records.compact_tombstone(
             records.get('image', IMAGE) or Record('image', IMAGE),
             records.engine.get(f'image/{IMAGE}').token,
         )
@@ -406,7 +406,7 @@ def test_p4_what_is_given_up_after_a_rebuild_stays_so(store):
     store.folder.index.unlink()
     rebuild.rebuild(store.path, '', [])
     again = ChunkStore(store.path)
-    assert again.release_unwanted(IMAGE, frozenset(), deleted=True)
+    assert again.release_obsolete(IMAGE, frozenset(), deleted=True)
     again.collect()
     assert not again.refs.all()
     again.close()

@@ -79,7 +79,7 @@ def test_p7_projects_share_only_what_is_public(store):
     yellow = upload_as(store, data, THIRD, 'yellow', '2' * 16)
     assert yellow.new_bytes >= first.new_bytes
     # Those who came to share it keep it.
-    store.release_unwanted(IMAGE, frozenset(), deleted=True)
+    store.release_obsolete(IMAGE, frozenset(), deleted=True)
     store.collect()
     for nonce in ('1' * 16, '2' * 16):
         (ref,) = [r for r in store.refs.all(THIRD) if r.nonce == nonce]
@@ -204,10 +204,10 @@ def test_p8_nothing_is_collected_while_a_manifest_cannot_be_read(store):
     place = store.index.places([kept.manifest], [0])[kept.manifest]
     store.damaged.set_aside(kept.manifest, place, 'a test')
     chunks = store.index.totals()[0]
-    store.release_unwanted(IMAGE, frozenset(), deleted=True)
+    store.release_obsolete(IMAGE, frozenset(), deleted=True)
     assert store.collect().chunks == 0
     assert store.index.totals()[0] == chunks
-    store.release_unwanted(OTHER, frozenset(), deleted=True)
+    store.release_obsolete(OTHER, frozenset(), deleted=True)
     store.collect()
     assert store.index.totals()[0] == 0 and store.pack_files() == []
 
@@ -216,7 +216,7 @@ def test_marking_range_by_range_gives_the_same(store, monkeypatch):
 
     kept, gone = partly_dead(store)
     for _, _, image in gone:
-        store.release_unwanted(image, frozenset(), deleted=True)
+        store.release_obsolete(image, frozenset(), deleted=True)
     monkeypatch.setattr(sweep, '_NAMES_PER_PASS', 7)
     monkeypatch.setattr(sweep, '_ROWS', 3)
     assert store.collect().chunks > 20
@@ -231,7 +231,7 @@ def test_marking_range_by_range_gives_the_same(store, monkeypatch):
 def test_a_removed_pack_does_not_stay_open(store):
     stored = put(store, data_of(300_000, holes=False))
     get(store, stored)
-    store.release_unwanted(IMAGE, frozenset(), deleted=True)
+    store.release_obsolete(IMAGE, frozenset(), deleted=True)
     store.collect()
     held = [
         os.readlink(f'/proc/self/fd/{fd}')
@@ -304,7 +304,7 @@ def test_a_collection_that_is_not_needed_reads_nothing(store):
     assert not store.collect(always=False).ran
     for change in (
         lambda: store.share(OTHER, 'red'),
-        lambda: store.release_unwanted(OTHER, frozenset(), deleted=True),
+        lambda: store.release_obsolete(OTHER, frozenset(), deleted=True),
         lambda: store.session().abort(),
     ):
         change()

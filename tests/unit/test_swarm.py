@@ -85,10 +85,12 @@ def test_p9_a_node_that_is_down_is_told_and_measured():
 def test_a_node_without_a_chunk_store_says_so():
     chunks = AbsentChunks()
     view = chunks.view(['i'], bytes(32))
-    assert view.held() == (0, 0, 0) and view.missing([b'a', b'a']) == [b'a']
+    assert view.chunk_counts() == (0, 0, 0) and view.missing([b'a', b'a']) == [
+        b'a'
+    ]
     for call in (
         lambda: chunks.session(''),
-        lambda: chunks.keep_copy('i', bytes(32), ''),
+        lambda: chunks.add_replica('i', bytes(32), ''),
         lambda: chunks.lease([('i', bytes(32))], 'n'),
     ):
         with pytest.raises(errors.StoreUnusable, match='geo store'):

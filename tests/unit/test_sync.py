@@ -97,7 +97,7 @@ def test_a_corrupt_record_stops_no_other_and_comes_again(origin):
     assert pull(here, Sender(origin, [b'\x01garbage'])) == 1
     assert shown(here.get('image', 'i'))['name'] == 'x'
     assert list(origin.newer(here.vector()))  # not taken for seen
-    (aside,) = here.aside()
+    (aside,) = here.list_quarantine()
     assert (aside.peer, aside.value) == ('paris', b'\x01garbage')
     assert 'does not parse' in aside.why
 
@@ -123,7 +123,7 @@ def test_p4_a_newer_releases_record_is_kept_and_passed_on(origin, caplog):
     # What has seen all of it takes its place.
     seen = passed.copy()
     seen.sealed, seen.context = (), {**passed.context, 'lyon.1': 8}
-    third.absorb(seen)
+    third.merge(seen)
     assert shown(third.get('image', 'i'))['name'] == 'y'
 
 
@@ -137,7 +137,7 @@ def test_a_malformed_field_is_set_aside_and_holds_up_nothing(origin):
     assert pull(here, Sender(origin, [codec.encode(bad)])) == 1
     assert list(here.walk('image.created_at'))[0].id == 'i'
     assert here.get('image', 'j') is None
-    (aside,) = here.aside()
+    (aside,) = here.list_quarantine()
     assert (aside.key, aside.peer) == ('image/j', 'paris')
     assert 'member:x' in aside.why
 
@@ -149,5 +149,5 @@ def test_a_corrupt_record_gives_way_to_what_another_site_has(origin, caplog):
     here.engine.put('image/i', b'\x01broken', entry.token, ())
     with pytest.raises(errors.RecordCorrupt, match='image i'):
         here.get('image', 'i')
-    assert here.absorb(origin.get('image', 'i'))
+    assert here.merge(origin.get('image', 'i'))
     assert shown(here.get('image', 'i'))['name'] == 'x'

@@ -209,7 +209,8 @@ def _packs(node, count, found):
         node.store.index.register(file)
         (node.store.folder.packs / f'{file}.pack').write_bytes(b'')
     found['tight'] = (
-        _timed(lambda: [node.store.is_tight() for _ in range(100)])[0] / 100
+        _timed(lambda: [node.store.has_disk_pressure() for _ in range(100)])[0]
+        / 100
     )
 
 

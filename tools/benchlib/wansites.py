@@ -115,7 +115,7 @@ class _Node:
         """Return when the site lists an image as held: only then are others
         told by their difference from it."""
         wait_for(
-            lambda: self.store.counted(image, bytes.fromhex(manifest)),
+            lambda: self.store.cached_count(image, bytes.fromhex(manifest)),
             f'{image} does not count as whole',
             _SECONDS,
         )

@@ -57,7 +57,7 @@ class BulkEngine(SQLiteEngine):
     def __init__(self, path: str):
         super().__init__(path)
         # Nobody puts it back, so that no number has to be noted elsewhere.
-        self.place = self.file = None
+        self.data_location = self.file = None
         self._open = self._connections.take()
         self._open.execute('PRAGMA synchronous=OFF')
         self._open.execute('BEGIN IMMEDIATE')
@@ -239,7 +239,7 @@ def tell(records: RecordStore, site: str, images: Mapping[str, bytes]) -> None:
         )
         write(records, page, {replica_index.FIELD: value})
         if site == records.site:
-            records.note_page(page, its)
+            records.save_page_images(page, its)
 
 
 def cloud(
@@ -270,7 +270,7 @@ def cloud(
         if place:
             tell(log, name, its)
             vector[log.incarnation] = engine.last_number()
-            engine.delete(log.notes.key('identity'))
+            engine.delete(log.local_state.key('identity'))
         else:
             at_home = frozenset(its)
     tell(mine, names[0], held)

@@ -124,7 +124,7 @@ class Cloud:
                 origin.create('image', str(uuid.uuid4()), creation(number))
             for record in origin.newer({}):
                 assert isinstance(record, Record)
-                collected.absorb(record)
+                collected.merge(record)
             origins[name] = engine
             vector[origin.incarnation] = origin.engine.last_number()
         return origins, vector
@@ -181,7 +181,7 @@ class Cloud:
         for place, site in enumerate(self.sites.values()):
             self._progress(f'site {place} of {len(self.sites)}')
             site.records.advance(vector)
-            site.records.notes.change(ROUND, lambda _: note)
+            site.records.local_state.change(ROUND, lambda _: note)
             for node in site.nodes:
                 node.know(vector, over)
 

@@ -38,9 +38,9 @@ class SimulatedRecords(RecordStore):
             self._found[name] = self.engine.changes, asked, found
         return found  # type: ignore[no-any-return]
 
-    def absorb(self, incoming: Record) -> bool:
+    def merge(self, incoming: Record) -> bool:
         self.came += 1
-        return super().absorb(incoming)
+        return super().merge(incoming)
 
     def vector(self) -> Context:
         return Vector(self._once('vector', None, super().vector))
@@ -52,10 +52,10 @@ class SimulatedRecords(RecordStore):
     def _beyond(self) -> dict[str, bytes]:
         return self._once('beyond', None, super()._beyond)
 
-    def meet(
+    def join_round(
         self, theirs: Round | None, teller: str = '', begin: bool = False
     ) -> Round | None:
-        meet = super().meet
+        meet = super().join_round
         return self._once(
             'round', (theirs, begin), lambda: meet(theirs, teller, begin)
         )

@@ -92,7 +92,7 @@ def _check_leaders(cloud: Cloud) -> None:
     :raises RuntimeError: they do
     """
     for name, site in cloud.sites.items():
-        if sum(node.leads for node in site.nodes) > 1:
+        if sum(node.is_leader for node in site.nodes) > 1:
             raise RuntimeError(f'two nodes of {name} lead')
 
 

@@ -100,13 +100,13 @@ class Node:
         address = nodes[name] if len(nodes) > 1 else None
         self.presence = Presence(
             Roster(
-                self.records.notes,
+                self.records.local_state,
                 name,
                 self._host,
                 clock=lambda: clock.now,
                 sleep=clock.wait,
             )
-            if self.records.feeds
+            if self.records.has_change_feed
             else Alone(name),
             lambda: address,
             self._nodes_changed,
@@ -135,7 +135,7 @@ class Node:
             changed=self._came,
             reached=lambda: None,
             worker=pool.worker,
-            leads=self.presence.leads,
+            leads=self.presence.is_leader,
             attested=attested,
         )
         led = leader_tasks.led(self.records, self._look)
@@ -144,12 +144,17 @@ class Node:
             led,
             self.syncs,
             Standing(
-                site, name, led, named, lambda: address, self.presence.known
+                site,
+                name,
+                led,
+                named,
+                lambda: address,
+                self.presence.list_nodes,
             ),
             site_keys.SiteKeys(site, self.records, site_keys.no_keys),
             _TRASH_DAYS,
             Tombstones(),
-            self.presence.leads,
+            self.presence.is_leader,
         )
         self._forgetting = pool.worker('tombstones', self._forget)
         self._has_begun = False
@@ -204,7 +209,7 @@ class Node:
         self.presence.worker.start()
         self.syncs.start()
         self._forgetting.start()
-        if self.records.feeds:
+        if self.records.has_change_feed:
             self._feed.start()
 
     def stall(self) -> None:
@@ -227,13 +232,13 @@ class Node:
         return self._host in self._network.servers
 
     @property
-    def leads(self) -> bool:
-        return self.presence.leads() and not self.process.has_ended
+    def is_leader(self) -> bool:
+        return self.presence.is_leader() and not self.process.has_ended
 
     # -- what an agent does -----------------------------------------------
     def _look(self) -> bool:
         """Say whether this node leads, before it changes a record."""
-        leads = self.presence.leads()
+        leads = self.presence.is_leader()
         if leads:
             self.has_looked(self)
             if self.process.stands:
@@ -263,7 +268,7 @@ class Node:
 
     def _came(self) -> None:
         """Records came from another site."""
-        if self.records.feeds:
+        if self.records.has_change_feed:
             self._beside.hint_soon()
 
     def _hinted(self, site: str, news: Context | None) -> None:
@@ -313,7 +318,7 @@ class Site:
     def leader(self) -> Node:
         """The node that leads; while none does, the first that runs."""
         running = [node for node in self.nodes if node.runs] or self.nodes
-        return next((node for node in running if node.leads), running[0])
+        return next((node for node in running if node.is_leader), running[0])
 
     @property
     def records(self) -> SimulatedRecords:

@@ -98,16 +98,16 @@ class Repair:
 
     :ivar entry: as it was read; None: there is none at the key
     :ivar postings: where it must be
-    :ivar strays: where it is, and must not be
-    :ivar lacking: those of ``postings`` where it is not
+    :ivar orphans: where it is, and must not be
+    :ivar missing: those of ``postings`` where it is not
     :ivar terms: what ``postings`` was made of
     """
 
     key: str
     entry: Entry | None
     postings: frozenset[Posting]
-    strays: frozenset[Posting]
-    lacking: frozenset[Posting]
+    orphans: frozenset[Posting]
+    missing: frozenset[Posting]
     terms: tuple[Term, ...] = ()
 
 
@@ -116,14 +116,14 @@ class IndexCheckResult:
     """Result of comparing the index with the entries.
 
     :ivar entries: how many were compared
-    :ivar hidden: keys that the index did not have where it must; mended
-    :ivar strays: keys that it had where it must not; mended
+    :ivar missing_entries: keys that the index did not have where it must; mended
+    :ivar orphans: keys that it had where it must not; mended
     :ivar lost: keys of which the index is all that was left here
     """
 
     entries: int = 0
-    hidden: list[str] = dataclasses.field(default_factory=list)
-    strays: list[str] = dataclasses.field(default_factory=list)
+    missing_entries: list[str] = dataclasses.field(default_factory=list)
+    orphans: list[str] = dataclasses.field(default_factory=list)
     lost: list[str] = dataclasses.field(default_factory=list)
 
 
@@ -142,7 +142,7 @@ class MetadataBackend(abc.ABC):
     """
 
     traits: frozenset[Trait] = frozenset()
-    place: str | None = None
+    data_location: str | None = None
     """Where the data is, the same for every process of the node and with no
     secret in it; None where nothing can be put back."""
     file: str | None = None
@@ -298,7 +298,7 @@ class MetadataBackend(abc.ABC):
         :returns: whether it was done: not if the entry changed since
         """
 
-    def spread(self, keys: Sequence[str]) -> list[str]:
+    def propagate(self, keys: Sequence[str]) -> list[str]:
         """Bring what is at some keys to all copies of it, indexes too, where
         the product does so late after a failure. Repeatable.
 
@@ -323,7 +323,7 @@ class MetadataBackend(abc.ABC):
     def reset(self) -> None:
         """Remove everything (for tests and for a bootstrap)."""
 
-    def rest(self) -> None:  # noqa: B027, engines that survive a fork
+    def close_idle(self) -> None:  # noqa: B027, engines that survive a fork
         """Close what a fork would break, as one that follows soon may: it is
         opened again when needed."""
 

@@ -87,7 +87,7 @@ class ChunkView(Protocol):
     def segment(self, ref: SegmentRef) -> list[Extent]:
         """Return a segment's extents; raises as ``manifest`` does."""
 
-    def held(self, keeps: Keeps = ...) -> tuple[int, int, int]:
+    def chunk_counts(self, keeps: Keeps = ...) -> tuple[int, int, int]:
         """Return (chunks here, chunks in all, stored bytes here), as the store
         knows; ``ChunkCounts.agree`` makes it look.
 
@@ -129,13 +129,17 @@ class ChunkReader(Protocol):
         """Return the part of a manifest that is here, as some image ids keep
         it."""
 
-    def holder(self, images: Collection[str], manifest: bytes) -> str | None:
+    def find_image_id(
+        self, images: Collection[str], manifest: bytes
+    ) -> str | None:
         """Return the id, among some, under which a manifest is kept."""
 
-    def copies(self) -> set[tuple[str, bytes]]:
+    def replicas(self) -> set[tuple[str, bytes]]:
         """Return (image, manifest) of everything that is kept."""
 
-    def kept_copies(self, image: str | None = ...) -> Sequence[StoredReplica]:
+    def cached_replicas(
+        self, image: str | None = ...
+    ) -> Sequence[StoredReplica]:
         """Return the copies that are kept here only because they were fetched,
         of one image or of all."""
 
@@ -161,14 +165,14 @@ class ChunkWriter(ChunkReader, Protocol):
     def compress(self, data: bytes) -> tuple[int, Any]:
         """Return (codec, stored bytes) for ``ChunkSession.put``."""
 
-    def keep_copy(self, image: str, manifest: bytes, project: str) -> str:
+    def add_replica(self, image: str, manifest: bytes, project: str) -> str:
         """Keep the chunks of a manifest for an image whose bits come here.
 
         :param project: whose chunks it may share; '' for what all share
         :returns: the project under which it is kept, perhaps since long
         """
 
-    def drop_copy(self, image: str, manifest: bytes) -> None:
+    def drop_replica(self, image: str, manifest: bytes) -> None:
         """Give up a copy that was fetched from elsewhere."""
 
     def share(self, image: str, project: str) -> None:
@@ -184,7 +188,7 @@ class ChunkWriter(ChunkReader, Protocol):
 class ChunkCounts(ChunkReader, Protocol):
     """Counting how much of each image is here."""
 
-    def counted(
+    def cached_count(
         self, image: str, manifest: bytes
     ) -> tuple[int, int, int] | None:
         """Return the last result of ``count``, if the image was whole, and no
@@ -196,11 +200,11 @@ class ChunkCounts(ChunkReader, Protocol):
         """Return the same as ``ChunkView.held``, and remember it if the image
         is whole."""
 
-    def damage(self) -> int:
+    def damage_count(self) -> int:
         """Return how often chunks were set aside or taken back; less than 0 if
         that is not known."""
 
-    def agree(self) -> bool:
+    def check_consistency(self) -> bool:
         """Hold what the store knows against what lies on the disk.
 
         :returns: whether something was lost, or found again
@@ -222,7 +226,7 @@ class ChunkMaintenance(Protocol):
         """Return images to be checked, each once: they got references, or
         a deletion was asked for."""
 
-    def release_unwanted(
+    def release_obsolete(
         self, image: str, listed: Collection[tuple[bytes, str]], deleted: bool
     ) -> int:
         """Drop an image's references that metadata has given up.
@@ -248,7 +252,7 @@ class ChunkMaintenance(Protocol):
             needed -> which
         """
 
-    def keep_part(self, image: str, manifest: bytes) -> None:
+    def mark_partial(self, image: str, manifest: bytes) -> None:
         """Have an image's data count as a copy, of which a part may be here:
         others keep the rest from now on."""
 
@@ -274,10 +278,10 @@ class ChunkMaintenance(Protocol):
         """Return the bytes that the packs would take without their dead
         chunks, as counted by the last collection."""
 
-    def room(self) -> Capacity:
+    def capacity(self) -> Capacity:
         """Return the room that the store takes and may take."""
 
-    def is_tight(self) -> bool:
+    def has_disk_pressure(self) -> bool:
         """Say whether the packs take nearly what they may."""
 
     def statistics(self) -> dict[str, Any]:

@@ -14,23 +14,23 @@ class Node(NamedTuple):
 
     :ivar address: where its agent is reached; None: it does not say
     :ivar runs: whether its agent does; None: that is not known
-    :ivar leads: whether it does what a site does once
+    :ivar is_leader: whether it does what a site does once
     """
 
     address: Address | None = None
     runs: bool | None = True
-    leads: bool = False
+    is_leader: bool = False
 
 
 class SiteNodes(Protocol):
     """Which nodes a site has, and which of them does what a site does once.
 
-    :ivar leads: whether this one does, now. It may be another one a moment
+    :ivar is_leader: whether this one does, now. It may be another one a moment
         later: whatever rests on this must bear to be done by two at once.
     """
 
     @property
-    def leads(self) -> bool: ...
+    def is_leader(self) -> bool: ...
 
     def join(self, address: Address | None) -> None:
         """Begin to take part, as the only agent of this node's name.
@@ -40,7 +40,7 @@ class SiteNodes(Protocol):
         :raises ConfigurationInvalid: it does; the text says where
         """
 
-    def tell(self, address: Address | None) -> float | None:
+    def send_heartbeat(self, address: Address | None) -> float | None:
         """Tell the others that this node runs, and lead if nobody does.
 
         May be repeated.
@@ -49,7 +49,7 @@ class SiteNodes(Protocol):
         :raises EngineUnavailable: nobody may have heard
         """
 
-    def known(self) -> Mapping[NodeName, Node]:
+    def list_nodes(self) -> Mapping[NodeName, Node]:
         """Return the nodes, this one too, as they were when it told last."""
 
     def leave(self) -> None:

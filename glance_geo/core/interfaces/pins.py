@@ -32,16 +32,16 @@ class FilePins(Protocol):
     def all(self) -> list[PinReference]:
         """Return the references to the files that the node keeps."""
 
-    def asked(self) -> list[PinReference]:
+    def unpin_requests(self) -> list[PinReference]:
         """Return the deletions that were asked for."""
 
-    def check_room(self, size: int) -> None:
+    def check_space(self, size: int) -> None:
         """Return if a copy of so many bytes fits.
 
         :raises StoreFull: it does not; the text has the figures
         """
 
-    def keep(
+    def pin(
         self,
         ref: PinReference,
         stopped: Callable[[], bool] = ...,
@@ -53,10 +53,10 @@ class FilePins(Protocol):
         :raises ChunkMissing: some of it could not be found
         """
 
-    def leave(self, ref: PinReference) -> None:
+    def unpin(self, ref: PinReference) -> None:
         """Give a reference up, and the file with its last one."""
 
-    def answered(self, ref: PinReference) -> None:
+    def clear_unpin_request(self, ref: PinReference) -> None:
         """Forget that a removal was asked for."""
 
     def repair(self) -> Sequence[str]:

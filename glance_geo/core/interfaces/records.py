@@ -37,7 +37,7 @@ class RecordReader(Protocol):
     def list(self, kind: str) -> Iterator[Record]:
         """Yield the readable records of a kind."""
 
-    def listed(self, kind: str) -> Iterator[Record]:
+    def list_strict(self, kind: str) -> Iterator[Record]:
         """Yield the records of a kind, for decisions that rest on having
         all: also what the index lost.
 
@@ -91,7 +91,7 @@ class RecordWriter(RecordReader, Protocol):
         :raises SiteBehind: the site syncs in before it writes
         """
 
-    def absorb(self, incoming: Record) -> bool:
+    def merge(self, incoming: Record) -> bool:
         """Merge in a record that another site sent.
 
         :returns: whether anything here changed
@@ -134,7 +134,7 @@ class RecordReplication(Protocol):
             None: none of them
         """
 
-    def meet(
+    def join_round(
         self, theirs: Round | None, teller: str = ..., begin: bool = ...
     ) -> Round | None:
         """Unite what is known here of the present round with what another
@@ -147,7 +147,7 @@ class RecordReplication(Protocol):
         :raises PeerMisbehaved: there can't be such a round
         """
 
-    def passed_by_all(
+    def stable_vector(
         self, sites: Collection[str] | None = ...
     ) -> Context | None:
         """Return the writes that every site has, where what all had written
@@ -156,10 +156,10 @@ class RecordReplication(Protocol):
         :param sites: all that take part; None: by their records
         """
 
-    def awaited(self, sites: Collection[str]) -> Sequence[str]:
+    def awaited_sites(self, sites: Collection[str]) -> Sequence[str]:
         """Return the sites, of some, that are not in the present round yet."""
 
-    def said_by(self, site: str) -> Context | None:
+    def reported_vector(self, site: str) -> Context | None:
         """Return what a site had written when it said so last; None: it never
         did."""
 
@@ -168,11 +168,11 @@ class RollbackDetection(Protocol):
     """Finding out that this site's data went backwards: it was restored."""
 
     @property
-    def behind(self) -> str:
+    def stale_reason(self) -> str:
         """Why this site must take in what others have before it writes; ''
         if it need not."""
 
-    def passed(self) -> tuple[str, int]:
+    def replicated_position(self) -> tuple[str, int]:
         """Return this site's incarnation, and the number up to which others
         had its writes when this data knew of it.
 
@@ -180,7 +180,7 @@ class RollbackDetection(Protocol):
         sender was ``heard``.
         """
 
-    def heard(
+    def detect_rollback(
         self, seen: Mapping[str, int], teller: str, passed_on: bool = False
     ) -> bool:
         """Compare what another site has seen of this one with what is here,
@@ -192,7 +192,7 @@ class RollbackDetection(Protocol):
         :raises PeerMisbehaved: the other site says so again and again
         """
 
-    def caught_up(self) -> None:
+    def mark_caught_up(self) -> None:
         """Note that what another site has is here: this one may write."""
 
 
@@ -202,14 +202,14 @@ class RecordAudit(Protocol):
     def kind_indexes(self) -> Sequence[str]:
         """Return the indexes that each record is in one of."""
 
-    def digested(
+    def list_digests(
         self, index: str, after: bytes, until: bytes | None, limit: int
     ) -> tuple[Sequence[RecordDigest], bytes | None]:
         """Return the digests of an index's records after one position and
         up to another (None: the end), at most so many; and how far that
         is."""
 
-    def counted(
+    def count_records(
         self, index: str, after: bytes, limit: int
     ) -> tuple[int, bytes | None]:
         """Count an index's records after a position, up to so many; say
@@ -235,13 +235,13 @@ class RecordGC(Protocol):
         since 1970), and the markers that are not needed any more; each with
         its token."""
 
-    def bury(self, record: Record, token: Any) -> bool:
+    def compact_tombstone(self, record: Record, token: Any) -> bool:
         """Leave of a tombstone, or of a marker, what is still needed.
 
         :returns: False if all of it is, or it changed since it was read
         """
 
-    def forget(self, key: str, token: Any) -> bool:
+    def purge(self, key: str, token: Any) -> bool:
         """Remove a record without a trace; what was written since it was read
         stays.
 
@@ -259,14 +259,14 @@ class RecordGC(Protocol):
         """Yield the markers that are left of records which all sites
         forgot."""
 
-    def with_markers(self) -> Iterator[Record]:
+    def images_with_field_tombstones(self) -> Iterator[Record]:
         """Yield the images with markers of what was removed from them."""
 
     def is_marked(self, key: str, creation: Creation | None) -> bool:
         """Say whether the record of this creation is known to be gone from a
         key for good."""
 
-    def is_gone(self, record: Record) -> bool:
+    def is_deleted_or_expired(self, record: Record) -> bool:
         """Say whether a record is deleted, or expired."""
 
     def is_dead(self, record: Record) -> bool:
@@ -274,23 +274,25 @@ class RecordGC(Protocol):
         marker, or that of the image of which it is a holding, or the page that
         has taken it in."""
 
-    def drop_taken(self, page: replica_index.IndexPage) -> set[str]:
+    def drop_compacted_reports(
+        self, page: replica_index.IndexPage
+    ) -> set[str]:
         """Remove the single holdings that a page took in last.
 
         :returns: the images that have one still: it was written since
         """
 
-    def note_page(self, id: str, images: Mapping[str, bytes]) -> None:
+    def save_page_images(self, id: str, images: Mapping[str, bytes]) -> None:
         """Keep for this site alone which images a page of it is about, since
         the page names none.
 
         :param images: image -> manifest
         """
 
-    def noted_page(self, id: str) -> dict[str, bytes]:
+    def load_page_images(self, id: str) -> dict[str, bytes]:
         """Return what was kept of a page; nothing, if that was lost."""
 
-    def is_over(self, record: Record) -> bool:
+    def may_have_been_purged(self, record: Record) -> bool:
         """Say whether a record may have been here and have been forgotten
         without a trace."""
 
@@ -310,7 +312,7 @@ class RecordQuarantine(Protocol):
     @property
     def large(self) -> set[str]: ...
 
-    def set_aside(
+    def add_to_quarantine(
         self,
         what: str,
         key: str,
@@ -323,10 +325,12 @@ class RecordQuarantine(Protocol):
         :returns: False if somebody said before that it can be passed over
         """
 
-    def aside(self, limit: int | None = None) -> Iterator[QuarantineEntry]:
+    def list_quarantine(
+        self, limit: int | None = None
+    ) -> Iterator[QuarantineEntry]:
         """Yield the entries that were set aside and wait for somebody."""
 
-    def keep_taken(self, key: str, why: str, value: bytes) -> None:
+    def quarantine_pruned(self, key: str, why: str, value: bytes) -> None:
         """Keep what made a record too large. Of very many the oldest go."""
 
 
@@ -360,11 +364,11 @@ class SiteRecords(
     """All that an agent does with the records of its site."""
 
     @property
-    def notes(self) -> LocalState:
+    def local_state(self) -> LocalState:
         """What the site keeps for itself."""
 
     @property
-    def feeds(self) -> bool:
+    def has_change_feed(self) -> bool:
         """Whether other nodes write here too, and ``wait`` tells of it."""
 
     def wait(self, number: int, timeout: float) -> int:

@@ -40,12 +40,12 @@ class Candidate(NamedTuple):
     """Somebody who may have an image's bits.
 
     :ivar node: its name, or of what is no node, its label
-    :ivar standing: how much it has; None: nothing is known
+    :ivar rank: how much it has; None: nothing is known
     """
 
     node: str
     provider: ChunkProvider
-    standing: SourceRank | None
+    rank: SourceRank | None
 
 
 class ReadPosition(NamedTuple):

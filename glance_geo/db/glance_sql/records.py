@@ -118,7 +118,7 @@ class SQLRecords(RecordStore):
         self._next_look = 0.0
 
     @property
-    def feeds(self) -> bool:
+    def has_change_feed(self) -> bool:
         """Images change without a word to us."""
         return False
 
@@ -165,11 +165,11 @@ class SQLRecords(RecordStore):
             return
         yield from self._images(sa.true())
 
-    def listed(self, kind: str) -> Iterator[Record]:
+    def list_strict(self, kind: str) -> Iterator[Record]:
         yield from (
             self._images(sa.true())
             if kind == 'image'
-            else super().listed(kind)
+            else super().list_strict(kind)
         )
 
     def states(self, keys: Sequence[str]) -> Iterator[Record | Unreadable]:
@@ -200,21 +200,21 @@ class SQLRecords(RecordStore):
         _check(kind)
         return super()._write(kind, *how)
 
-    def absorb(self, incoming: Record) -> bool:
+    def merge(self, incoming: Record) -> bool:
         _check(incoming.kind)
-        return super().absorb(incoming)
+        return super().merge(incoming)
 
     def drop(self, key: str) -> bool:
         _check(key.partition('/')[0])
         return super().drop(key)
 
-    def forget(self, key: str, token: Any) -> bool:
+    def purge(self, key: str, token: Any) -> bool:
         _check(key.partition('/')[0])
-        return super().forget(key, token)
+        return super().purge(key, token)
 
-    def bury(self, record: Record, token: Any) -> bool:
+    def compact_tombstone(self, record: Record, token: Any) -> bool:
         _check(record.kind)
-        return super().bury(record, token)
+        return super().compact_tombstone(record, token)
 
     # -- following --------------------------------------------------------
     def vector(self) -> Context:

@@ -180,7 +180,7 @@ class RecordPages(Rounds):
             else self.engine.indexes(index_terms.kind_index(''))
         )
 
-    def digested(
+    def list_digests(
         self, index: str, after: bytes, until: bytes | None, limit: int
     ) -> tuple[list[RecordDigest], bytes | None]:
         """Return the digests of an index's records after one position and
@@ -219,7 +219,7 @@ class RecordPages(Rounds):
                 del self.unreadable[key]
         return found, last
 
-    def counted(
+    def count_records(
         self, index: str, after: bytes, limit: int
     ) -> tuple[int, bytes | None]:
         """Count an index's records after a position, up to so many.

@@ -80,7 +80,9 @@ class Followed:
         if time.monotonic() < self._next_spread:
             return
         try:
-            self._unspread = dict.fromkeys(engine.spread(list(self._unspread)))
+            self._unspread = dict.fromkeys(
+                engine.propagate(list(self._unspread))
+            )
         except errors.BackendUnavailable:
             pass  # there is another attempt
         self._next_spread = time.monotonic() + SPREAD_SECONDS

@@ -46,7 +46,7 @@ class RecordEntries:
 
     :ivar numbered: whether the engine numbers writes; if not, it keeps
         siblings
-    :ivar notes: what the site keeps for itself
+    :ivar local_state: what the site keeps for itself
     :ivar unreadable: key -> why, of the records that were found unreadable
         here since this process began, or by the last audit
     :ivar large: keys of the records that this process met, and that are
@@ -57,10 +57,10 @@ class RecordEntries:
         self.engine = engine
         self.site = site
         self.numbered = Trait.SIBLINGS not in engine.traits
-        self.notes = Notes(engine, site)
+        self.local_state = Notes(engine, site)
         self.unreadable: dict[str, str] = {}
         self.large: set[str] = set()
-        self._aside = SetAside(engine, site, self.notes)
+        self._aside = SetAside(engine, site, self.local_state)
         self._touched: Callable[[str], None] = lambda key: None
 
     def watch(self, touched: Callable[[str], None]) -> None:
@@ -243,7 +243,7 @@ class RecordEntries:
         """Yield all records of a kind, tombstones included."""
         yield from self.walk(index_terms.kind_index(kind))
 
-    def listed(self, kind: str) -> Iterator[Record]:
+    def list_strict(self, kind: str) -> Iterator[Record]:
         """Like ``list``, for decisions that rest on having all: also what
         the index lost.
 
@@ -287,7 +287,7 @@ class RecordEntries:
             for _, key, entry in self._positions(index)
         )
 
-    def with_markers(self) -> Iterator[Record]:
+    def images_with_field_tombstones(self) -> Iterator[Record]:
         """Yield the images with markers of what was removed from them."""
         for _, key, entry in self._positions(index_terms.REMOVED):
             try:
@@ -315,7 +315,9 @@ class RecordEntries:
         }
         if present is None or index_terms.gone_since(present) is not None:
             # Nothing is given up because an index lost it.
-            moved |= self.engine.get_many(self.notes.get('moved').get(id, []))
+            moved |= self.engine.get_many(
+                self.local_state.get('moved').get(id, [])
+            )
         found = (self.read(key, entry) for key, entry in moved.items())
         return [
             *([] if present is None else [present]),
@@ -333,7 +335,7 @@ class RecordEntries:
         )
 
     # -- set aside --------------------------------------------------------
-    def set_aside(
+    def add_to_quarantine(
         self,
         what: str,
         key: str,
@@ -347,15 +349,17 @@ class RecordEntries:
         """
         return self._aside.keep(what, key, why, value, peer)
 
-    def keep_taken(self, key: str, why: str, value: bytes) -> None:
+    def quarantine_pruned(self, key: str, why: str, value: bytes) -> None:
         """Keep what made a record too large. Of very many the oldest go."""
-        self._aside.keep_taken(key, why, value)
+        self._aside.quarantine_pruned(key, why, value)
 
     def pass_over(self, found: QuarantineEntry) -> None:
         """Let go of something that was set aside."""
         self._aside.pass_over(found)
 
-    def aside(self, limit: int | None = None) -> Iterator[QuarantineEntry]:
+    def list_quarantine(
+        self, limit: int | None = None
+    ) -> Iterator[QuarantineEntry]:
         """Yield what is set aside and waits for somebody; not what came
         from elsewhere since."""
         for found in self._aside.all(limit):

@@ -44,7 +44,7 @@ class RecordUpkeep(RecordPages):
         return None if file is None else free_space.free(file)
 
     # -- forgetting -------------------------------------------------------
-    def is_gone(self, record: Record) -> bool:
+    def is_deleted_or_expired(self, record: Record) -> bool:
         """Say whether a record is deleted, or expired."""
         return index_terms.gone_since(record) is not None or _is_past(
             lifetimes.expiry(record)
@@ -97,7 +97,7 @@ class RecordUpkeep(RecordPages):
         nothing is known: without it all is the same."""
         return (
             record.kind == 'placement'
-            and self.is_gone(record)
+            and self.is_deleted_or_expired(record)
             and self.engine.get(f'image/{record.id}') is None
         )
 
@@ -114,7 +114,9 @@ class RecordUpkeep(RecordPages):
             found for found in self._states(keys) if isinstance(found, Record)
         )
 
-    def drop_taken(self, page: replica_index.IndexPage) -> set[str]:
+    def drop_compacted_reports(
+        self, page: replica_index.IndexPage
+    ) -> set[str]:
         """Remove the single holdings that a page took in last.
 
         :returns: the images that have one still: it was written since
@@ -128,19 +130,19 @@ class RecordUpkeep(RecordPages):
                 taken = page.has_taken(self.state(key, entry))
             except UNREADABLE:
                 taken = False
-            if not taken or not self.forget(key, entry.token):
+            if not taken or not self.purge(key, entry.token):
                 left.add(images[key])
         return left
 
-    def note_page(self, id: str, images: Mapping[str, bytes]) -> None:
+    def save_page_images(self, id: str, images: Mapping[str, bytes]) -> None:
         """Keep for this site which images a page of it is about."""
-        self.notes.change(f'{PAGE}/{id}', lambda present: dict(images))
+        self.local_state.change(f'{PAGE}/{id}', lambda present: dict(images))
 
-    def noted_page(self, id: str) -> dict[str, bytes]:
+    def load_page_images(self, id: str) -> dict[str, bytes]:
         """Return what was kept of a page: image -> manifest."""
-        return self.notes.get(f'{PAGE}/{id}')
+        return self.local_state.get(f'{PAGE}/{id}')
 
-    def is_over(self, record: Record) -> bool:
+    def may_have_been_purged(self, record: Record) -> bool:
         """Say whether a record, or a marker, may have been here and have
         been forgotten without a trace."""
         if record.is_marker:
@@ -169,7 +171,7 @@ class RecordUpkeep(RecordPages):
             except UNREADABLE as error:
                 self._note_unreadable(key, str(error))
 
-    def forget(self, key: str, token: Any) -> bool:
+    def purge(self, key: str, token: Any) -> bool:
         """Remove a record without a trace.
 
         :returns: False if it changed since it was read
@@ -181,7 +183,7 @@ class RecordUpkeep(RecordPages):
         self._touched(key)
         return True
 
-    def bury(self, record: Record, token: Any) -> bool:
+    def compact_tombstone(self, record: Record, token: Any) -> bool:
         """Leave of a tombstone, or of a marker, what is still needed.
 
         :returns: False if all of it is, or it changed since it was read
@@ -194,7 +196,7 @@ class RecordUpkeep(RecordPages):
             return False
         left = deletion_markers.left_of(record, wall_ms() * 1000)
         if left is None:
-            return self.forget(record.key, token)
+            return self.purge(record.key, token)
         try:
             self.engine.put(
                 left.key,
@@ -221,16 +223,16 @@ class RecordUpkeep(RecordPages):
         if record.is_marker or not self.is_dead(record):
             return False
         self._keep_for_review(record)
-        return self.forget(key, entry.token)
+        return self.purge(key, entry.token)
 
     def _keep_for_review(self, record: Record) -> None:
         """Keep a record aside that goes, if it is no tombstone. What an agent
         says it says again, if it is so."""
         if (
-            not self.is_gone(record)
+            not self.is_deleted_or_expired(record)
             and record.kind not in deletion_markers.OF_IMAGES
         ):
-            self.set_aside(
+            self.add_to_quarantine(
                 DROPPED,
                 record.key,
                 'it was deleted for good at other sites',
@@ -269,7 +271,7 @@ class RecordUpkeep(RecordPages):
         """Note an image that moved aside from its id, beside the index."""
         id = record.extra.get(collisions.MOVED_FROM)
         if id is not None and record.kind == 'image' and (self.numbered):
-            self.notes.change(
+            self.local_state.change(
                 'moved',
                 lambda present: {
                     **present,

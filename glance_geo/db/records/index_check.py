@@ -119,31 +119,31 @@ def _repairs(records: Indexed, parts: Collection[int]) -> Iterator[Repair]:
 
 
 def _note(repair: Repair, done: IndexCheckResult) -> None:
-    if repair.lacking:
-        done.hidden.append(repair.key)
+    if repair.missing:
+        done.missing_entries.append(repair.key)
     if repair.entry is None and _names(repair):
         done.lost.append(repair.key)
-    elif repair.strays:
-        done.strays.append(repair.key)
+    elif repair.orphans:
+        done.orphans.append(repair.key)
 
 
 def _names(repair: Repair) -> bool:
     """Say whether the index names a record by what it is found by most: not
     only by a posting of another one that was damaged."""
     kind, _, id = repair.key.partition('/')
-    return (f'kind/{kind}', id.encode(errors='replace')) in repair.strays
+    return (f'kind/{kind}', id.encode(errors='replace')) in repair.orphans
 
 
 def _tell(done: IndexCheckResult) -> None:
     for keys, text in (
         (
-            done.hidden,
+            done.missing_entries,
             'were lacking in the index that lists '
             'are answered from; they are in it '
             'again',
         ),
         (
-            done.strays,
+            done.orphans,
             'were in the index where they do not '
             'belong; they are not any more',
         ),

@@ -120,11 +120,11 @@ class Roster:
         self.number = 0
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """Whether this node has the lease, by its own clock."""
         return self._clock() < self._leads_until
 
-    def known(self) -> Mapping[NodeName, Node]:
+    def list_nodes(self) -> Mapping[NodeName, Node]:
         """Return the nodes as they were when this one told last."""
         return self._known
 
@@ -144,7 +144,7 @@ class Roster:
                 )
             self._sleep(self._heartbeat.interval / 4)
 
-    def tell(self, address: Address | None) -> float:
+    def send_heartbeat(self, address: Address | None) -> float:
         """Tell the others that this node runs; see ``SiteNodes``."""
         if not self._tell(address):
             raise errors.ConfigurationInvalid(
@@ -192,7 +192,7 @@ class Roster:
             NodeName(name): Node(
                 topology.address(its.get('address')),
                 self._runs(name, its),
-                self.leads
+                self.is_leader
                 if name == self._node
                 else its['session'] == lease['session'],
             )

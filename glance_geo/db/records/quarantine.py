@@ -128,7 +128,7 @@ class SetAside:
         except (errors.RecordCorrupt, LookupError):
             return None
 
-    def keep_taken(self, key: str, why: str, value: bytes) -> None:
+    def quarantine_pruned(self, key: str, why: str, value: bytes) -> None:
         """Keep what made a record too large. Of very many the oldest go."""
         kept = [
             found

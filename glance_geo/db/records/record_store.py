@@ -71,7 +71,7 @@ class RecordStore(RecordUpkeep):
         self._bounds = Bounds(engine, limits or Limits())
 
     @property
-    def feeds(self) -> bool:
+    def has_change_feed(self) -> bool:
         """Whether other nodes write here too, and ``wait`` tells of it."""
         return {Trait.SHARED, Trait.CHANGE_FEED} <= self.engine.traits
 
@@ -236,14 +236,14 @@ class RecordStore(RecordUpkeep):
         """
         try:
             validation.record(incoming)
-            return self.absorb(incoming)
+            return self.merge(incoming)
         except errors.RecordInvalid as error:
-            self.set_aside(
+            self.add_to_quarantine(
                 REFUSED, incoming.key, str(error), codec.encode(incoming)
             )
             raise
 
-    def absorb(self, incoming: Record) -> bool:
+    def merge(self, incoming: Record) -> bool:
         """Merge in a record that the caller has validated.
 
         :returns: whether anything here changed
@@ -256,7 +256,7 @@ class RecordStore(RecordUpkeep):
                 self.clock.observe(value.hlc)
         if (
             incoming.kind in deletion_markers.OF_IMAGES
-            and not self.is_gone(incoming)
+            and not self.is_deleted_or_expired(incoming)
             and self.is_dead(incoming)
         ):
             return False
@@ -319,7 +319,7 @@ class RecordStore(RecordUpkeep):
             return self.state(key, entry)
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
             for value in entry.values:
-                self.set_aside(DAMAGED, key, str(error), value)
+                self.add_to_quarantine(DAMAGED, key, str(error), value)
             return None
 
     def _unite(
@@ -328,7 +328,7 @@ class RecordStore(RecordUpkeep):
         """Store what siblings merge to; those that lost the key first."""
         try:
             for loser in aside:
-                self.absorb(loser)
+                self.merge(loser)
             self.engine.put(
                 record.key,
                 codec.encode(record),

@@ -66,7 +66,7 @@ class Restores(RecordVectors):
         return self.incarnation
 
     @property
-    def behind(self) -> str:
+    def stale_reason(self) -> str:
         """Why this site must take in what others have before it writes;
         '' if it need not."""
         if self.numbered:
@@ -78,13 +78,13 @@ class Restores(RecordVectors):
         if isinstance(self._writer, NumberingWriter):
             self._writer.insist()
 
-    def caught_up(self) -> None:
+    def mark_caught_up(self) -> None:
         """What another site has is here: write again."""
         if isinstance(self._writer, NumberingWriter):
             LOG.info(
                 'Site %s has what another one has: it writes again', self.site
             )
-            self._writer.caught_up()
+            self._writer.mark_caught_up()
 
     @contextlib.contextmanager
     def restoring(self, seen: Context, why: str) -> Iterator[None]:
@@ -104,9 +104,9 @@ class Restores(RecordVectors):
         yield
         self.advance(seen)
         if not self._mourned():
-            self._writer.caught_up()
+            self._writer.mark_caught_up()
 
-    def passed(self) -> tuple[str, int]:
+    def replicated_position(self) -> tuple[str, int]:
         """Return the incarnation, and a number up to which another site had
         its writes when this data knew of it: so far each was given out once.
 
@@ -175,7 +175,7 @@ class Restores(RecordVectors):
         self._claims[account] = [*claims, now]
         return True
 
-    def heard(
+    def detect_rollback(
         self, seen: Mapping[str, int], teller: str, passed_on: bool = False
     ) -> bool:
         """Compare what another site has seen of this one with what is here.
@@ -233,14 +233,14 @@ class Restores(RecordVectors):
         name = max(more, key=lambda name: (name == known.incarnation, name))
         why = _why(seen, mine, name)
         LOG.warning('Restored data? Site %s %s (%s)', teller, why, name)
-        above = self.passed()[1]
+        above = self.replicated_position()[1]
         self._writer.renew(
             f'site {teller} {why}', self._last_order((*seen, *mine), seen)
         )
         if known.incarnation in more:
             self._writer.renumber(known.incarnation, above)
             # So far it is here under its old numbers; others bring the rest.
-            self.notes.change(
+            self.local_state.change(
                 'vector', lambda present: {**present, known.incarnation: above}
             )
             return True

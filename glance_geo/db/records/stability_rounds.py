@@ -43,7 +43,7 @@ _BEYOND_MAXIMUM = 10_000
 class Rounds(Restores):
     """Takes part in rounds."""
 
-    def meet(
+    def join_round(
         self, theirs: Round | None, teller: str = '', begin: bool = False
     ) -> Round | None:
         """Unite what is known here of the present round with what another
@@ -59,13 +59,13 @@ class Rounds(Restores):
             return None
         if theirs is not None:
             stability_rounds.check_number(theirs, wall_ms() / 1000)
-            self.heard(theirs.wrote, teller, passed_on=True)
+            self.detect_rollback(theirs.wrote, teller, passed_on=True)
         mine, beyond = self.vector(), self._beyond()
         entry = RoundEntry(
             self.site,
             mine,
             {**beyond, **self._settling(mine, beyond)},
-            bool(self.behind),
+            bool(self.stale_reason),
             {self.incarnation: self.engine.last_number()},
         )
         sites = self._taking_part()
@@ -81,7 +81,7 @@ class Rounds(Restores):
             )
             return present if after == before else _note(after)
 
-        self.notes.change(ROUND, change)
+        self.local_state.change(ROUND, change)
         if after.done and after.done != before.done:
             self._close(after.done, ended, entry)
         return after.going
@@ -95,12 +95,12 @@ class Rounds(Restores):
             INCIDENTS.failed('Finding out what all sites have', error)
             return set()
 
-    def awaited(self, sites: Collection[str]) -> list[str]:
+    def awaited_sites(self, sites: Collection[str]) -> list[str]:
         """Return the sites, of some, that are not in the present round yet."""
         going = self.round(_GOING)
         return sorted({*sites} - (going.entered if going else frozenset()))
 
-    def said_by(self, site: str) -> Context | None:
+    def reported_vector(self, site: str) -> Context | None:
         """Return what a site had written when it said so last; None: it never
         did."""
         found = [

@@ -69,7 +69,7 @@ class RecordVectors(RecordEntries):
         # again, which costs little; the other order would lose them.
         own = self.engine.last_number()
         # Whatever others say of it, what was given out is known here alone.
-        return Vector({**self.notes.get('vector'), name: own})
+        return Vector({**self.local_state.get('vector'), name: own})
 
     def advance(self, seen: Mapping[str, int]) -> None:
         """Note that everything up to here has been absorbed."""
@@ -90,13 +90,13 @@ class RecordVectors(RecordEntries):
                 joined, _ENTRIES_MAXIMUM, sites | {self.site}
             )
 
-        self.notes.change('vector', join)
+        self.local_state.change('vector', join)
 
     def _keep_settled(self, gone: Context) -> None:
         """Remember what all sites had of incarnations that leave the vector:
         a site that was retired before may come back with more."""
         if gone:
-            self.notes.change(
+            self.local_state.change(
                 _SETTLED,
                 lambda present: dict(
                     list({**present, **gone}.items())[-_SETTLED_MAXIMUM:]
@@ -106,11 +106,11 @@ class RecordVectors(RecordEntries):
     def whole_vector(self) -> Context:
         """Return the vector with what is known of settled incarnations, one
         by one: for who has nothing, or is not a member any more."""
-        return Vector({**self.notes.get(_SETTLED), **self.vector()})
+        return Vector({**self.local_state.get(_SETTLED), **self.vector()})
 
     def _ended(self, incarnation: str, last: int) -> None:
         """Note the last number of an incarnation that this site leaves."""
-        self.notes.change(
+        self.local_state.change(
             'vector', lambda present: union(present, {incarnation: last})
         )
 
@@ -118,7 +118,7 @@ class RecordVectors(RecordEntries):
         """Say whether this site ever took in what another one had."""
         return any(
             not name.startswith(f'{self.site}.')
-            for name in self.notes.get('vector')
+            for name in self.local_state.get('vector')
         )
 
     def _mourned(self) -> bool:
@@ -142,10 +142,10 @@ class RecordVectors(RecordEntries):
 
         :param which: ``going``, or ``done``: the last that all were in
         """
-        kept = self.notes.get(ROUND).get(which)
+        kept = self.local_state.get(ROUND).get(which)
         return None if kept is None else stability_rounds.of_document(kept, {})
 
-    def passed_by_all(
+    def stable_vector(
         self, sites: Collection[str] | None = None
     ) -> Context | None:
         """Return the writes that every site has, where what all had written
@@ -201,7 +201,7 @@ class RecordVectors(RecordEntries):
 
     def is_passed(self, record: Record) -> bool:
         """Say whether every site that takes part has a record as it is."""
-        passed = self.passed_by_all()
+        passed = self.stable_vector()
         return passed is not None and includes(passed, record.seen)
 
     def creation_is_passed(self, record: Record) -> bool:
@@ -210,5 +210,5 @@ class RecordVectors(RecordEntries):
         made = record.fields.get('created_at', {})
         if not made:
             return False
-        passed = self.passed_by_all()
+        passed = self.stable_vector()
         return passed is not None and all(covers(passed, dot) for dot in made)

@@ -214,7 +214,7 @@ class NumberingWriter:
             lambda kept: dataclasses.replace(kept, insists=bool(kept.behind))
         )
 
-    def caught_up(self) -> None:
+    def mark_caught_up(self) -> None:
         """What other sites have is here."""
         self._change(
             lambda kept: dataclasses.replace(kept, behind='', insists=False)
@@ -353,7 +353,11 @@ def writer(
     """
     if Trait.SIBLINGS in engine.traits:
         return SiblingWriter(engine, site)
-    place = None if engine.place is None else f'{site} {engine.place}'
+    place = (
+        None
+        if engine.data_location is None
+        else f'{site} {engine.data_location}'
+    )
     beside = None if engine.file is None else f'{engine.file}-number'
     return NumberingWriter(
         engine, site, ended, Fence(place, beside, folder), mourned

@@ -51,7 +51,7 @@ def _identity(site: str, url: str) -> str:
 def _users(records: RecordStore) -> _Users:
     """Return who needs which bits: also images that may be restored."""
     found: _Users = collections.defaultdict(set)
-    for record in records.listed('image'):
+    for record in records.list_strict('image'):
         for field, data in shown(record).items():
             if (
                 LOCATIONS.has(field)

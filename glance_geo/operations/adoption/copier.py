@@ -195,7 +195,7 @@ class Copier:
         listed = read_image_info(record)
         if new not in listed.locations and manifest in listed.manifests:
             # Another site added the location first: this is a replica.
-            self.geo.chunks.keep_part(copy.image, manifest)
+            self.geo.chunks.mark_partial(copy.image, manifest)
         if verification.recorded(record).value is None:
             return copy.outcome(State.COPIED, 'it has no hash to verify it by')
         return copy.outcome(State.COPIED)

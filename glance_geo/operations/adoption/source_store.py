@@ -168,7 +168,7 @@ def find(
 
 def _chosen(records: RecordStore, images: Collection[str]) -> Iterable[Record]:
     if not images:
-        yield from records.listed('image')
+        yield from records.list_strict('image')
     for image in set(images):
         record = records.get('image', image)
         if record is None:

@@ -138,7 +138,7 @@ class GeoStore(NamedTuple):
     def is_complete(self, bits: ImageInfo) -> bool:
         """Return True if the index lists every chunk of an image."""
         counts = (
-            self.chunks.view(bits.names, manifest).held()
+            self.chunks.view(bits.names, manifest).chunk_counts()
             for manifest in bits.manifests
         )
         return any(here == total > 0 for here, total, _ in counts)

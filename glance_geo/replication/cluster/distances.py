@@ -83,7 +83,7 @@ class Distances:
 
     def _tell(self, positions: Mapping[str, Position]) -> None:
         syncs = self._syncs.items()
-        if self._log.behind:
+        if self._log.stale_reason:
             return
         if not self.is_planned() and all(its.is_partner for _, its in syncs):
             return  # where all exchange with all, each is measured

@@ -73,7 +73,7 @@ class Invitations:
         site = document['site']
         check_new(self._log, site)
         now_us = time.time_ns() // 1000
-        self._log.notes.change(
+        self._log.local_state.change(
             NOTE,
             lambda present: {
                 **{
@@ -99,7 +99,7 @@ class Invitations:
         """
         site = caller.site
         _check_unused(self._log.get('site', site), caller)
-        found = self._log.notes.get(NOTE).get(site)
+        found = self._log.local_state.get(NOTE).get(site)
         if found is None or found['issued'] != caller.issued:
             raise errors.PeerRefused(
                 f'site {self._site} does not expect site {site} with this '
@@ -122,7 +122,7 @@ class Invitations:
         self._log.update('site', site, spend, extra={REVOKED: caller.issued})
         admission.name(self._log, self._site, site)
         self._admission.look()
-        self._log.notes.change(
+        self._log.local_state.change(
             NOTE,
             lambda present: {
                 name: its for name, its in present.items() if name != site

@@ -35,23 +35,23 @@ class Alone:
         self._node = node
         self._check = check
         self._address: Address | None = None
-        self.leads = True
+        self.is_leader = True
 
     def join(self, address: Address | None) -> None:
         self._address = address
         self._check(address)
 
-    def tell(self, address: Address | None) -> float:
+    def send_heartbeat(self, address: Address | None) -> float:
         try:
             self.join(address)
         except errors.ConfigurationInvalid:
-            self.leads = False
+            self.is_leader = False
             raise
-        self.leads = True
+        self.is_leader = True
         return _CHECK_SECONDS
 
-    def known(self) -> Mapping[NodeName, Node]:
-        return {self._node: Node(self._address, leads=self.leads)}
+    def list_nodes(self) -> Mapping[NodeName, Node]:
+        return {self._node: Node(self._address, is_leader=self.is_leader)}
 
     def leave(self) -> None:
         pass
@@ -75,13 +75,13 @@ class Presence:
         self._changed = changed
         self.worker = Worker('nodes', self._run)
 
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """Say whether this node does what its site does once."""
-        return self._nodes.leads
+        return self._nodes.is_leader
 
-    def known(self) -> Mapping[NodeName, Node]:
+    def list_nodes(self) -> Mapping[NodeName, Node]:
         """Return the nodes of the site, this one too."""
-        return self._nodes.known()
+        return self._nodes.list_nodes()
 
     def join(self) -> None:
         """Begin to take part; see ``SiteNodes.join``."""
@@ -96,16 +96,16 @@ class Presence:
         self.worker.attempt('Leaving the nodes', self._nodes.leave)
 
     def _run(self) -> float | None:
-        before = self._nodes.known()
+        before = self._nodes.list_nodes()
         pause: float | None = None
 
         def tell() -> None:
             nonlocal pause
-            pause = self._nodes.tell(self._address())
+            pause = self._nodes.send_heartbeat(self._address())
 
         if not self.worker.attempt('Telling the other nodes', tell):
             return _AGAIN_SECONDS
-        if self._nodes.known() != before:
+        if self._nodes.list_nodes() != before:
             self.worker.attempt('Following the nodes', self._changed)
         return pause
 
@@ -122,7 +122,7 @@ def own_nodes(
             for name, address in said.items()
             if address is not None
         },
-        **presence.known(),
+        **presence.list_nodes(),
     }
 
 

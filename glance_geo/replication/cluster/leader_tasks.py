@@ -51,9 +51,9 @@ class LedRecords:
             **more,
         )
 
-    def bury(self, record: Record, token: Any) -> bool:
+    def compact_tombstone(self, record: Record, token: Any) -> bool:
         """See ``RecordUpkeep.bury``."""
-        return self._leads() and self._log.bury(record, token)
+        return self._leads() and self._log.compact_tombstone(record, token)
 
 
 def led(log: SiteRecords, leads: Callable[[], bool]) -> SiteRecords:
@@ -101,8 +101,8 @@ class SiteWork:
             return
         self.announce()
         # Alone, this site is all that there are.
-        self._log.meet(None, begin=True)
-        if self._log.behind:
+        self._log.join_round(None, begin=True)
+        if self._log.stale_reason:
             return
         record_compaction.relieve(self._log, self._site, self._syncs.members())
         if self._log.replicates:

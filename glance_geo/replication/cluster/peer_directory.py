@@ -80,9 +80,15 @@ class Contacts:
             self.admission.nodes_of,
             self.connect,
         )
-        self.led = leader_tasks.led(log, self.presence.leads)
+        self.led = leader_tasks.led(log, self.presence.is_leader)
         self.standing = Standing(
-            site, node, self.led, named, address, self.presence.known, check
+            site,
+            node,
+            self.led,
+            named,
+            address,
+            self.presence.list_nodes,
+            check,
         )
 
     def _own_nodes(self) -> Mapping[NodeName, Node]:
@@ -96,7 +102,7 @@ class Contacts:
             runs that must not
         """
         self.presence.join()
-        check_certificate(own, self.presence.known(), self.node)
+        check_certificate(own, self.presence.list_nodes(), self.node)
 
     def start(self) -> None:
         self.presence.start()

@@ -42,7 +42,9 @@ def only_copies(
     :raises PeerRefused: of a record that can't be read it is not known
     """
     try:
-        return _only_copies(log, log.list if gives_up else log.listed, site)
+        return _only_copies(
+            log, log.list if gives_up else log.list_strict, site
+        )
     except (errors.RecordCorrupt, errors.RecordTooNew) as error:
         raise errors.PeerRefused(
             f'what is lost with site {site} is not known: {error}. If '
@@ -117,7 +119,7 @@ def retire(
     :raises PeerRefused: the text says what is missing
     """
     mine = log.vector()
-    theirs = log.said_by(site) if has is None else has
+    theirs = log.reported_vector(site) if has is None else has
     if site == by:
         raise errors.PeerRefused(
             f'site {site} can not retire itself: do it at another one'

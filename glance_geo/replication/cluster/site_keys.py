@@ -60,7 +60,7 @@ class SiteKeys:
         """Write what this site accepts, if that is news."""
         present = dict(self._keys()[0])
         # Without any, the file can't be read: what was said may be true.
-        if present and not self._log.behind:
+        if present and not self._log.stale_reason:
             self._log.update(
                 'site',
                 self._site,

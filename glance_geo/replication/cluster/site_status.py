@@ -75,7 +75,7 @@ class Standing:
 
         :raises ConfigurationInvalid: another agent does so for this site
         """
-        if self._log.behind:
+        if self._log.stale_reason:
             return
         address = self._address()
         stated = self._log.get('site', self._site)

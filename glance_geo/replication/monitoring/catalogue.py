@@ -92,7 +92,7 @@ class Catalogue:
     def _is_in_conflict(self, record: Record) -> bool:
         return bool(
             conflicts(record) or image_fields.is_aside(record)
-        ) and not self._log.is_gone(record)
+        ) and not self._log.is_deleted_or_expired(record)
 
     def _note_conflicts(self, key: str, has_some: bool) -> None:
         with self._lock:
@@ -125,7 +125,7 @@ class Catalogue:
 
     # -- images -----------------------------------------------------------
     def _note_image(self, record: Record) -> None:
-        if self._log.is_gone(record):
+        if self._log.is_deleted_or_expired(record):
             self.forget(record.id)
             return
         values = shown(record)

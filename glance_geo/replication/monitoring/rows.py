@@ -77,7 +77,7 @@ class Rows:
         share one."""
         news = self._catalogue.news(image)
         record = self._log.get('image', image)
-        if record is None or self._log.is_gone(record):
+        if record is None or self._log.is_deleted_or_expired(record):
             self._catalogue.forget(image)
             self._catalogue.settled(image, news)
             return {'name': '(deleted)', 'cells': []}

@@ -18,20 +18,20 @@ class Coordinator:
 
     :ivar log: as ``site_work.led`` gives it
     :ivar syncs: the exchange with each other site
-    :ivar leads: says whether this node does what its site does once
+    :ivar is_leader: says whether this node does what its site does once
     :ivar written: called when records changed here
     """
 
     site: str
     log: SiteRecords
     syncs: Mapping[str, PeerSync]
-    leads: Callable[[], bool]
+    is_leader: Callable[[], bool]
     written: Callable[[], None]
 
     @property
     def may_act(self) -> bool:
         """Whether this node may see to anything now."""
-        return self.leads() and not self.log.behind
+        return self.is_leader() and not self.log.stale_reason
 
     def sites(self) -> dict[str, Record]:
         """Return the records of the sites that take part, by name."""

@@ -254,8 +254,8 @@ class Departure:
         own = membership.nodes_at(
             record for record in sites if record.id == self._site
         )
-        copies = self._store.copies()
-        for record in self._log.listed('image'):
+        copies = self._store.replicas()
+        for record in self._log.list_strict('image'):
             bits = read_image_info(record)
             if not bits.deleted and (
                 bits.home == self._site

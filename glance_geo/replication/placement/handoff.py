@@ -192,11 +192,11 @@ class Heirs:
         self, bits: ImageInfo, manifest: bytes, held: Iterable[ReplicaReport]
     ) -> bool:
         """Say whether a node of this site has all of an image's data."""
-        holder = self._store.holder(bits.names, manifest)
+        holder = self._store.find_image_id(bits.names, manifest)
         if holder is not None:
             here, total, _ = (
-                self._store.counted(holder, manifest)
-                or self._store.view([holder], manifest).held()
+                self._store.cached_count(holder, manifest)
+                or self._store.view([holder], manifest).chunk_counts()
             )
             if here == total > 0:
                 return True

@@ -46,7 +46,7 @@ class Fitting:
         :param part: how much of it is to come, from 0 to 1
         :raises DoesNotFit: with the figures
         """
-        room = self._store.room()
+        room = self._store.capacity()
         if not room.most:
             return  # it takes nothing at all, and says why itself
         need, found, stored = self._needed(bits, manifest)
@@ -80,7 +80,7 @@ class Fitting:
         :raises DoesNotFit: with the figures
         """
         need = 0 if bits is None else self._needed(bits, manifest)[0]
-        room = self._store.room()
+        room = self._store.capacity()
         if need > room.free:
             raise errors.InsufficientSpace(
                 f'other copies would have to make room for it: {_taken(room)}'
@@ -112,7 +112,7 @@ class Fitting:
         if not self.lacking:
             self._store.awaited = 0
             return []
-        free, lacking = self._store.room().copies, dict(self.lacking)
+        free, lacking = self._store.capacity().copies, dict(self.lacking)
         if time.monotonic() >= self._due:
             self._due = time.monotonic() + _LOOK_SECONDS
             could = self._could_free()
@@ -124,7 +124,7 @@ class Fitting:
 
     def _could_free(self) -> int:
         """Return the room for copies if all went that may go."""
-        room = self._store.room()
+        room = self._store.capacity()
         return int(
             room.most
             - room.reserve

@@ -109,10 +109,10 @@ class HeldCounts:
         less than there is. That all is here is said only once every chunk
         was looked for.
         """
-        holder = self._store.holder(images, manifest)
+        holder = self._store.find_image_id(images, manifest)
         if holder is None:
             return 0, 0, 0
-        whole = self._store.counted(holder, manifest)
+        whole = self._store.cached_count(holder, manifest)
         if whole is None:
             return self._kept(holder, manifest) or self.count(images, manifest)
         with self._lock:
@@ -121,7 +121,7 @@ class HeldCounts:
 
     def is_here(self, images: Collection[str], manifest: bytes) -> bool:
         """Say whether something of a manifest is kept here."""
-        return self._store.holder(images, manifest) is not None
+        return self._store.find_image_id(images, manifest) is not None
 
     def is_whole(self, images: Collection[str], manifest: bytes) -> bool:
         """Say whether all chunks of a manifest are here."""
@@ -130,7 +130,7 @@ class HeldCounts:
 
     def _kept(self, holder: str, manifest: bytes) -> Held | None:
         """Return what is known without looking; None if it is time to look."""
-        damage = self._store.damage()
+        damage = self._store.damage_count()
         with self._lock:
             known = self._counted.get((holder, manifest))
             if (
@@ -164,7 +164,7 @@ class HeldCounts:
 
         While chunks come, they count as if all had one size.
         """
-        holder = self._store.holder(images, manifest) or ''
+        holder = self._store.find_image_id(images, manifest) or ''
         with self._lock:
             known = self._counted.get((holder, manifest))
             if known is None or known.found is None:
@@ -178,15 +178,18 @@ class HeldCounts:
 
     def is_exact(self, images: Collection[str], manifest: bytes) -> bool:
         """Say whether nothing came since all of a manifest was looked for."""
-        holder = self._store.holder(images, manifest) or ''
+        holder = self._store.find_image_id(images, manifest) or ''
         with self._lock:
             known = self._counted.get((holder, manifest))
             return known is None or not known.came
 
     def count(self, images: Collection[str], manifest: bytes) -> Held:
         """Return how much of a manifest is here, by looking for all of it."""
-        key = (self._store.holder(images, manifest) or min(images), manifest)
-        damage = self._store.damage()
+        key = (
+            self._store.find_image_id(images, manifest) or min(images),
+            manifest,
+        )
+        damage = self._store.damage_count()
         began = time.monotonic()
         with self._lock:
             before = self._counted.pop(key, None)

@@ -131,7 +131,7 @@ class Evictor:
                 copy,
             )
             for each in ([None] if images is None else images)
-            for copy in self._store.kept_copies(each)
+            for copy in self._store.cached_replicas(each)
             if (bits := self._spare(copy)) is not None
         ]
         return [copy for *_, copy in sorted(found, key=lambda its: its[:2])]
@@ -165,7 +165,7 @@ class Evictor:
         return [
             copy
             for image in list(images)
-            for copy in self._store.kept_copies(image)
+            for copy in self._store.cached_replicas(image)
             if self._spare(copy, True) is not None
         ]
 
@@ -187,7 +187,7 @@ class Evictor:
     ) -> dict[str, str]:
         """Return image -> why its copy stayed."""
         kept: dict[str, str] = {}
-        room = self._store.room()
+        room = self._store.capacity()
         # Not what the packs take: what is dead in them is compaction's.
         over = self._store.live_bytes() - room.wanted if room.is_tight else 0
         if over <= 0:
@@ -261,11 +261,11 @@ class Evictor:
         """
         with self.shares.giving_up((copy.image, copy.manifest)):
             view = self._store.view([copy.image], copy.manifest)
-            here, total, size = view.held()
+            here, total, size = view.chunk_counts()
             # What is here in part, or damaged, is no copy that anybody counts.
             is_whole = total > 0 and here == total
             keepers = self._keepers(copy, is_whole)
-            self._store.drop_copy(copy.image, copy.manifest)
+            self._store.drop_replica(copy.image, copy.manifest)
         INCIDENTS.ended(_work(copy.image))
         LOG.info(
             'Image %s: copy of %d bytes evicted; site %s keeps one',
@@ -390,7 +390,7 @@ class Evictor:
             for is_read, names, (image, manifest) in zip(
                 whole, known, copies, strict=True
             ):
-                holder = self._store.holder(names, manifest)
+                holder = self._store.find_image_id(names, manifest)
                 if is_read is None:
                     answers.append(False)
                 elif (
@@ -421,7 +421,7 @@ class Evictor:
         return frozenset([image]) if bits is None else bits.names
 
     def _is_whole(self, holder: str, manifest: bytes) -> bool:
-        if self._store.counted(holder, manifest):
+        if self._store.cached_count(holder, manifest):
             return True
-        here, total, _ = self._store.view([holder], manifest).held()
+        here, total, _ = self._store.view([holder], manifest).chunk_counts()
         return here == total > 0

@@ -92,7 +92,7 @@ class Collector:
         :raises GeoError: the store can't be read; ``trouble`` says why
         """
         try:
-            self._store.agree()
+            self._store.check_consistency()
         except errors.GeoError as error:
             self.trouble = str(error)
             raise
@@ -142,7 +142,7 @@ class Collector:
                 self._look_at(image)
             shares.freed(given_up)
         self._end_copies(done.blocked)
-        damage = self._store.damage()
+        damage = self._store.damage_count()
         if always or damage < 0 or damage != self._damage:
             self.compare()
             self._damage = damage

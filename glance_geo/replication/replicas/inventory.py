@@ -95,7 +95,7 @@ class HeldImages:
     # -- what is here -----------------------------------------------------
     def is_held(self, bits: ImageInfo, manifest: bytes) -> bool:
         """Say whether the store keeps a manifest under an id of an image."""
-        return self._store.holder(bits.names, manifest) is not None
+        return self._store.find_image_id(bits.names, manifest) is not None
 
     def holdings(self, image: str) -> list[dict[str, Any]]:
         """Return what is here of an image at this moment."""
@@ -169,11 +169,11 @@ class HeldImages:
         here, total, _ = held
         if total > _MANY and here < _NEARLY * share.part * total:
             return None  # to look for each of millions of chunks takes long
-        key, damage = (bits.image, manifest), self._store.damage()
+        key, damage = (bits.image, manifest), self._store.damage_count()
         known = self._shares.get(key)
         if known and known[:2] == (share, damage) and known[2] <= here:
             return share  # more came, and nothing went
-        found = self._store.view(bits.names, manifest).held(share.has)
+        found = self._store.view(bits.names, manifest).chunk_counts(share.has)
         if not found[0] == found[1] > 0:
             return None
         if len(self._shares) > _REMEMBERED:

@@ -109,12 +109,12 @@ class StoreUpkeep:
 
     def _has_room(self) -> bool:
         """Say whether uploads may go on for a while."""
-        room = self._store.room()
+        room = self._store.capacity()
         return room.uploads > room.reserve // 2
 
     def make_room_soon(self) -> None:
         """Do not wait for the next round if the store gets full."""
-        if not self._store.is_tight():
+        if not self._store.has_disk_pressure():
             self._made_in_vain = 0
         elif time.monotonic() - self._made_room > pause_after(
             self._made_in_vain + 1, _TIGHT_SECONDS, self._interval

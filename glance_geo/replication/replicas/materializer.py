@@ -70,7 +70,7 @@ class Materializer(Holder):
     ):
         self._site = coordinator.site
         self._log = coordinator.log
-        self._leads = coordinator.leads
+        self._leads = coordinator.is_leader
         self._wants = wants
         self.stores: Collection[str] = ()
         self.usual = ''

@@ -141,7 +141,7 @@ class PinHolder(Holder):
             return
         self._loaded = time.monotonic()
         self._refs = _by_image(self._pins.all())
-        self._asked = _by_image(self._pins.asked())
+        self._asked = _by_image(self._pins.unpin_requests())
         self.state.pinned = sum(map(len, self._refs.values()))
         self.state.unpin_requested = sum(map(len, self._asked.values()))
 
@@ -175,13 +175,13 @@ class PinHolder(Holder):
             self._leave(PinReference(name, cid, nonce))
         for ref in asked:
             if deleted or (found and (ref.cid, ref.nonce) not in listed):
-                self._pins.answered(ref)
+                self._pins.clear_unpin_request(ref)
 
     def _leave(self, ref: PinReference) -> None:
         LOG.info(
             'Image %s: %s is not kept for it any more', ref.image, ref.cid
         )
-        self._pins.leave(ref)
+        self._pins.unpin(ref)
         self._refs.get(ref.image, set()).discard(ref)
         for record in self._log.images_of(ref.image):
             self._report(record.id, ref.cid, None)
@@ -230,8 +230,8 @@ class PinHolder(Holder):
 
         try:
             self._report(bits.image, ref.cid, size, whole=False)
-            self._pins.check_room(size)
-            self._pins.keep(ref, lambda: self._queue.stopping, came)
+            self._pins.check_space(size)
+            self._pins.pin(ref, lambda: self._queue.stopping, came)
         except errors.GeoError as error:
             self.attempts.fail(
                 bits.image,

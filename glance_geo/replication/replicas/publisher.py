@@ -116,7 +116,7 @@ class Publisher(Holder):
         elsewhere = decisions.decide(self._log, bits, _ELSEWHERE, staged=False)
         if not bits.ready or not elsewhere.allowed:
             return False
-        here, total, _ = self._store.view(bits.names, manifest).held()
+        here, total, _ = self._store.view(bits.names, manifest).chunk_counts()
         return bool(total) and here == total
 
     def _publish(self, bits: ImageInfo, manifest: bytes) -> None:

@@ -79,7 +79,7 @@ class Releaser:
             records, time.time_ns() // 1000 - self._trash_us
         )
         deleted |= not records and is_forgotten(self._log, name)
-        if self._store.release_unwanted(name, listed_under(found), deleted):
+        if self._store.release_obsolete(name, listed_under(found), deleted):
             LOG.info(
                 'Image %s %s: the next collection frees what this node '
                 'has of it',

@@ -77,7 +77,7 @@ class Gatherer:
     def _gathered(self, page: IndexPage) -> Iterator[ReplicaReport]:
         """Remove the single holdings that a page took in."""
         mine = self._singles.get(page.owner, {})
-        left = self._log.drop_taken(page)
+        left = self._log.drop_compacted_reports(page)
         for image in page.taken:
             if image not in left:
                 mine.pop(image, None)
@@ -123,7 +123,7 @@ class Gatherer:
                     for its in self._singles.values()
                 )
             )
-            or self._log.behind
+            or self._log.stale_reason
             or not membership.read_pages(self._log)
         ):
             return
@@ -257,14 +257,14 @@ class Gatherer:
     def _note(self, id: str, singles: Iterable[Record]) -> None:
         """Keep which images a page is about, before it says so: an index of
         chunks that is made anew asks for that."""
-        noted = self._log.noted_page(id)
+        noted = self._log.load_page_images(id)
         for single in singles:
             holding = shown(single).get('holding') or {}
             if holding.get('manifest') and holding['total']:
                 noted[holding['image']] = bytes.fromhex(holding['manifest'])
             else:
                 noted.pop(replica_index.image_of(single.id), None)
-        self._log.note_page(id, noted)
+        self._log.save_page_images(id, noted)
 
     def _split_if_long(self, page: IndexPage, part: str) -> Iterator[str]:
         """Split a page if it is too long; yield the parts of what there is
@@ -286,10 +286,10 @@ class Gatherer:
         some of them, or all, is told what is so.
         """
         id = replica_index.page_id(page.owner, part)
-        noted = self._log.noted_page(id)
+        noted = self._log.load_page_images(id)
         for its, value in report_compaction.parted(page, part).items():
             smaller = replica_index.page_id(page.owner, its)
-            self._log.note_page(
+            self._log.save_page_images(
                 smaller,
                 {
                     image: manifest
@@ -300,7 +300,7 @@ class Gatherer:
             self._write(smaller, value)
             yield from self._split_if_long(IndexPage(page.owner, value), its)
         self._write(id, None)
-        self._log.note_page(id, {})
+        self._log.save_page_images(id, {})
 
     def _smaller(self, owner: str, part: str) -> list[Record]:
         """Return the records of the pages that a part's is split into."""
@@ -342,8 +342,8 @@ class Gatherer:
         id = replica_index.page_id(owner, part)
         noted: dict[str, bytes] = {}
         for each in smaller:
-            noted |= self._log.noted_page(each.id)
-        self._log.note_page(id, noted)
+            noted |= self._log.load_page_images(each.id)
+        self._log.save_page_images(id, noted)
         self._write(id, value)
         page = IndexPage(owner, value)
         self._end_united(page, part)
@@ -355,7 +355,7 @@ class Gatherer:
         for each in self._smaller(page.owner, part):
             if replica_index.of(each) is not None and page.has_united(each):
                 self._write(each.id, None)
-                self._log.note_page(each.id, {})
+                self._log.save_page_images(each.id, {})
 
     def _write(self, id: str, value: Mapping[str, Any] | None) -> None:
         self._log.update('holding', id, lambda present: {FIELD: value})

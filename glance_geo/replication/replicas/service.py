@@ -103,7 +103,7 @@ class Storage:
             site,
             contacts.led,
             exchange.syncs,
-            contacts.presence.leads,
+            contacts.presence.is_leader,
             exchange.written,
         )
         self.decider = Decider(coordinator)
@@ -117,7 +117,7 @@ class Storage:
         self.allower = Allower(coordinator)
         self.stager = Stager(coordinator)
         self.materializer = Materializer(coordinator, self.chunks.puller.wants)
-        contacts.standing.free = lambda: store.room().copies
+        contacts.standing.free = lambda: store.capacity().copies
         self.chunks.puller.queue.first = self.stager.first
         self.chunks.puller.is_staged = self.stager.is_staged
         self.events = Events(exchange.syncs, lambda: self.follower.has_begun)

@@ -51,7 +51,7 @@ def spread(log: RecordReader, bits: ImageInfo) -> ReplicaSet | None:
 
 def _surplus(view: ChunkView, share: Shard) -> int:
     """Return the stored bytes of what is here and not in a share."""
-    return view.held()[2] - view.held(share.has)[2]
+    return view.chunk_counts()[2] - view.chunk_counts(share.has)[2]
 
 
 def check_copies(bits: ImageInfo, found: ReplicaSet) -> None:
@@ -117,7 +117,7 @@ class Shares:
             return 0
         share = Shard(self._site, found.sites, found.each)
         for manifest in bits.manifests:
-            holder = self._store.holder(bits.names, manifest)
+            holder = self._store.find_image_id(bits.names, manifest)
             view = self._store.view(bits.names, manifest)
             surplus = _surplus(view, share)
             stays, until = self._stays.get((holder or '', manifest), (0, 0.0))
@@ -130,7 +130,7 @@ class Shares:
                 self.promised(bits, manifest, found)
                 with self._lock:
                     self.given_up[holder, manifest] = share
-                self._store.keep_part(holder, manifest)
+                self._store.mark_partial(holder, manifest)
             freed += surplus
         return freed
 
@@ -218,15 +218,15 @@ class Shares:
             time.monotonic() + WAIT_SECONDS,
         )
         with self._lock:
-            holder = self._store.holder(bits.names, manifest)
+            holder = self._store.find_image_id(bits.names, manifest)
             key = holder or '', manifest
             if self.is_going(key):
                 raise errors.PeerRefused(
                     f'site {self._site} is giving up some of image {image}'
                 )
-            here, total, _ = self._store.view(bits.names, manifest).held(
-                share.has
-            )
+            here, total, _ = self._store.view(
+                bits.names, manifest
+            ).chunk_counts(share.has)
             if holder is None or not reads_well or not here == total > 0:
                 raise errors.PeerRefused(
                     f'site {self._site} has not read all of its share of '

@@ -71,7 +71,7 @@ class Verifier:
 
     def _reads_well(self, names: Collection[str], key: _Read) -> bool:
         _, manifest, share = key
-        whole = self._store.holder(
+        whole = self._store.find_image_id(
             names, manifest
         ) is not None and self._store.view(names, manifest).verify(
             share.has if share else all_of

@@ -92,8 +92,8 @@ class Actions:
             return {'error': str(error)}
         return {
             'compared': done.entries,
-            'merged': len(done.hidden),
-            'dropped': len(done.strays),
+            'merged': len(done.missing_entries),
+            'dropped': len(done.orphans),
             'unreadable': len(self._log.unreadable),
         }
 

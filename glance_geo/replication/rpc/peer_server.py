@@ -278,7 +278,7 @@ class PeerServer:
         base = document.get('base')
         shared = {} if base is None else self._told.recall(base)
         theirs = document.get('round')
-        found = self._log.meet(
+        found = self._log.join_round(
             None
             if theirs is None
             else stability_rounds.of_document(theirs, shared),
@@ -331,7 +331,7 @@ class PeerServer:
         if self._log.replicates:
             return RecordPage(mine)
         if vector != mine:
-            self._log.heard(vector, peer)
+            self._log.detect_rollback(vector, peer)
         # Who is new here can't know what is long gone.
         marked = document.get(
             'marked', None if vector.keys() & mine.keys() else b''
@@ -348,10 +348,10 @@ class PeerServer:
         :param fetches: it still has what it had, and takes part again later
         :raises SiteBehind: what is here is an older copy itself
         """
-        if self._log.behind:
+        if self._log.stale_reason:
             raise errors.SiteStale(
                 f'the metadata of site {self._site} is an older copy '
-                f'({self._log.behind}), and nobody begins anew from that: '
+                f'({self._log.stale_reason}), and nobody begins anew from that: '
                 f'use another site, or wait until it has synced in'
             )
         if not fetches:

@@ -103,7 +103,7 @@ class Audit:
         return bool(self._indexes)
 
     def _compare(self, index: str) -> None:
-        here, until = self._log.digested(index, self._after, None, STRETCH)
+        here, until = self._log.list_digests(index, self._after, None, STRETCH)
         asked = {'index': index, 'after': self._after, 'until': until}
         answer = self._peer.digest(asked)
         digest, count = validation.folded(answer)
@@ -132,7 +132,9 @@ class Audit:
         there = validation.bucket(answer.get('records'))
         until = validation.reached(answer, self._after, until)
         # Read anew: the two were not read at one time.
-        here, until = self._log.digested(index, self._after, until, STRETCH)
+        here, until = self._log.list_digests(
+            index, self._after, until, STRETCH
+        )
         self.done.compared += len(here)
         heal(
             self._log,
@@ -194,9 +196,9 @@ def answer(log: SiteRecords, document: Mapping[str, Any]) -> dict[str, Any]:
     if index not in log.kind_indexes():
         return {'digest': digests.folded(()), 'count': 0, 'records': {}}
     if document.get('counts'):
-        count, through = log.counted(index, after, _COUNTED)
+        count, through = log.count_records(index, after, _COUNTED)
         return {'count': count, 'through': through}
-    found, through = log.digested(index, after, until, STRETCH)
+    found, through = log.list_digests(index, after, until, STRETCH)
     if through == until:
         through = None
     if document.get('each'):
@@ -286,7 +288,7 @@ def heal(
     def missing(record: Record) -> bool:
         if record.key not in asked:
             raise errors.RecordInvalid('it was not asked for')
-        return record.key in here or not log.is_over(record)
+        return record.key in here or not log.may_have_been_purged(record)
 
     with peer.states(wanted) as frames:
         for frame in frames:

@@ -22,7 +22,7 @@ class Feed:
         self._worker = Worker('feed', self._follow)
 
     def start(self) -> None:
-        if self._log.feeds:
+        if self._log.has_change_feed:
             self._worker.start()
 
     def stop(self) -> None:
@@ -30,7 +30,7 @@ class Feed:
 
     @property
     def workers(self) -> Sequence[Worker]:
-        return [self._worker] if self._log.feeds else []
+        return [self._worker] if self._log.has_change_feed else []
 
     def _follow(self) -> float:
         return 0.0 if self._worker.attempt('Change feed', self._wait) else 1.0

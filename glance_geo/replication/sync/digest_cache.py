@@ -224,7 +224,7 @@ class OwnDigests:
             now = self._now
             assert now is not None
             if now.indexes:
-                found, last = self._log.digested(
+                found, last = self._log.list_digests(
                     now.indexes[0], now.after, None, _STRETCH
                 )
                 with self._lock:

@@ -61,7 +61,7 @@ class IndexWatch:
             self._error = str(error)
             raise
         self._last, self._at, self._error = done, time.time(), None
-        self._mended += len({*done.hidden, *done.strays})
+        self._mended += len({*done.missing_entries, *done.orphans})
         self._lost = {
             key
             for key in self._lost | set(done.lost)
@@ -86,8 +86,8 @@ class IndexWatch:
             ),
             'entries': last.entries,
             'repaired': self._mended,
-            'missing_entries': last.hidden[:_TOLD],
-            'orphans': last.strays[:_TOLD],
+            'missing_entries': last.missing_entries[:_TOLD],
+            'orphans': last.orphans[:_TOLD],
             'lost_records': sorted(self._lost)[:_TOLD],
             'error': self._error,
         }

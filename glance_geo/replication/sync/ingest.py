@@ -54,7 +54,7 @@ def take_one(log: SiteRecords, encoded: bytes, key: str) -> bool:
     :raises PeerMisbehaved: it is another one, or none that can be meant
     """
     with _of_a_peer():
-        return log.absorb(read_one(encoded, key))
+        return log.merge(read_one(encoded, key))
 
 
 @contextlib.contextmanager
@@ -132,7 +132,7 @@ class Intake:
                 return
             self._check_own(record)
             if wanted(record):
-                self.changed += self._log.absorb(record)
+                self.changed += self._log.merge(record)
             self._came = join(self._came, record.seen)
         except (
             errors.RecordCorrupt,
@@ -205,7 +205,9 @@ class Intake:
 
     def _refuse(self, frame: bytes, record: Record | None, why: str) -> None:
         key = 'not known' if record is None else record.key
-        if not self._log.set_aside(REFUSED, key, why, frame, self._peer):
+        if not self._log.add_to_quarantine(
+            REFUSED, key, why, frame, self._peer
+        ):
             return  # discarded, or awaited for long enough
         if record is None:
             self._blind = True

@@ -180,7 +180,7 @@ class PeerSync:
         if self._pull_due:
             self._pull_due = False
             try:
-                if self._log.behind:
+                if self._log.stale_reason:
                     # Deletions that the others have forgotten come by it.
                     self.upkeep.audit(since=0.0)
                 changed = pull(
@@ -192,7 +192,7 @@ class PeerSync:
             except errors.GeoError:
                 self._pull_due, self._news = True, None
                 raise
-            if self._log.behind:
+            if self._log.stale_reason:
                 self.pull_soon()
             self._pulled = time.monotonic()
             if changed:

@@ -49,8 +49,8 @@ def pull(
     :returns: how many records changed here
     :raises Unreachable: what arrived before is kept; pulling again goes on
     """
-    behind = log.behind
-    own, passed = log.passed()
+    behind = log.stale_reason
+    own, passed = log.replicated_position()
     # Until it is known whether numbers of ours were given out twice, one
     # write could pass for having seen another.
     mine = log.vector()
@@ -85,7 +85,7 @@ def pull(
         return 0
     _check_ahead(peer.site, theirs, log.vector())
     # What is here of numbers that were given out twice gets new ones first.
-    fewer = log.heard(join(theirs, intake.claimed(own)), peer.site)
+    fewer = log.detect_rollback(join(theirs, intake.claimed(own)), peer.site)
     intake.take_waiting()
     site = incarnation_site(log.incarnation)
 
@@ -103,9 +103,9 @@ def pull(
     advance()
     _name_strange(log, peer.site, theirs)
     for name, why in testimony.refuted.items():
-        log.set_aside(REFUSED, f'vector/{name}', why, b'', peer.site)
+        log.add_to_quarantine(REFUSED, f'vector/{name}', why, b'', peer.site)
     if behind and not intake.unsent:
-        log.caught_up()
+        log.mark_caught_up()
     return intake.changed
 
 
@@ -114,7 +114,7 @@ def _name_strange(log: SiteRecords, peer: str, theirs: Context) -> None:
     one here."""
     mine = log.vector()
     if sum(name not in mine for name in theirs) > _STRANGE_MAXIMUM:
-        log.set_aside(
+        log.add_to_quarantine(
             REFUSED,
             'vector',
             'it tells of more incarnations than sites have',

@@ -39,7 +39,7 @@ def fold(log: SiteRecords, site: str, sites: Collection[str]) -> int:
     :param sites: all that take part
     :returns: how many images changed
     """
-    passed = log.passed_by_all(sites)
+    passed = log.stable_vector(sites)
     if passed is None:
         return 0
 
@@ -49,7 +49,7 @@ def fold(log: SiteRecords, site: str, sites: Collection[str]) -> int:
         return field_gc.folded(present, passed) or None
 
     done = 0
-    for record in log.with_markers():
+    for record in log.images_with_field_tombstones():
         if home(record, sites) == site and change(record):
             log.update('image', record.id, change)
             done += 1
@@ -96,7 +96,7 @@ def _relieve_one(log: SiteRecords, record: Record) -> bool:
             return None
         size = len(codec.encode(present))
         # First: a crash in between must not lose it.
-        log.keep_taken(
+        log.quarantine_pruned(
             present.key,
             f'it had {size} bytes, as many sites '
             f'wrote it at once: these values made way',

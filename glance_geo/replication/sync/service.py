@@ -60,7 +60,7 @@ class SiteExchange:
         self._log = log
         self._contacts = contacts
         self._changed = changed
-        leads = contacts.presence.leads
+        leads = contacts.presence.is_leader
         self.digests = OwnDigests(
             log, intervals.audit, lambda: self.syncs.audit_soon()
         )
@@ -92,7 +92,9 @@ class SiteExchange:
             )
         )
         self.reach = Reach(self.syncs)
-        self.absent = AbsentSites(log.notes, self.syncs, self.reach.reached_by)
+        self.absent = AbsentSites(
+            log.local_state, self.syncs, self.reach.reached_by
+        )
         self.distances = Distances(site, contacts.led, self.syncs)
         self.invitations = Invitations(site, log, contacts.admission)
         self.location_keys = site_keys.SiteKeys(site, log, location_keys)

@@ -35,8 +35,8 @@ def exchange(
     :returns: what both know now; None: there is no round
     :raises Unreachable, PeerRefused, PeerMisbehaved: as ``Partner.round``
     """
-    mine = log.meet(None, begin=True)
+    mine = log.join_round(None, begin=True)
     if mine is None or mine == agreed:
         return mine
     theirs = peer.round(mine)
-    return mine if theirs is None else log.meet(theirs, peer.site)
+    return mine if theirs is None else log.join_round(theirs, peer.site)

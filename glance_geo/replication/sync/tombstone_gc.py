@@ -44,7 +44,7 @@ def collect(
     :param found: gets the counts
     """
     sites = list(sites)
-    passed, awaited = log.passed_by_all(sites), log.awaited(sites)
+    passed, awaited = log.stable_vector(sites), log.awaited_sites(sites)
     before_us = time.time_ns() // 1000 - int(days * 86_400_000_000)
     waiting, blocked, forgotten = 0, collections.Counter[str](), 0
     for record, token in log.tombstones(before_us):
@@ -56,7 +56,7 @@ def collect(
         elif owes:
             waiting += 1
             blocked.update(owes)
-        elif log.bury(record, token):
+        elif log.compact_tombstone(record, token):
             forgotten += 1
     found.waiting, found.blocked_by = waiting, dict(blocked)
     found.collected += forgotten

@@ -131,7 +131,7 @@ class Likenesses:
                 holders = frozenset(
                     each.node
                     for each in self._find(copy.image, copy.manifest)
-                    if each.standing is SourceRank.WHOLE
+                    if each.rank is SourceRank.WHOLE
                 )
                 if holders:
                     found.append(Alike(copy, holders))

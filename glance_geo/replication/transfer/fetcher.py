@@ -118,7 +118,7 @@ class Fetcher:
         They may be another image's, which was deleted, and a collection on
         its way to them.
         """
-        project = self._store.keep_copy(image, manifest, '')
+        project = self._store.add_replica(image, manifest, '')
         try:
             return not self._arrivals.unknown(project, names)
         except (errors.StoreFull, errors.StoreUnusable):
@@ -134,7 +134,7 @@ class Fetcher:
         wanted = Wanted(
             image,
             manifest,
-            self._store.keep_copy(
+            self._store.add_replica(
                 image, manifest, self._permit(image, manifest)
             ),
         )

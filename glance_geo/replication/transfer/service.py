@@ -44,7 +44,7 @@ class Transfers:
         self._syncs = syncs
         self._swarm = swarm
         site, nodes = contacts.site, contacts.nodes
-        self.traffic = Traffic(site, log.notes, nodes.hint_soon)
+        self.traffic = Traffic(site, log.local_state, nodes.hint_soon)
         self.holders = Holders(contacts.node, log, syncs, nodes)
         self.holders.is_full = self.traffic.fetched.is_full
         self.sources = Sources(site, log, self.holders, site_wide)

@@ -127,11 +127,11 @@ class Transfer:
             if each.node not in self._met
         ]
         # Of whom nothing is known is asked when nobody else is left.
-        likely = [each for each in more if each.standing is not None]
+        likely = [each for each in more if each.rank is not None]
         for each in (likely or more)[:_ASKED]:
             self._met.add(each.node)
             self.schedule.providers.meet(
-                each.node, each.standing or SourceRank.WHOLE
+                each.node, each.rank or SourceRank.WHOLE
             )
         return bool(more)
 

@@ -252,7 +252,7 @@ def _held(
         name = min(each.names - {each.image}, default=each.image)
         if any((known, each.manifest) in named for known in each.names):
             continue
-        here, total, _ = store.view(each.names, each.manifest).held()
+        here, total, _ = store.view(each.names, each.manifest).chunk_counts()
         if not any(
             store.refs.domains([known], each.manifest) for known in each.names
         ):

@@ -56,7 +56,7 @@ class ChunkStore(OpenStore):
                 self, files, set(self.index.packs().values())
             )
         self._scrub: Scrub | None = None
-        self.index.rest()  # some servers fork here, and tell nobody
+        self.index.close_idle()  # some servers fork here, and tell nobody
 
     # -- reading ----------------------------------------------------------
     def view(self, images: Collection[str], manifest: bytes) -> ChunkView:
@@ -64,26 +64,28 @@ class ChunkStore(OpenStore):
         return ChunkView(self, images, manifest)
 
     # -- references -------------------------------------------------------
-    def keep_copy(self, image: str, manifest: bytes, project: str) -> str:
+    def add_replica(self, image: str, manifest: bytes, project: str) -> str:
         """Keep the chunks of a manifest for an image whose bits come here.
 
         :param project: whose chunks it may share; '' for what all share
         :returns: the project under which it is kept, perhaps since long
         """
-        self.refs.keep_copy(image, manifest, self.index.dedup_domain(project))
+        self.refs.add_replica(
+            image, manifest, self.index.dedup_domain(project)
+        )
         domains = self.refs.domains([image], manifest)
         return self.index.project(domains[0]) if domains else project
 
-    def drop_copy(self, image: str, manifest: bytes) -> None:
+    def drop_replica(self, image: str, manifest: bytes) -> None:
         """Give up a copy that was fetched from elsewhere."""
         self.refs.drop(image, manifest, COPY)
 
-    def keep_part(self, image: str, manifest: bytes) -> None:
+    def mark_partial(self, image: str, manifest: bytes) -> None:
         """Have an image's data count as a copy, of which a part may be here:
         others keep the rest from now on."""
         self.refs.become_copy(image, manifest)
 
-    def kept_copies(self, image: str | None = None) -> list[Reference]:
+    def cached_replicas(self, image: str | None = None) -> list[Reference]:
         """Return what is kept here only because it was fetched, of one
         image or of all."""
         refs = self.refs.all(image)
@@ -99,7 +101,9 @@ class ChunkStore(OpenStore):
         chunks a project may share; those that were read last first."""
         return self.refs.whole(self.index.dedup_domain(project), limit)
 
-    def holder(self, images: Collection[str], manifest: bytes) -> str | None:
+    def find_image_id(
+        self, images: Collection[str], manifest: bytes
+    ) -> str | None:
         """Return the id, among some, under which a manifest is kept."""
         return next(
             (
@@ -114,7 +118,7 @@ class ChunkStore(OpenStore):
         """Promise another node, durably, to keep the copies of some images."""
         self.refs.lease(copies, node)
 
-    def copies(self) -> set[tuple[str, bytes]]:
+    def replicas(self) -> set[tuple[str, bytes]]:
         """Return (image, manifest) of everything that is kept."""
         return {(ref.image, ref.manifest) for ref in self.refs.all()}
 
@@ -127,10 +131,10 @@ class ChunkStore(OpenStore):
         """Return the images that are kept and follow one in their order."""
         return self.refs.after(image, limit)
 
-    def release_unwanted(
+    def release_obsolete(
         self, image: str, listed: Collection[tuple[bytes, str]], deleted: bool
     ) -> int:
-        return self.refs.release_unwanted(image, listed, deleted)
+        return self.refs.release_obsolete(image, listed, deleted)
 
     def share(self, image: str, project: str) -> None:
         """Let an image's chunks be shared with a project ('': with all).
@@ -162,12 +166,12 @@ class ChunkStore(OpenStore):
             raise
 
     # -- counts -----------------------------------------------------------
-    def counted(
+    def cached_count(
         self, image: str, manifest: bytes
     ) -> tuple[int, int, int] | None:
         """Return what ``count`` found, if that was all of the manifest, and
         nothing was set aside or taken back since."""
-        return self.refs.counted(image, manifest)
+        return self.refs.cached_count(image, manifest)
 
     def count(
         self, images: Collection[str], manifest: bytes
@@ -175,10 +179,12 @@ class ChunkStore(OpenStore):
         """Return how much of a manifest is here, as ``ChunkView.held``: by
         looking for each chunk. Notes whether it is whole."""
         damage = self.damaged.changes()
-        found = here, total, stored = self.view(images, manifest).held()
-        holder = self.holder(images, manifest)
+        found = here, total, stored = self.view(
+            images, manifest
+        ).chunk_counts()
+        holder = self.find_image_id(images, manifest)
         is_whole = total > 0 and here == total
-        if holder is not None and self.counted(holder, manifest) != (
+        if holder is not None and self.cached_count(holder, manifest) != (
             found if is_whole else None
         ):
             with suppress(errors.StoreFull, errors.StoreUnusable):
@@ -190,12 +196,12 @@ class ChunkStore(OpenStore):
                     self.refs.note_partial(holder, manifest)
         return found
 
-    def damage(self) -> int:
+    def damage_count(self) -> int:
         """Return how often something was set aside or taken back."""
         return self.damaged.changes()
 
     # -- space ------------------------------------------------------------
-    def agree(self) -> bool:
+    def check_consistency(self) -> bool:
         """Hold index and packs against each other.
 
         What lies in packs that are lost is set aside, what can be read again
@@ -252,6 +258,6 @@ class ChunkStore(OpenStore):
         :param copies: from other sites: they leave room for uploads
         :raises StoreFull: there is no room
         """
-        self.check_room(copies)
+        self.check_space(copies)
         with disk_errors(str(self.path)):
             return WriteSession(self, project, copies)

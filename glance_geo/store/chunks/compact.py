@@ -54,7 +54,7 @@ def _candidates(store: OpenStore) -> list[tuple[int, int, Path]]:
     sizes = store.folder.pack_sizes()
     worth: list[tuple[float, int, int, Path]] = []
     small: list[tuple[float, int, int, Path]] = []
-    least = _TIGHT_SHARE if store.is_tight() else _DEAD_SHARE
+    least = _TIGHT_SHARE if store.has_disk_pressure() else _DEAD_SHARE
     # Those without are new, or kept for what was set aside in them.
     for pack, file, live in store.index.query(
         'SELECT id, file, live FROM packs WHERE live > 0'

@@ -211,7 +211,7 @@ def _ask_end(store: OpenStore, path: Path) -> bool:
         domain = store.index.dedup_domain(project)
         store.index.add(0, domain, path.stem, entries)
         store.refs.enter(*key, domain, name)
-        here, total, _ = ChunkView(store, [key[0]], key[1]).held()
+        here, total, _ = ChunkView(store, [key[0]], key[1]).chunk_counts()
         if total and here == total:
             kept = True
             LOG.warning(

@@ -58,9 +58,9 @@ class Database:
             raise
         return made
 
-    def rest(self) -> None:
+    def close_idle(self) -> None:
         """Close what nobody uses; it is opened again when needed."""
-        self._connections.rest()
+        self._connections.close_idle()
 
     def close(self) -> None:
         self._connections.close()

@@ -56,7 +56,7 @@ class _AbsentView:
     def segment(self, ref: SegmentRef) -> list[Extent]:
         raise errors.ChunkMissing('no segment is here')
 
-    def held(self, keeps: Keeps = all_of) -> tuple[int, int, int]:
+    def chunk_counts(self, keeps: Keeps = all_of) -> tuple[int, int, int]:
         return 0, 0, 0
 
     def coverage(self) -> Coverage:
@@ -80,13 +80,15 @@ class AbsentChunks:
     def compress(self, data: bytes) -> NoReturn:
         _none()
 
-    def keep_copy(self, image: str, manifest: bytes, project: str) -> NoReturn:
+    def add_replica(
+        self, image: str, manifest: bytes, project: str
+    ) -> NoReturn:
         _none()
 
-    def drop_copy(self, image: str, manifest: bytes) -> None:
+    def drop_replica(self, image: str, manifest: bytes) -> None:
         """There is none."""
 
-    def copies(self) -> set[tuple[str, bytes]]:
+    def replicas(self) -> set[tuple[str, bytes]]:
         return set()
 
     def shareable(self, project: str, limit: int) -> Sequence[StoredReplica]:
@@ -98,7 +100,7 @@ class AbsentChunks:
     def take_unchecked(self, limit: int) -> Sequence[str]:
         return ()
 
-    def counted(self, image: str, manifest: bytes) -> None:
+    def cached_count(self, image: str, manifest: bytes) -> None:
         return None
 
     def count(
@@ -106,16 +108,18 @@ class AbsentChunks:
     ) -> tuple[int, int, int]:
         return 0, 0, 0
 
-    def damage(self) -> int:
+    def damage_count(self) -> int:
         return 0
 
-    def agree(self) -> bool:
+    def check_consistency(self) -> bool:
         return False
 
-    def kept_copies(self, image: str | None = None) -> Sequence[StoredReplica]:
+    def cached_replicas(
+        self, image: str | None = None
+    ) -> Sequence[StoredReplica]:
         return ()
 
-    def holder(self, images: Collection[str], manifest: bytes) -> None:
+    def find_image_id(self, images: Collection[str], manifest: bytes) -> None:
         return None
 
     def lease(
@@ -126,7 +130,7 @@ class AbsentChunks:
     def share(self, image: str, project: str) -> None:
         """There is nothing to share."""
 
-    def release_unwanted(
+    def release_obsolete(
         self, image: str, listed: Collection[tuple[bytes, str]], deleted: bool
     ) -> int:
         return 0
@@ -136,10 +140,10 @@ class AbsentChunks:
 
     live_bytes = used_bytes
 
-    def room(self) -> Capacity:
+    def capacity(self) -> Capacity:
         return Capacity(0, 0)
 
-    def is_tight(self) -> bool:
+    def has_disk_pressure(self) -> bool:
         return False
 
     def statistics(self) -> dict[str, Any]:
@@ -153,7 +157,7 @@ class AbsentChunks:
     ) -> Collected:
         return Collected(ran=True)
 
-    def keep_part(self, image: str, manifest: bytes) -> None:
+    def mark_partial(self, image: str, manifest: bytes) -> None:
         """There is nothing to keep."""
 
     def scrub(self, most: int) -> Scrubbed:

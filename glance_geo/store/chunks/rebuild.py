@@ -245,7 +245,7 @@ def _enter(
         if nonce == COPY and not store.index.places([manifest], [domain]):
             continue  # no part of it is here
         store.refs.enter(image, manifest, nonce, domain)
-        here, total, _ = store.view([image], manifest).held()
+        here, total, _ = store.view([image], manifest).chunk_counts()
         if not listed and here != total and knows(image):
             # It was given up, and its chunks have gone in part.
             store.refs.drop(image, manifest, nonce)

@@ -208,7 +208,7 @@ class References:
                 (image, manifest, nonce, domain, stored_as, int(time.time())),
             )
 
-    def keep_copy(self, image: str, manifest: bytes, domain: int) -> None:
+    def add_replica(self, image: str, manifest: bytes, domain: int) -> None:
         """Enter the reference of a copy, unless there is any reference."""
         if self.domains([image], manifest):
             return
@@ -297,7 +297,7 @@ class References:
                 (image, manifest, nonce),
             )
 
-    def release_unwanted(
+    def release_obsolete(
         self, image: str, listed: Collection[tuple[bytes, str]], deleted: bool
     ) -> int:
         """Drop an image's references that metadata has given up.
@@ -366,7 +366,7 @@ class References:
         ]
 
     # -- counts -----------------------------------------------------------
-    def counted(
+    def cached_count(
         self, image: str, manifest: bytes
     ) -> tuple[int, int, int] | None:
         """Return what ``ChunkView.held`` said of a whole manifest, if

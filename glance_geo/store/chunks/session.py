@@ -100,7 +100,7 @@ class WriteSession:
         """
         with disk_errors(str(self._store.path)):
             pack.write_out()
-        room = self._store.check_room(self._copies)
+        room = self._store.check_space(self._copies)
         if self._copies:
             return min(_LOOK_AGAIN, room.copies // _WRITERS)
         return _LOOK_AGAIN

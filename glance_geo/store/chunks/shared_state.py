@@ -122,7 +122,7 @@ class OpenStore:
             for file, size in self.folder.pack_sizes().items()
         )
 
-    def room(self) -> Capacity:
+    def capacity(self) -> Capacity:
         """Return what the packs take and may take."""
         used = self.used_bytes()
         most = used + max(0, self.folder.free())
@@ -132,9 +132,9 @@ class OpenStore:
             used, most, int(most * self._upload_share), self.awaited
         )
 
-    def is_tight(self) -> bool:
+    def has_disk_pressure(self) -> bool:
         """Say whether the packs take nearly what they may."""
-        return self.room().is_tight
+        return self.capacity().is_tight
 
     def statistics(self) -> dict[str, Any]:
         """Return what the last collection counted."""
@@ -151,7 +151,7 @@ class OpenStore:
                 f'are kept for deletions'
             )
 
-    def check_room(self, copies: bool = False) -> Capacity:
+    def check_space(self, copies: bool = False) -> Capacity:
         """Return the room if more may come; for an upload, some is made if
         need be.
 
@@ -168,7 +168,7 @@ class OpenStore:
 
     def _check_room(self, copies: bool) -> Capacity:
         self.check_reserve()
-        room = self.room()
+        room = self.capacity()
         if room.uploads < 0:
             raise errors.StoreFull(
                 f'{self.path}: geo_store_size_limit of {self.limit >> 20} '

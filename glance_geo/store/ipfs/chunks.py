@@ -63,7 +63,7 @@ class SwarmPublisher:
         :raises ChunkMissing: it is not, or what was offered before can not
             be found any more
         """
-        self._refs.check_room(view.manifest().size)
+        self._refs.check_space(view.manifest().size)
         # What another image brought is not sent again; if it turns out not
         # to be there, everything is.
         for everything in (False, True):
@@ -71,7 +71,7 @@ class SwarmPublisher:
             if root is None:
                 return
             try:
-                self._refs.keep(
+                self._refs.pin(
                     PinReference(image, str(root), manifest.hex()), stopped
                 )
             except errors.ChunkMissing:
@@ -147,7 +147,7 @@ class SwarmPublisher:
     def withdraw(self, image: str, manifest: bytes) -> None:
         for ref in self._refs.all():
             if (ref.image, ref.nonce) == (image, manifest.hex()):
-                self._refs.leave(ref)
+                self._refs.unpin(ref)
 
     def repair(self) -> None:
         """Mend pins that went missing; forget fetches that died."""
@@ -157,7 +157,7 @@ class SwarmPublisher:
         for lost in self._refs.repair():
             for ref in self._refs.all():
                 if ref.cid == lost:  # to be published again
-                    self._refs.leave(ref)
+                    self._refs.unpin(ref)
 
 
 FETCHING: set[str] = set()

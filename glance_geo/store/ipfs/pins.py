@@ -59,7 +59,7 @@ class PinReferences:
         """Return what the node keeps, and on whose behalf."""
         return self._in(self._kept)
 
-    def asked(self) -> list[PinReference]:
+    def unpin_requests(self) -> list[PinReference]:
         """Return the deletions that were asked for."""
         return self._in(self._asked)
 
@@ -80,7 +80,7 @@ class PinReferences:
     def _name(ref: PinReference) -> str:
         return f'{ref.cid}.{ref.image}.{ref.nonce}'
 
-    def check_room(self, size: int) -> None:
+    def check_space(self, size: int) -> None:
         """Return if a copy of so many bytes fits, and leaves room for
         uploads; what is not pinned makes room first.
 
@@ -94,7 +94,7 @@ class PinReferences:
             # It reads all of the repository.
             self._collect_due = time.monotonic() + self.collect_seconds
             self._node.collect()
-            self.check_room(size)
+            self.check_space(size)
             return
         raise errors.StoreFull(
             f'IPFS node {self._node.address}: it takes {units.size(size)}, '
@@ -104,7 +104,7 @@ class PinReferences:
             f'{units.size(room.reserve)} are kept for uploads'
         )
 
-    def keep(
+    def pin(
         self,
         ref: PinReference,
         stopped: Callable[[], bool] = lambda: False,
@@ -130,13 +130,13 @@ class PinReferences:
         """Ask for the removal of a reference, if metadata agrees."""
         self._node.mark(f'{self._asked}/{self._name(ref)}')
 
-    def leave(self, ref: PinReference) -> None:
+    def unpin(self, ref: PinReference) -> None:
         """Give a reference up, and the file with its last one."""
         self._node.unlink(f'{self._kept}/{self._name(ref)}')
         self.release(ref.cid)
         self._node.unlink(f'{self._asked}/{self._name(ref)}')
 
-    def answered(self, ref: PinReference) -> None:
+    def clear_unpin_request(self, ref: PinReference) -> None:
         """Forget that a removal was asked for."""
         self._node.unlink(f'{self._asked}/{self._name(ref)}')
 

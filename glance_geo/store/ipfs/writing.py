@@ -140,7 +140,7 @@ def _check_and_pin(
 ) -> None:
     try:
         leaves.check(FileReader(node, image, cid), size)
-        refs.keep(PinReference(image, str(cid), nonce))
+        refs.pin(PinReference(image, str(cid), nonce))
     except BaseException:
         refs.release(str(cid))
         raise

@@ -131,6 +131,6 @@ def repair_terms(connection: sa.Connection, repair: Repair) -> bool:
             .where(ENTRIES.c.key == repair.key)
             .values(terms=msgpack.packb(sorted(repair.postings)))
         )
-    _remove(connection, repair.key, set(repair.strays))
-    _add(connection, repair.key, set(repair.lacking))
+    _remove(connection, repair.key, set(repair.orphans))
+    _add(connection, repair.key, set(repair.missing))
     return True

@@ -49,7 +49,7 @@ class RedisEngine(MetadataBackend):
 
     def __init__(self, address: RedisAddress):
         self._address = address
-        self.place = f'{address} {address.prefix}'
+        self.data_location = f'{address} {address.prefix}'
         self._runner = ScriptRunner(address)
         self._base = self._runner.base
         self._generation = ''
@@ -232,7 +232,7 @@ class RedisEngine(MetadataBackend):
                 int(repair.entry is not None),
                 repair.entry and repair.entry.token or b'',
                 members(repair.postings),
-                members(repair.strays),
+                members(repair.orphans),
                 wait=True,
             )
         )

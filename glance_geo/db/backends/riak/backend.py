@@ -145,7 +145,7 @@ class RiakEngine(MetadataBackend):
             if entry is not None
         }
 
-    def spread(self, keys: Sequence[str]) -> list[str]:
+    def propagate(self, keys: Sequence[str]) -> list[str]:
         """Read from all owners: Riak gives those what they lack ("read
         repair"). While one is away, few keys find out for all."""
         left = list(keys)

@@ -246,7 +246,7 @@ class SQLiteEngine(SQLiteFile, MetadataBackend):
             connection.executemany(
                 'DELETE FROM terms WHERE idx = CAST(? AS TEXT) AND term = ? '
                 'AND key = CAST(? AS TEXT)',
-                [(_raw(i), t, key) for i, t in repair.strays],
+                [(_raw(i), t, key) for i, t in repair.orphans],
             )
             connection.executemany(
                 'INSERT OR IGNORE INTO terms VALUES (?, ?, ?)',

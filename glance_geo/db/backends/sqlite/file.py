@@ -295,7 +295,7 @@ class SQLiteFile:
         return f'{os.stat(self._path).st_ino}.{uuid.uuid4().hex[:12]}'
 
     def rest(self) -> None:
-        self._connections.rest()
+        self._connections.close_idle()
 
     def close(self) -> None:
         self._closed = True
