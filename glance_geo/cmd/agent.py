@@ -109,7 +109,10 @@ def _reload(conf: cfg.ConfigOpts, running_agent: agent.Agent) -> None:
     try:
         agent.reload(conf, running_agent)
     except errors.ConfigurationInvalid as error:
-        LOG.error('The options stay as they were: %s', error)
+        LOG.error(
+            'Could not reload the options, which keep their previous values: %s',
+            error,
+        )
 
 
 def _read_configuration(arguments: list[str]) -> cfg.ConfigOpts:

@@ -283,8 +283,8 @@ class BackupRestore(_BackupCommand):
         if result.waits:
             self.report(
                 'Start the agent and glance-api. The site accepts writes '
-                'again when it has caught up with another site. If no other site is '
-                'reachable, "glance-geo site resume" allows writes anyway.'
+                'again when it has caught up with another site. If no other '
+                'site is reachable, "glance-geo site resume" allows writes.'
             )
         return _RESTORE_COLUMNS, dataclasses.astuple(result)
 

@@ -206,7 +206,7 @@ def _copies(status: Mapping[str, Any]) -> Iterator[Finding]:
         yield Finding(
             Level.CRITICAL,
             f'{found["unavailable"]} images have no good copy at a site that '
-            f'answers ("glance-geo status")',
+            f'answers ("glance-geo status -f json")',
         )
     image, its = next(iter(found['oldest'].items()))
     yield Finding(
@@ -237,13 +237,13 @@ def _bits(status: Mapping[str, Any]) -> Iterator[Finding]:
         yield Finding(
             Level.WARNING,
             f'{unfit} images that are wanted here do '
-            f'not fit ("glance-geo status")',
+            f'not fit ("glance-geo status -f json")',
         )
     if status.get('pulls_failing'):
         yield Finding(
             Level.WARNING,
             f'{status["pulls_failing"]} images that are '
-            f'wanted here can not be fetched ("glance-geo status")',
+            f'wanted here can not be fetched ("glance-geo status -f json")',
         )
     if status.get('prefetches_late'):
         yield Finding(

@@ -31,7 +31,7 @@ class StoreNode:
 class Kept:
     """A file that a node keeps for an image.
 
-    :ivar why: ``published``, ``copy`` or ``uploaded here``
+    :ivar why: ``published``, ``replica`` or ``uploaded here``
     :ivar pinned: all of it is there
     :ivar asked: its deletion was asked for
     """
@@ -58,7 +58,7 @@ def _kept(its: StoreNode) -> Iterator[Kept]:
     refs = PinReferences(its.node, its.store)
     pinned, asked = its.node.pins(), set(refs.unpin_requests())
     for ref in refs.all():
-        why = 'copy' if ref.nonce == COPY else 'uploaded here'
+        why = 'replica' if ref.nonce == COPY else 'uploaded here'
         yield Kept(
             its.store,
             ref.image,

@@ -28,7 +28,7 @@ class SiteStanding:
     """A site, and how this node reaches it.
 
     :ivar state: ``this site``, ``alive``, ``suspect``, ``down``,
-        ``leaving``, ``retired``, ``not let in``, or who let it in
+        ``leaving``, ``retired``, ``not trusted``, or who let it in
     :ivar rtt_ms: as measured. None, as all that follows: not known, or it
         does not apply
     :ivar estimated_rtt_ms: as the positions of both sites have it
@@ -78,7 +78,7 @@ def _standing(
         return SiteStanding(site, 'this site', days_left=days_left)
     if peer is None or found is None:
         by = status['trusted_sites'].get(site)
-        return SiteStanding(site, f'let in by {by}' if by else 'not let in')
+        return SiteStanding(site, f'trusted by {by}' if by else 'not trusted')
     state, by = found['state'], found['reached_by']
     return SiteStanding(
         site,
@@ -133,7 +133,7 @@ def retire(
 class Admitted:
     """A site that was let in.
 
-    :ivar state: ``let in``, ``takes part`` (again), or ``admitted``: it may
+    :ivar state: ``trusted``, ``member`` (again), or ``admitted``: it may
         come back
     :ivar way_back: how; None: nothing is to be done
     """
@@ -176,7 +176,7 @@ def admit(
     admission.name(records, by, site)
     if begins_anew:
         return Admitted('admitted', way_back(records, site))
-    return Admitted('takes part' if returns else 'let in')
+    return Admitted('member' if returns else 'trusted')
 
 
 def join(

@@ -241,7 +241,7 @@ def collect(agent: AgentCalls) -> Collected:
     if not done.pop('ran'):
         raise errors.StoreUnusable(
             'another collection or compaction did not end within a minute: '
-            'type this again later; "glance-geo status" shows what runs'
+            'type this again later; "glance-geo status -f json" shows what runs'
         )
     return Collected(done, done['blocked'], done.get('kept', {}))
 

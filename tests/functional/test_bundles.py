@@ -50,7 +50,7 @@ def test_p5_a_cut_site_boots_what_was_carried_there(lab, tmp_path, rng):
     ) == (contents.keys())
     assert rennes.listed().keys() == {gone}
     done = bundle(lab, 'rennes', 'import', usb)
-    assert set(done['images']) == contents.keys() and not done['refused']
+    assert set(done['images']) == contents.keys() and not done['rejected']
 
     assert rennes.listed().keys() == contents.keys()
     for image, data in contents.items():

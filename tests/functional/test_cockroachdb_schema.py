@@ -355,4 +355,4 @@ def test_what_is_wrong_is_one_line(tmp_path, change, said):
     done = run('glance-geo', conf, 'db', 'check')
     assert done.returncode == 1
     (line,) = done.stderr.strip().splitlines()
-    assert said in line and line.startswith('[database] connection')
+    assert said in line and line.startswith('Error: [database] connection')

@@ -165,7 +165,7 @@ def test_p3_a_store_at_its_limit_refuses_uploads_and_no_reads(lab):
     wait(
         lambda: (
             {
-                row['site']: row['held']
+                row['site']: row['state']
                 for row in json.loads(
                     command(
                         lab,
@@ -229,17 +229,17 @@ def test_p8_copies_make_room_for_uploads_and_what_can_not_fit_takes_none(lab):
     wait(
         lambda: (
             rennes.read(copy).status_code == 200
-            and held(copy)['held'] == 'complete'
+            and held(copy)['state'] == 'complete'
         ),
         60,
     )
     huge = Client(lab, 'paris', 'root:demo:admin').create(
         data=data_of(40_000_000, 4), geo_policy='everywhere'
     )
-    wait(lambda: held(huge)['held'] == 'does not fit', 60)
+    wait(lambda: held(huge)['state'] == 'does not fit', 60)
     assert 'MiB more' in held(huge)['error']
-    assert held(copy)['held'] == 'complete'
+    assert held(copy)['state'] == 'complete'
     image = rennes.create()
     answer = rennes.upload(image, data_of(9_000_000, 5))
     assert answer.status_code == 204, answer.text
-    wait(lambda: held(copy, 'rennes')['held'] == 'none')
+    wait(lambda: held(copy, 'rennes')['state'] == 'none')

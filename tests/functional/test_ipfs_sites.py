@@ -233,7 +233,7 @@ def test_pins_follow_placement_and_holdings_say_which(lab, paris, rennes):
     assert held(lab, 'rennes', image)['rennes'] == 'none'
     paris.set(image, geo_policy='sites', geo_sites='rennes')
     wait(lambda: held(lab, 'paris', image)['rennes'] == 'complete')
-    assert [row['why'] for row in of(lab, 'rennes', image)] == ['copy']
+    assert [row['reason'] for row in of(lab, 'rennes', image)] == ['replica']
     paris.set(image, geo_policy='local')
     wait(lambda: held(lab, 'paris', image)['rennes'] == 'none')
     assert not of(lab, 'rennes', image)
@@ -259,7 +259,7 @@ def test_p8_two_images_of_one_cid(lab, paris):
     freed = json.loads(
         command(lab, 'paris', 'glance-geo', 'ipfs', 'gc', '-f', 'json')
     )
-    assert freed[0]['bytes_freed'] > 2_900_000
+    assert freed[0]['freed_bytes'] > 2_900_000
 
 
 @pytest.mark.long

@@ -80,7 +80,7 @@ def test_p3_keys_change_under_load_and_no_request_fails(lab, sites):
 
     try:
         goes_on()
-        signs = rotate(lab, 'paris', *authority)['signs']
+        signs = rotate(lab, 'paris', *authority)['signing_key']
         for client in sites:
             copy(lab, client.site)
             goes_on()
@@ -127,4 +127,4 @@ def test_p3_keys_change_under_load_and_no_request_fails(lab, sites):
     for site in ('paris', 'rennes', 'nantes'):
         command(lab, site, 'glance-geo', 'sync')
     wait(lambda: not rotate(lab, 'paris')['mismatches'])
-    assert rotate(lab, 'paris')['next'].startswith('Nothing')
+    assert rotate(lab, 'paris')['next_step'].startswith('Nothing')

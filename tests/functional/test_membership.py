@@ -101,7 +101,7 @@ def test_a_site_joins_and_leaves_by_commands(quiet):
     wait(is_safe, 60)
     wait(lambda: states(quiet, 'paris')['lyon'] == 'leaving', 60)
     left = geo(quiet, 'lyon', 'site', 'leave')
-    assert left['released_by'] in SITES
+    assert left['retired_by'] in SITES
     for site in SITES[:2]:
         wait(lambda s=site: states(quiet, s)['lyon'] == 'retired', 60)
 
@@ -115,7 +115,8 @@ def test_who_may_not_join_reads_what_to_do(quiet):
         )
         assert done.returncode and not done.stdout, done.stdout
         (line,) = done.stderr.splitlines()
-        return line
+        assert line.startswith('Error: ')
+        return line.removeprefix('Error: ')
 
     def invite(name, authority='ca'):
         return refused(
@@ -144,7 +145,7 @@ def test_who_may_not_join_reads_what_to_do(quiet):
     )
     keys.with_name('own').rename(keys)
     quiet.start('lyon', 'agent')
-    by = geo(quiet, 'lyon', 'site', 'leave')['released_by']
+    by = geo(quiet, 'lyon', 'site', 'leave')['retired_by']
     # It comes back.
     quiet.kill('lyon', 'agent')
     quiet.start('lyon', 'agent')
@@ -184,7 +185,7 @@ def test_p3_four_sites_grow_to_five_and_shrink_to_three_under_load(lab):
             traffic[site].stop()
             lab.kill(site, 'glance-api')
             left = geo(lab, site, 'site', 'leave')
-            assert left['safe'] and left['released_by'], left
+            assert left['safe'] and left['retired_by'], left
             lab.kill(site, 'agent')
         done = {site: each.done for site, each in traffic.items()}
         stay = ('rennes', 'nantes', 'lyon')

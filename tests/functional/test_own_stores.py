@@ -119,7 +119,7 @@ def test_p9_bits_in_one_sites_store_are_named_and_freed_there(
                 lab, site, 'glance-geo', 'image', 'show', image, '-f', 'json'
             )
         )
-        assert {(row['site'], row['store'], row['held']) for row in rows} == {
+        assert {(row['site'], row['store'], row['state']) for row in rows} == {
             ('paris', 'file', 'complete'),
             ('rennes', None, 'none'),
         }
@@ -248,7 +248,7 @@ def test_p4_a_site_that_is_retired_takes_nothing_more(lab, paris, rennes):
         )
     )
     assert {row['site'] for row in rows} == {'paris'}
-    assert all(row['held'] == 'none' for row in rows)
+    assert all(row['state'] == 'none' for row in rows)
 
     def refused_upload():
         answer = rennes.http.post(

@@ -49,7 +49,7 @@ def held(lab, image):
             lab, SITES[-1], 'glance-geo', 'image', 'show', image, '-f', 'json'
         )
     )
-    its = {row['site']: row['held'] for row in found}
+    its = {row['site']: row['state'] for row in found}
     return [its.get(site) for site in SITES]
 
 

@@ -146,7 +146,8 @@ def test_p7_new_certificates_are_taken_on_a_signal(lab):
     )
     for file in ('site.key', 'site.crt'):
         shutil.copy(
-            Path(row['folder']) / file, lab.folder / 'paris' / 'etc' / 'keys'
+            Path(row['directory']) / file,
+            lab.folder / 'paris' / 'etc' / 'keys',
         )
     (agent,) = (
         pid

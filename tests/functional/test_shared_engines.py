@@ -68,7 +68,7 @@ def test_placement_is_followed(lab):
                 'json',
             )
         )
-        return {row['site']: row['held'] for row in rows}
+        return {row['site']: row['state'] for row in rows}
 
     wait(lambda: held().get('rennes') == 'complete', 60)
     assert rennes.delete(image).status_code == 204

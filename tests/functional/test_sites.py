@@ -429,12 +429,12 @@ def test_p9_as_many_sites_hold_an_image_as_it_asks_for(lab, sites):
             )
         )
 
-    wait(lambda: [row['held'] for row in places()].count('complete') == 2, 60)
+    wait(lambda: [row['state'] for row in places()].count('complete') == 2, 60)
     chosen = {
         row['site'] for row in places() if row['placement'] == 'required'
     }
     assert len(chosen) == 2 and 'paris' in chosen
-    assert all('geo_replicas=2: the far' in row['why'] for row in places())
+    assert all('geo_replicas=2: the far' in row['reason'] for row in places())
 
 
 def test_image_show_says_who_holds_what_and_why(lab, sites):
@@ -448,7 +448,7 @@ def test_image_show_says_who_holds_what_and_why(lab, sites):
     rows = wait(
         lambda: (
             lambda found: (
-                found if found['rennes']['held'] == 'complete' else None
+                found if found['rennes']['state'] == 'complete' else None
             )
         )(
             {
@@ -469,11 +469,11 @@ def test_image_show_says_who_holds_what_and_why(lab, sites):
         )
     )
     assert (
-        rows['paris']['held'] == 'complete'
-        and rows['nantes']['held'] == 'none'
+        rows['paris']['state'] == 'complete'
+        and rows['nantes']['state'] == 'none'
     )
     assert rows['nantes']['placement'] == 'excluded'
-    assert 'rennes' in rows['rennes']['why']
+    assert 'rennes' in rows['rennes']['reason']
 
 
 def test_deleting_frees_the_bits_at_every_site(lab, sites, store):
@@ -485,7 +485,7 @@ def test_deleting_frees_the_bits_at_every_site(lab, sites, store):
 
     def held(site):
         return {
-            row['site']: row['held']
+            row['site']: row['state']
             for row in json.loads(
                 command(
                     lab,
@@ -515,7 +515,7 @@ def test_deleting_frees_the_bits_at_every_site(lab, sites, store):
         freed = json.loads(
             command(lab, 'rennes', 'glance-geo', 'ipfs', 'gc', '-f', 'json')
         )
-        assert freed[0]['bytes_freed'] > 2_900_000
+        assert freed[0]['freed_bytes'] > 2_900_000
 
 
 @pytest.mark.long

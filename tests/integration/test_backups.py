@@ -487,7 +487,7 @@ def test_p1_commands_back_up_a_running_node_and_restore_it(paris, tmp_path):
     before = left(paris)
     paris.create(OTHER, data_of(200_000, 2))
     planned = run('restore', '--dry-run')
-    assert planned['records'] == 1 and len(planned['in_the_way']) == 3
+    assert planned['records'] == 1 and len(planned['blockers']) == 3
     # As a glance-api does that runs still, it would write to files that
     # nobody reads any more.
     records = paris.open_records()

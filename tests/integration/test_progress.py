@@ -421,7 +421,8 @@ def test_p9_what_is_told_in_a_page_is_shown_like_the_rest(sites, monkeypatch):
             {
                 name: value
                 for name, value in row.items()
-                if name not in ('chunks', 'of', 'stored_bytes')
+                if name
+                not in ('present_chunks', 'total_chunks', 'stored_bytes')
             }
             for row in json.loads(show(site, monkeypatch, '-f', 'json'))
         ]
@@ -441,7 +442,7 @@ def test_p9_what_is_told_in_a_page_is_shown_like_the_rest(sites, monkeypatch):
     wait(is_gathered)
     assert rows(nantes) == before
     assert answer(images.ImageList, nantes, monkeypatch) == lists
-    assert {row['held'] for row in before} == {'complete', 'none'}
+    assert {row['state'] for row in before} == {'complete', 'none'}
     assert retirement.only_copies(nantes.records, 'paris') == []
 
 
@@ -489,7 +490,7 @@ def test_p9_a_pull_that_failed_half_way_is_told_alike_everywhere(
             for row in json.loads(show(site, monkeypatch, '-f', 'json'))
         }
         row = rows['rennes']
-        assert (row['held'], row['total_bytes'], row['source']) == (
+        assert (row['state'], row['total_bytes'], row['source']) == (
             'failed',
             9_000_000,
             'paris',

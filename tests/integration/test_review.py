@@ -136,13 +136,13 @@ def test_the_commands_show_and_settle_what_is_kept(tmp_path):
         'namespace', 'k', lambda present: {'deleted': True, 'deleted_at': 1}
     )
     listed = {
-        row['what']: row
+        row['kind']: row
         for row in json.loads(
             command(config, 'quarantine', 'list', '-f', 'json')
         )
     }
     assert listed['unreadable']['record'] == 'namespace/i'
-    assert 'discard' in listed['unreadable']['what_can_be_done']
+    assert 'discard' in listed['unreadable']['advice']
     shows = json.loads(
         command(
             config, 'quarantine', 'show', '-f', 'json', listed['dropped']['id']

@@ -129,7 +129,7 @@ def test_p9_each_node_of_a_site_is_shown(make, monkeypatch):
     def shown(at):
         said = answer(images.ImageShow, at, monkeypatch, IMAGE, '-f', 'json')
         return {
-            row['node']: (row['held'], bool(row['transferred_bytes']))
+            row['node']: (row['state'], bool(row['transferred_bytes']))
             for row in json.loads(said)
         }
 

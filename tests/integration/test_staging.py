@@ -176,8 +176,8 @@ def test_the_commands_ask_wait_list_and_cancel(sites, monkeypatch):
         (('--image', 'nosuch', '--sites', 'rennes'), 'no image nosuch'),
         (('--image', 'x', '--sites', 'lyon'), 'no site lyon takes part'),
         (('--project', 'none', '--sites', '*'), 'no image has project none'),
-        (('--image', 'x'), 'where they are to be'),
-        (('--sites', 'rennes'), 'say which images'),
+        (('--image', 'x'), 'and sites with --sites'),
+        (('--sites', 'rennes'), 'select images with'),
     ],
 )
 def test_what_is_not_known_is_refused(sites, monkeypatch, arguments, why):

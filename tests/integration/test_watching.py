@@ -178,18 +178,20 @@ def test_p9_each_site_shows_what_comes_to_one_while_it_does(slow, monkeypatch):
     monkeypatch.setattr(asking, '_RESTING_SECONDS', 0.1)
     for site in slow:
         its = coming(site, monkeypatch)
-        assert its['held'] == 'pulling' and its['node'] == 'rennes/rennes'
+        assert its['state'] == 'pulling' and its['node'] == 'rennes/rennes'
         assert its['sources'].keys() == {'paris'}
         assert 0 < its['sources']['paris'] < 8_000_000
         assert its['transferred_bytes'] > 0
         assert its['missing_bytes'] == 12_000_000 - its['present_bytes']
     paris, rennes, _ = slow
     table = answer(images.ImageShow, rennes, monkeypatch, IMAGE)
-    assert 'iB/s' in table and 'whole in' in table
+    assert 'iB/s' in table and 'complete in' in table
     assert max(map(len, table.splitlines())) <= 120
     for site in slow:
         wait(
-            lambda s=site: rows(s, monkeypatch)['rennes']['held'] == 'complete'
+            lambda s=site: (
+                rows(s, monkeypatch)['rennes']['state'] == 'complete'
+            )
         )
         its = rows(site, monkeypatch)['rennes']
         # It is what the link's budget has counted, however much that was.
@@ -210,7 +212,7 @@ def test_p9_watching_ends_when_it_is_whole(slow, monkeypatch):
     ).splitlines()
     told = [json.loads(line) for line in lines]
     assert all(each['image'] == IMAGE and each['at'] for each in told)
-    held = [each['held'] for each in told if each['site'] == 'rennes']
+    held = [each['state'] for each in told if each['site'] == 'rennes']
     assert held[-1] == 'complete' and 'pulling' in held
     assert len(held) < 110
     # It is whole: one look, and lines that a person reads.
@@ -227,7 +229,9 @@ def test_a_terminal_keeps_the_last_picture_alone(slow, monkeypatch):
     parsed = command.get_parser('x').parse_args([IMAGE, '--watch'])
     assert command.run(parsed) == 0
     *pictures, last = re.split('\x1b\\[[0-9]+F\x1b\\[J', app.stdout.getvalue())
-    assert len(pictures) > 5 and any('whole in' in each for each in pictures)
+    assert len(pictures) > 5 and any(
+        'complete in' in each for each in pictures
+    )
     assert '\x1b' not in last and last.count('complete') == 2
 
 
@@ -274,7 +278,7 @@ def test_p7_what_another_site_makes_up_is_not_shown(slow, monkeypatch):
     for _ in range(7):
         its = rows(nantes, monkeypatch)
         assert its['rennes']['transferred_bytes'] is None
-        assert its['paris']['held'] == 'complete'
+        assert its['paris']['state'] == 'complete'
     assert asked
 
 

@@ -429,11 +429,11 @@ def test_the_commands_find_and_drop_what_a_site_wrote(operator):
         name['record'],
         name['owner'],
         name['value'],
-        name['once_dropped'],
-        name['value_then'],
+        name['revert_action'],
+        name['value_after_revert'],
     ) == (f'image/{HONEST}', 'one', 'evil', 'replaced', 'good')
     assert run('revert', '--all', '--dry-run') == found
-    with pytest.raises(errors.ConfigurationInvalid, match='or say --yes'):
+    with pytest.raises(errors.ConfigurationInvalid, match='or give --yes'):
         run('revert', '--all', says='n\n')
     assert run('writes') == found
     done = run(
@@ -454,7 +454,7 @@ def test_the_commands_find_and_drop_what_a_site_wrote(operator):
         row['record'] for row in found
     } - {row['record'] for row in done}
     run('revert', '--all', '--yes')
-    assert {row['once_dropped'] for row in run('writes')} == {'stays'}
+    assert {row['revert_action'] for row in run('writes')} == {'stays'}
 
 
 def test_the_commands_say_what_is_wrong(operator, capsys):

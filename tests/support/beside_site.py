@@ -82,7 +82,7 @@ def everything(lab):
 def commands(lab):
     """Do what people type at a site."""
     command(lab, 'paris', 'openstack', 'image', 'list')
-    status = command(lab, 'paris', 'glance-geo', 'status')
+    status = command(lab, 'paris', 'glance-geo', 'status', '-f', 'json')
     assert 'paris' in status and 'other' not in status, status
 
 

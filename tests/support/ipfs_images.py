@@ -53,5 +53,5 @@ def held(lab, site, image):
         command(lab, site, 'glance-geo', 'image', 'show', image, '-f', 'json')
     )
     return {
-        row['site']: row['held'] for row in rows if row['store'] == 'swarm'
+        row['site']: row['state'] for row in rows if row['store'] == 'swarm'
     }

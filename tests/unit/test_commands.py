@@ -9,7 +9,7 @@ from cliff.display import DisplayCommandBase
 from hypothesis import given
 from hypothesis import strategies as st
 
-from glance_geo.cmd import check, output, sites
+from glance_geo.cmd import cells, check, output, sites
 from glance_geo.core import errors, health
 from glance_geo.core.health import Level
 from tests.support.commands import COMMANDS, run
@@ -76,7 +76,7 @@ _VALUES = st.recursive(
 
 @given(_VALUES.filter(lambda value: isinstance(value, list | dict)))
 def test_any_nested_value_is_readable(value):
-    made = output.Nested(value)
+    made = cells.Cell(value)
     assert isinstance(made, columns.FormattableColumn)
     assert isinstance(made.human_readable(), str)
     assert made.machine_readable() == value
@@ -281,9 +281,9 @@ def test_the_sites_are_listed_with_who_let_them_in(agent, monkeypatch):
         row['site']: (row['state'], row['certificate_days_left'])
         for row in rows
     } == {
-        'lille': ('not let in', None),
+        'lille': ('not trusted', None),
         'lyon': ('retired', None),
-        'nantes': ('let in by rennes', None),
+        'nantes': ('trusted by rennes', None),
         'paris': ('this site', 700),
         'rennes': ('alive', 700),
         'metz': ('suspect', 700),

@@ -76,7 +76,7 @@ def test_renewing_takes_no_retyping(ca, tmp_path, arguments, folders):
     old_key = (tmp_path / 'paris-paris' / 'site.key').read_bytes()
     out = tmp_path / 'out'
     rows = told(keys.KeysRenew, '--ca-dir', ca, '--dir', out, *arguments)
-    assert [row['folder'] for row in rows] == [
+    assert [row['directory'] for row in rows] == [
         str(out / name) for name in folders
     ]
     for row, name in zip(rows, folders, strict=True):

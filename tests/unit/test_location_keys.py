@@ -252,17 +252,20 @@ def test_the_command_changes_the_authoritys_file_step_by_step(path, clock):
     path.write_text('# of the operator\n' + text('k1'))
     path.chmod(0o640)
     first = answer(rotate(path))
-    assert first['accepted'] == [first['signs'], 'k1']
-    assert first['signs'].startswith('2026-01-31-')
-    assert '--remove k1' in first['next']
+    assert first['accepted'] == [first['signing_key'], 'k1']
+    assert first['signing_key'].startswith('2026-01-31-')
+    assert '--remove k1' in first['next_step']
     assert answer(rotate(path)) == first  # once, however often it runs
     last = answer(rotate(path, '--remove', 'k1'))
-    assert last['accepted'] == [first['signs']] and 'Copy' in last['next']
+    assert (
+        last['accepted'] == [first['signing_key']]
+        and 'Copy' in last['next_step']
+    )
     assert '# of the operator\n' in path.read_text()
     assert os.stat(path).st_mode & 0o777 == 0o640
     assert [each.name for each in path.parent.iterdir()] == [path.name]
     second = answer(rotate(path))
-    assert second['accepted'] == [second['signs'], first['signs']]
+    assert second['accepted'] == [second['signing_key'], first['signing_key']]
 
 
 @pytest.mark.parametrize(
@@ -318,4 +321,4 @@ def test_p9_at_a_site_the_command_says_the_next_step(
     monkeypatch.setattr(command.local, 'local_agent', lambda conf: Agent())
     shown = answer(run(command.KeysRotate, '-f', 'json'))
     assert shown['accepted'] == whole['accepted']
-    assert re.search(says, shown['next']), shown
+    assert re.search(says, shown['next_step']), shown

@@ -84,7 +84,7 @@ def test_the_agents_help_has_an_example():
 def test_an_error_is_one_line_with_advice(code, line):
     done = run(*trying(code))
     (said,) = done.stderr.splitlines()
-    assert said.startswith(line)
+    assert said.startswith(f'Error: {line}')
     assert (done.returncode, done.stdout) == (1, '')
 
 
