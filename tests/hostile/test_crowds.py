@@ -51,7 +51,12 @@ def test_p7_parts_that_a_manifest_can_not_have_are_known_by_its_root():
             return root
 
     tables = Tables(View, TableCache())
-    at = [bitmaps.place(*its)[0] for its in ((0, 0), (1, 0), (2, 0), (2, 135))]
+    at = [
+        bitmaps.position_of(*its)[0]
+        for its in ((0, 0), (1, 0), (2, 0), (2, 135))
+    ]
     assert all(map(tables.may_have, at))
     beyond = [(0, 64), (1, 128), (2, 256), (3, 0), (1 << 30, 0)]
-    assert not any(tables.may_have(bitmaps.place(*its)[0]) for its in beyond)
+    assert not any(
+        tables.may_have(bitmaps.position_of(*its)[0]) for its in beyond
+    )

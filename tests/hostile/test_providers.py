@@ -72,7 +72,7 @@ class Blames(Provider):
     def frames(self, names):
         yield from (b'' for _ in names)
         if isinstance(names, PositionedNames):
-            names.told(
+            names.on_swarm_info(
                 SwarmInfo(
                     [
                         (node, *place)
@@ -104,7 +104,7 @@ def test_p2_who_gives_no_chunks_or_false_ones_is_done_without(
         rennes.agent.transfers.fetcher,
         '_find',
         lambda *image: [
-            Candidate('mallory/mallory', bad, SourceRank.WHOLE),
+            Candidate('mallory/mallory', bad, SourceRank.COMPLETE),
             *find(*image),
         ],
     )

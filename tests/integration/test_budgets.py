@@ -125,7 +125,7 @@ def test_p6_a_narrow_link_holds_up_no_read_that_another_one_can_serve(
     assert read(nantes, manifest) == data
     wait(
         lambda: all(
-            each.rank is SourceRank.WHOLE
+            each.rank is SourceRank.COMPLETE
             for each in rennes.agent.transfers.fetcher._find(IMAGE, manifest)
         )
     )

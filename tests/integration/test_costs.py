@@ -584,7 +584,7 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
     monkeypatch.setattr(writer, 'BATCH', 4)
     monkeypatch.setattr(reporter, '_STEP_SECONDS', 0.0)
     monkeypatch.setattr(concurrency, '_CONNECTIONS', 1)
-    monkeypatch.setattr(concurrency, '_CONNECTIONS_MOST', 1)
+    monkeypatch.setattr(concurrency, '_MAX_CONNECTIONS', 1)
     (tmp_path / 'a').mkdir()
     origin, node = Node(tmp_path / 'a'), Node(tmp_path, 'rennes')
     manifest = origin.create(1, rng.randbytes(8_000_000))
@@ -612,7 +612,9 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
         '_find',
         lambda *_: [
             Candidate(
-                'a', Pulled(origin.store, image_id(1), given), SourceRank.WHOLE
+                'a',
+                Pulled(origin.store, image_id(1), given),
+                SourceRank.COMPLETE,
             )
         ],
     )

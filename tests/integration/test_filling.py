@@ -27,7 +27,7 @@ def _impatient(monkeypatch):
     monkeypatch.setattr(fill, '_QUIET_SECONDS', 0.3)
     monkeypatch.setattr(fill, '_LOOK_SECONDS', 0.05)
     # Or a reader that goes would leave nothing.
-    monkeypatch.setattr(schedule, '_AHEAD', 8)
+    monkeypatch.setattr(schedule, '_READ_AHEAD_MIN', 8)
 
 
 def known(sites, **properties):

@@ -57,7 +57,7 @@ def test_a_rate_is_that_of_the_last_seconds():
     ],
 )
 def test_p7_a_movement_that_makes_no_sense_is_none(value):
-    assert TransferStats.told(value) is None
+    assert TransferStats.from_wire(value) is None
 
 
 def test_time_left_is_told_of_what_comes_alone():

@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.token_bucket import (
-    ATOM,
     BURST_SECONDS,
-    SHARE,
+    CREDIT_FRACTION,
+    MIN_BURST_BYTES,
     Ticket,
     TokenBuckets,
 )
@@ -30,7 +30,7 @@ claims = st.lists(
 
 
 def burst(rate):
-    return max(rate * BURST_SECONDS, ATOM)
+    return max(rate * BURST_SECONDS, MIN_BURST_BYTES)
 
 
 def moved(budget, wants, seconds, began=0.0):
@@ -42,12 +42,12 @@ def moved(budget, wants, seconds, began=0.0):
     for tick in range(int(seconds / STEP)):
         now = began + tick * STEP
         for claim, wanted in made:
-            granted = budget.ask(claim, wanted, now)
+            granted = budget.try_acquire(claim, wanted, now)
             assert granted <= wanted
             if granted:
                 yield now, claim, granted
     for claim, _ in made:
-        budget.leave(claim)
+        budget.release(claim)
 
 
 def check_windows(found, rates, most):
@@ -120,15 +120,15 @@ def test_p6_the_first_goes_first_and_nobody_starves(
     total = sum(found.values())
     assert total > 0.9 * rate * 58
     first, *others = sorted(purposes)
-    assert found[first] >= total * (1 - 1.5 * SHARE * len(others))
+    assert found[first] >= total * (1 - 1.5 * CREDIT_FRACTION * len(others))
     for each in others:
-        assert found[each] >= total * SHARE * 0.5
+        assert found[each] >= total * CREDIT_FRACTION * 0.5
 
 
 def test_p6_a_tiny_limit_holds_up_nobody_who_does_not_need_it():
     budget = TokenBuckets()
     budget.set({NODE: 10_000_000, PARIS: 1000}, 0.0)
-    wants = [(Priority.BOOT, PARIS, ATOM)] * 20 + [
+    wants = [(Priority.BOOT, PARIS, MIN_BURST_BYTES)] * 20 + [
         (Priority.PLACEMENT, RENNES, 1_000_000)
     ]
     its = sum(
@@ -141,35 +141,35 @@ def test_p6_a_tiny_limit_holds_up_nobody_who_does_not_need_it():
 
 def test_who_leaves_takes_nothing_with_him():
     budget = TokenBuckets()
-    budget.set({NODE: ATOM}, 0.0)
+    budget.set({NODE: MIN_BURST_BYTES}, 0.0)
     first, second = (Ticket(Priority.READ, (NODE,)) for _ in range(2))
-    assert budget.ask(first, ATOM, 0.0) == ATOM
-    assert not budget.ask(first, ATOM, 0.1)
-    assert not budget.ask(second, ATOM, 0.1)
+    assert budget.try_acquire(first, MIN_BURST_BYTES, 0.0) == MIN_BURST_BYTES
+    assert not budget.try_acquire(first, MIN_BURST_BYTES, 0.1)
+    assert not budget.try_acquire(second, MIN_BURST_BYTES, 0.1)
     # It is his turn, and he does not come for it.
-    assert not budget.ask(second, ATOM, 1.0)
-    budget.leave(first)
-    assert budget.ask(second, ATOM, 1.0) == ATOM
+    assert not budget.try_acquire(second, MIN_BURST_BYTES, 1.0)
+    budget.release(first)
+    assert budget.try_acquire(second, MIN_BURST_BYTES, 1.0) == MIN_BURST_BYTES
 
 
 def test_what_moved_beyond_is_paid_for():
     budget = TokenBuckets()
-    budget.set({NODE: ATOM}, 0.0)
+    budget.set({NODE: MIN_BURST_BYTES}, 0.0)
     claim = Ticket(Priority.READ, (NODE,))
-    assert budget.ask(claim, ATOM, 0.0)
-    budget.moved(claim, 2 * ATOM)
-    assert not budget.ask(claim, ATOM, 2.9)
-    assert budget.wait(claim) == (pytest.approx(0.1), NODE)
-    assert budget.ask(claim, ATOM, 3.0)
+    assert budget.try_acquire(claim, MIN_BURST_BYTES, 0.0)
+    budget.adjust(claim, 2 * MIN_BURST_BYTES)
+    assert not budget.try_acquire(claim, MIN_BURST_BYTES, 2.9)
+    assert budget.retry_delay(claim) == (pytest.approx(0.1), NODE)
+    assert budget.try_acquire(claim, MIN_BURST_BYTES, 3.0)
 
 
 def test_without_a_rate_all_go_at_once():
     budget = TokenBuckets()
     claim = Ticket(Priority.REPAIR, (NODE, PARIS))
-    assert budget.ask(claim, 10**9, 0.0) == 10**9
+    assert budget.try_acquire(claim, 10**9, 0.0) == 10**9
     budget.set({NODE: 1000.0}, 0.0)
-    budget.ask(claim, ATOM, 0.0)
-    assert not budget.ask(claim, ATOM, 0.0)
+    budget.try_acquire(claim, MIN_BURST_BYTES, 0.0)
+    assert not budget.try_acquire(claim, MIN_BURST_BYTES, 0.0)
     budget.set({}, 0.0)
-    assert budget.ask(claim, ATOM, 0.0) == ATOM
+    assert budget.try_acquire(claim, MIN_BURST_BYTES, 0.0) == MIN_BURST_BYTES
     assert not budget.waiting

@@ -42,7 +42,7 @@ def disable_hedging(monkeypatch):
     """
     monkeypatch.setattr(hedges, '_GAIN_SECONDS', math.inf)
     monkeypatch.setattr(stragglers, 'WINDOW_SECONDS', math.inf)
-    monkeypatch.setattr(provider, '_SILENT_SECONDS', math.inf)
+    monkeypatch.setattr(provider, '_STALL_SECONDS', math.inf)
 
 
 class Commands:

@@ -54,7 +54,7 @@ class Tables:
         self.chunks = chunks
 
     def place(self, number):
-        return bitmaps.place(1 + number // TABLE, number % TABLE)
+        return bitmaps.position_of(1 + number // TABLE, number % TABLE)
 
     def may_have(self, part):
         number = bitmaps.table_of(part)
@@ -62,8 +62,9 @@ class Tables:
 
     def names(self, places):
         return [
-            (bitmaps.table_of(part) - 1) * TABLE + bitmaps.index(part, bit)
-            for part, bit in bitmaps.each(places)
+            (bitmaps.table_of(part) - 1) * TABLE
+            + bitmaps.table_index(part, bit)
+            for part, bit in bitmaps.iter_positions(places)
         ]
 
 
@@ -113,10 +114,15 @@ class Node:
         given, told = wanted, None
         if names.seen is not None:
             here = {}
-            for place, name in zip(bitmaps.each(wanted), names, strict=True):
+            for place, name in zip(
+                bitmaps.iter_positions(wanted), names, strict=True
+            ):
                 if name in self.has:
                     bitmaps.add(here, *place)
-            given, elsewhere = bitmaps.first_of(here.items(), names.most), []
+            given, elsewhere = (
+                bitmaps.first_positions(here.items(), names.most),
+                [],
+            )
             if names.once:
                 given, elsewhere = self.ledger.give(
                     reader.name,
@@ -128,13 +134,13 @@ class Node:
 
             def told():
                 news, seen = self.ledger.news(reader.name, names.seen)
-                names.told(SwarmInfo([*elsewhere, *news], seen))
+                names.on_swarm_info(SwarmInfo([*elsewhere, *news], seen))
 
         if self.blames:
             others = [each for each in self.crowd.nodes if each != reader.name]
 
             def told():
-                names.told(
+                names.on_swarm_info(
                     SwarmInfo(
                         [
                             (other, *p)
@@ -146,7 +152,9 @@ class Node:
 
         frames = deque(
             (place, name if given.get(place[0], 0) & place[1] else None)
-            for place, name in zip(bitmaps.each(wanted), names, strict=True)
+            for place, name in zip(
+                bitmaps.iter_positions(wanted), names, strict=True
+            )
         )
         self.answers.append((reader, request, frames, told))
         if not self.is_sending:
@@ -212,7 +220,7 @@ class Node:
             if self.waiter.error is not None:
                 self.crowd.failures.append(self.waiter.error)
             self.transfer.leave(self.waiter)
-        ahead = self.transfer.schedule.ahead()
+        ahead = self.transfer.schedule.read_ahead_size()
         missing = itertools.islice(
             (n for n in range(self.crowd.tables.chunks) if n not in self.has),
             ahead,
@@ -277,13 +285,13 @@ class Node:
         if request not in self.running:
             return
         if name is None:
-            self.transfer.schedule.passed(request, *place, now)
+            self.transfer.schedule.record_skipped(request, *place, now)
             return
         self.crowd.came[self.name] += 1
         self.paces[request.provider].came(1, self.busy[request.provider], now)
-        is_over = self.transfer.schedule.arrived(request, *place, now)
+        is_over = self.transfer.schedule.record_received(request, *place, now)
         self.has.add(name)
-        self.ledger.got(*place)
+        self.ledger.record_received(*place)
         self.transfer.came([name])
         if is_over:
             self.over(request, None)
@@ -298,7 +306,9 @@ class Node:
         if told is not None:
             told()
         self.busy[request.provider] -= 1
-        self.paces[request.provider].took(request.came, now - request.began)
+        self.paces[request.provider].took(
+            request.received, now - request.began
+        )
         self.transfer.ended(request, now, cause)
         self.staff()
 
@@ -340,7 +350,7 @@ class Readers:
                     Candidate(
                         other.name,
                         Label(other.name),
-                        SourceRank.WHOLE if other in origins else None,
+                        SourceRank.COMPLETE if other in origins else None,
                     )
                     for other in self.nodes.values()
                     if other is not each

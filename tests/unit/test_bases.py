@@ -64,8 +64,8 @@ class Holders:
         if image in self.deleted:
             raise errors.ImageDataUnavailable('it lists no such data')
         return [
-            Candidate('paris/paris', None, SourceRank.WHOLE),
-            Candidate('nantes/nantes', None, SourceRank.PART),
+            Candidate('paris/paris', None, SourceRank.COMPLETE),
+            Candidate('nantes/nantes', None, SourceRank.PARTIAL),
             Candidate('rennes/rennes', None, None),
         ]
 

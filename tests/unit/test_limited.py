@@ -44,7 +44,7 @@ def test_p5_who_asks_is_told_if_its_own_budget_holds_it_back(rate, times):
     flow.limit({'paris': RateSchedule(rate)})
     names = PositionedNames(
         *([bytes(32)] * 8, {0: 255}, 8, (), True, 0, None),
-        held_back=lambda: told.append(1),
+        on_throttled=lambda: told.append(1),
     )
     limited = LimitedProvider(Provider(), 'paris', flow)
     with limited.chunks('image', b'manifest', names) as frames:

@@ -15,7 +15,7 @@ def run(pace, link, seconds, began=0.0):
     found = []
     for tick in range(round(10 * seconds)):
         now = began + tick / 10
-        pace.came(link(pace.connections) // 10, pace.connections, now)
+        pace.record_bytes(link(pace.connections) // 10, pace.connections, now)
         found.append(pace.connections)
     return found
 
@@ -71,5 +71,5 @@ def test_fewer_are_in_use_than_there_may_be():
     """Then their number says nothing of the link."""
     pace = ConcurrencyControl()
     for tick in range(1000):
-        pace.came(100, FIRST - 1, tick / 10)
+        pace.record_bytes(100, FIRST - 1, tick / 10)
     assert pace.connections == FIRST

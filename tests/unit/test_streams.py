@@ -20,7 +20,7 @@ from glance_geo.replication.transfer.waiters import Waiter, Wanted
 CHUNKS = {
     name_of(data): data for data in map(str.encode, map(str, range(3000)))
 }
-PLACES = {name: bitmaps.place(1, at) for at, name in enumerate(CHUNKS)}
+PLACES = {name: bitmaps.position_of(1, at) for at, name in enumerate(CHUNKS)}
 NAMES = {place: name for name, place in PLACES.items()}
 
 
@@ -28,7 +28,7 @@ class Tables:
     """Of images that have the same chunks."""
 
     def names(self, places):
-        return [NAMES[place] for place in bitmaps.each(places)]
+        return [NAMES[place] for place in bitmaps.iter_positions(places)]
 
 
 class Provider:
@@ -48,7 +48,7 @@ def transfer(image):
     made = Transfer(
         Wanted(image, image.encode(), image),
         Tables(),
-        lambda: [Candidate('paris/paris', Provider(), SourceRank.WHOLE)],
+        lambda: [Candidate('paris/paris', Provider(), SourceRank.COMPLETE)],
         random.Random(1),
     )
     made.look()

@@ -31,7 +31,7 @@ def transfer(find, clock=lambda: 0.0):
 
 def candidates():
     return [
-        Candidate(PARIS, Label('paris'), SourceRank.WHOLE),
+        Candidate(PARIS, Label('paris'), SourceRank.COMPLETE),
         Candidate(BREST, Label('brest'), None),
     ]
 
@@ -79,7 +79,7 @@ def test_p2_who_refers_a_chunk_to_one_that_fails_gives_it_itself():
         made.ended(request, now[0], errors.Unreachable('cut off'))
 
     def refer(request):
-        made.schedule.passed(request, *PLACE, now[0])
+        made.schedule.record_skipped(request, *PLACE, now[0])
         made.told(request, SwarmInfo([(BREST, *PLACE)], 1))
         made.ended(request, now[0], None)
 
@@ -117,12 +117,12 @@ def test_readers_that_have_gone_take_no_room():
     """An image that is read all the time has one transfer for ever."""
     made = transfer(candidates)
     made.look()
-    before = len(pickle.dumps([vars(made.schedule.wants), made._read]))
+    before = len(pickle.dumps([vars(made.schedule.demand), made._read]))
     for number in range(2000):
         made.read(str(number), {0: PLACE}, until=math.inf)
         made.came([0])
         made._stored.clear()  # as if it had been long ago
-    after = len(pickle.dumps([vars(made.schedule.wants), made._read]))
+    after = len(pickle.dumps([vars(made.schedule.demand), made._read]))
     assert after < before + 10_000
 
 
@@ -150,7 +150,7 @@ def test_p5_everybody_is_asked_as_he_stands(standing):
     made.want(waiter, waiter.left)
     # Of whom nothing is known may have all.
     assert made.schedule.providers[PARIS].standing is (
-        SourceRank.WHOLE if standing is None else standing
+        SourceRank.COMPLETE if standing is None else standing
     )
 
 
@@ -167,7 +167,7 @@ def test_p5_a_segment_in_a_request_does_not_cost_its_differences(
         random.Random(1),
         bases=SimpleNamespace(at=lambda node: ('a base',)),
     )
-    made.schedule.providers.meet(PARIS, SourceRank.WHOLE)
-    made.schedule.wants.read('a reader', places)
-    request = made.schedule.next(PARIS, 9, 0.0)
+    made.schedule.providers.register(PARIS, SourceRank.COMPLETE)
+    made.schedule.demand.set_reader_window('a reader', places)
+    request = made.schedule.next_request(PARIS, 9, 0.0)
     assert made.asked(request, print).bases() == bases

@@ -142,7 +142,7 @@ def of(
     wanted = ready and decision.wanted
     if holding is None:
         return Progress(State.WAITING if wanted else State.NONE, 0, size)
-    movement = TransferStats.told(holding.get('movement'))
+    movement = TransferStats.from_wire(holding.get('movement'))
     if replica_reports.is_whole(holding):
         return Progress(
             State.COMPLETE,

@@ -1,16 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How an image's chunks come to a node: pure reckoning.
+"""Algorithms that schedule the download of an image's chunks from other nodes.
 
-- ``schedule``: what is asked of whom next; ``wants``: what is to come, and for
-  whom; ``provider``: what is known of those who may give it
-- ``hedges``: what is asked for a second time, because it is late;
-  ``stragglers``: what a much faster provider takes over; ``throughput``: how
-  fast one is now
-- ``pace``: how much at once, and over how many connections
-- ``ledger``: the other side of it: whom a node gave what
-- ``asked``: what a provider is asked, and tells
-- ``parts``: places of chunks in a manifest, in few bytes
-- ``budget``: who may move bytes now; ``rates``: how many a second, by the time
-  of day; ``purpose``: what they move for
-- ``movement``: how fast an image comes, and from whom
+The modules perform no I/O, and callers pass in the current time. A provider is
+a node, or IPFS, from which chunks can be downloaded.
+
+- ``schedule``: which chunks to request from which provider next
+- ``demand``: the chunks that readers and background transfers still need
+- ``provider``: what is known about each provider of an image
+- ``hedges``: duplicate requests for chunks that are late
+- ``stragglers``: handing the chunks of a slow provider to a much faster one
+- ``throughput``: the current download rate from one provider
+- ``concurrency``: request size and number of connections per provider
+- ``seeding_log``: the sender's record of which node received which chunks
+- ``requests``: chunk requests, and the information in their responses
+- ``bitmaps``: compact sets of chunk positions in a manifest
+- ``token_bucket``: sharing bandwidth limits between transfers
+- ``rates``: bandwidth limits that depend on the time of day
+- ``priority``: the priority classes of transfers
+- ``stats``: the size, rate and sources of an image's download
 """

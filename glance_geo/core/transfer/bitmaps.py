@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Places of chunks in a manifest, in few bytes.
+"""Compact sets of chunk positions in a manifest.
 
-The root of a manifest lists its segments, and each of them lists chunks: these
-are its *tables* of names. Table 0 is the root, table n + 1 its n-th segment.
-64 names that follow each other are a *part*. A set of places is a map from
-part to mask, whose lowest bit is the first name of the part.
+Nodes refer to chunks by position, which takes far fewer bytes than their names
+(hashes). The root of a manifest lists its segments, and each segment lists
+chunks. These lists are called *tables*: table 0 is the root, and table n + 1
+is segment n. A *part* is a group of 64 consecutive entries of a table. A set
+of positions (``ChunkBitmaps``) maps part numbers to 64-bit masks, in which the
+lowest bit stands for the first entry of the part.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -12,116 +14,154 @@ from typing import TypeVar
 
 from glance_geo.core import errors
 
-PART = 64
-ALL = (1 << PART) - 1
-# Parts of a table at most: a segment of a mebibyte has a tenth of them.
-_TABLE = 1 << 12
-_END = _TABLE << 32
+PART_SIZE = 64
+ALL = (1 << PART_SIZE) - 1
+# Maximum number of parts in a table. A 1 MiB segment needs about a tenth.
+_PARTS_PER_TABLE = 1 << 12
+_PART_LIMIT = _PARTS_PER_TABLE << 32
 
 ChunkBitmaps = dict[int, int]
 Key = TypeVar('Key')
 
 
-def place(table: int, index: int) -> tuple[int, int]:
-    """Return the part of a name in its table, and the mask of it alone."""
-    return table * _TABLE + index // PART, 1 << index % PART
+def position_of(table: int, index: int) -> tuple[int, int]:
+    """Convert an entry of a manifest table to its bitmap position.
+
+    :param table: 0 for the root of the manifest, n + 1 for segment n
+    :param index: index of the entry in that table
+    :returns: (number of the 64-entry part, mask with only the entry's bit set)
+    """
+    return (
+        table * _PARTS_PER_TABLE + index // PART_SIZE,
+        1 << index % PART_SIZE,
+    )
 
 
 def table_of(part: int) -> int:
-    """Return the table that a part is of."""
-    return part // _TABLE
+    """Return the number of the manifest table that contains a 64-entry part.
+
+    Table 0 is the root of the manifest, and table n + 1 is segment n.
+    """
+    return part // _PARTS_PER_TABLE
 
 
-def bits(mask: int) -> Iterator[int]:
-    """Yield the single bits of a mask, lowest first."""
+def iter_bits(mask: int) -> Iterator[int]:
+    """Yield each set bit of ``mask`` as a one-bit mask, lowest first."""
     while mask:
         bit = mask & -mask
         yield bit
         mask ^= bit
 
 
-def each(parts: Mapping[int, int]) -> Iterator[tuple[int, int]]:
-    """Yield (part, mask) of each single place, in their order."""
-    for part, mask in parts.items():
-        for bit in bits(mask):
+def iter_positions(positions: Mapping[int, int]) -> Iterator[tuple[int, int]]:
+    """Split a map of part number to bit mask into single chunk positions.
+
+    :returns: (part number, one-bit mask) pairs in the order of the map, with
+        the lowest bit of each mask first
+    """
+    for part, mask in positions.items():
+        for bit in iter_bits(mask):
             yield part, bit
 
 
-def index(part: int, bit: int) -> int:
-    """Return which name of its table one place has."""
-    return part % _TABLE * PART + bit.bit_length() - 1
+def table_index(part: int, bit: int) -> int:
+    """Convert a bitmap position to the index of the entry in its manifest
+    table.
+
+    :param part: number of a group of 64 consecutive entries
+    :param bit: mask with only the entry's bit set
+    """
+    return part % _PARTS_PER_TABLE * PART_SIZE + bit.bit_length() - 1
 
 
-def first(mask: int, most: int) -> int:
-    """Return the lowest bits of a mask, so many at most."""
-    if mask.bit_count() <= most:
+def lowest_bits(mask: int, limit: int) -> int:
+    """Return ``mask`` with only its lowest ``limit`` set bits kept."""
+    if mask.bit_count() <= limit:
         return mask
-    found = 0
-    for bit in bits(mask):
-        if not most:
+    lowest = 0
+    for bit in iter_bits(mask):
+        if not limit:
             break
-        found |= bit
-        most -= 1
-    return found
+        lowest |= bit
+        limit -= 1
+    return lowest
 
 
-def count(parts: Mapping[int, int]) -> int:
-    """Return how many places there are."""
-    return sum(mask.bit_count() for mask in parts.values())
+def count(positions: Mapping[int, int]) -> int:
+    """Return the number of chunk positions (set bits) in a map of bit masks."""
+    return sum(mask.bit_count() for mask in positions.values())
 
 
 def add(masks: dict[Key, int], key: Key, mask: int) -> None:
-    """Add places to those of a part."""
+    """Set the bits of ``mask`` in ``masks[key]``, creating the entry if
+    needed.
+    """
     if mask:
         masks[key] = masks.get(key, 0) | mask
 
 
 def remove(masks: dict[Key, int], key: Key, mask: int) -> None:
-    """Remove places from those of a part."""
-    left = masks.get(key, 0) & ~mask
-    if left:
-        masks[key] = left
+    """Clear the bits of ``mask`` in ``masks[key]``, and drop an empty entry."""
+    remaining = masks.get(key, 0) & ~mask
+    if remaining:
+        masks[key] = remaining
     else:
         masks.pop(key, None)
 
 
-def first_of(places: Iterable[tuple[int, int]], most: int) -> ChunkBitmaps:
-    """Return the first of some places, so many at most."""
-    found: ChunkBitmaps = {}
-    for part, mask in places:
-        mask = first(mask, most)
-        add(found, part, mask)
-        most -= mask.bit_count()
-        if not most:
+def first_positions(
+    positions: Iterable[tuple[int, int]], limit: int
+) -> ChunkBitmaps:
+    """Return the first ``limit`` chunk positions, or all if there are fewer.
+
+    :param positions: (part number, bit mask) pairs, with one bit per chunk
+    """
+    selected: ChunkBitmaps = {}
+    for part, mask in positions:
+        mask = lowest_bits(mask, limit)
+        add(selected, part, mask)
+        limit -= mask.bit_count()
+        if not limit:
             break
-    return found
+    return selected
 
 
-def last_of(places: Iterable[tuple[int, int]], most: int) -> ChunkBitmaps:
-    """Return the last of some places, so many at most."""
-    found = dict(places)
-    for place in first_of(found.items(), max(0, count(found) - most)).items():
-        remove(found, *place)
-    return {part: mask for part, mask in found.items() if mask}
+def last_positions(
+    positions: Iterable[tuple[int, int]], limit: int
+) -> ChunkBitmaps:
+    """Return the last ``limit`` chunk positions, or all if there are fewer.
+
+    :param positions: (part number, bit mask) pairs, with one bit per chunk
+    """
+    selected = dict(positions)
+    for position in first_positions(
+        selected.items(), max(0, count(selected) - limit)
+    ).items():
+        remove(selected, *position)
+    return {part: mask for part, mask in selected.items() if mask}
 
 
-def checked(document: object, most: int) -> ChunkBitmaps:
-    """Return the places that another node names.
+def validate_positions(message: object, limit: int) -> ChunkBitmaps:
+    """Validate a set of chunk positions received from a peer, and return it.
 
-    :param most: how many there may be
-    :raises PeerMisbehaved: they are no such map, or more
+    :param message: should map part numbers to non-zero 64-bit masks
+    :param limit: maximum number of positions (set bits)
+    :raises PeerMisbehaved: the value is malformed or exceeds the limit
     """
     if (
-        not isinstance(document, dict)
-        or len(document) > most
+        not isinstance(message, dict)
+        or len(message) > limit
         or any(
             type(part) is not int
             or type(mask) is not int
-            or not 0 <= part < _END
+            or not 0 <= part < _PART_LIMIT
             or not 0 < mask <= ALL
-            for part, mask in document.items()
+            for part, mask in message.items()
         )
-        or count(document) > most
+        or count(message) > limit
     ):
-        raise errors.PeerMisbehaved('places are missing or malformed')
-    return document
+        raise errors.PeerMisbehaved(
+            'the chunk positions in the message are missing, malformed or '
+            'too many'
+        )
+    return message

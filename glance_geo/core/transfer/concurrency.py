@@ -1,118 +1,146 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How much is asked of a provider at once, and over how many connections.
+"""Choose the request size and the number of connections for a chunk provider.
 
-A request takes about as long however fast the link is, so that a slow provider
-has little on its way, and a fast one is not asked all the time. One connection
-can't fill every link: where packets are lost, each gets a share that does not
-depend on the others, and more of them get more. So their number is doubled for
-as long as that pays.
+Requests are sized to take about the same time on any link. A slow provider
+therefore has few chunks in flight, and a fast one is not flooded with small
+requests. One TCP connection cannot fill every link: under packet loss, each
+connection reaches a rate that is independent of the others. The number of
+connections is therefore doubled for as long as that raises the throughput.
 """
 
-# A longer answer compresses better. Where several give an image, a shorter
-# one keeps a slow one of them from holding up the rest; whether others fetch
-# it too is in the first answer.
+# Target duration of a request. A longer response compresses better. With
+# several providers, shorter requests keep a slow provider from delaying the
+# rest. The first response reports whether other nodes fetch the image too.
 _SECONDS, _SECONDS_SHARED = 3.0, 2.0
-_LEAST, _LEAST_SHARED = 48, 8
-_MOST = 1024
+_MIN_CHUNKS, _MIN_CHUNKS_SHARED = 48, 8
+_MAX_CHUNKS = 1024
 _STEP = 4
 
 _CONNECTIONS = 8
-_CONNECTIONS_MOST = 48
-# From so many bytes a second on it is the agent that is slow, and what seems a
-# gain is chance; but each connection takes three megabytes at both ends.
+_MAX_CONNECTIONS = 48
+# Above this rate in bytes per second, the agent itself is the bottleneck and
+# an apparent gain is noise, while each connection costs 3 MB at both ends.
 _FAST = 20e6
 _CONNECTIONS_FAST = 16
-# How long their number is tried, and how long it then stays.
-_TRIED_SECONDS = 3.0
-_KEPT_SECONDS = 60.0
-# Those that do not pay are left one by one: the others need a while until they
-# carry what one of them did.
-_LEFT_SECONDS = 5.0
-# What twice as many have to bring.
+# How long a connection count is measured, and how long the result is kept.
+_TRIAL_SECONDS = 3.0
+_HOLD_SECONDS = 60.0
+# Surplus connections are dropped one at a time, because the remaining ones
+# need time to take over the traffic.
+_DROP_INTERVAL_SECONDS = 5.0
+# Factor by which twice as many connections must raise the throughput.
 _GAIN = 1.2
 
 
 class ConcurrencyControl:
-    """Of one provider, whatever is fetched from it. Times are in seconds.
+    """Adapts the request size and connection count to one chunk provider.
 
-    :ivar connections: how many there may be
+    One instance covers all images that are downloaded from the provider. Times
+    are in seconds.
+
+    :ivar connections: number of concurrent connections currently allowed
     """
 
     def __init__(self) -> None:
-        self.connections = self._paying = _CONNECTIONS
-        self._leaves = 0.0
+        self.connections = self._target_connections = _CONNECTIONS
+        self._next_drop_at = 0.0
         self._speed: float | None = None
-        self._came = 0
-        self._most = _CONNECTIONS_MOST
-        self._began = self._until = 0.0
-        self._bytes = self._half = 0
-        self._before: tuple[int, float] | None = None
+        self._last_request_chunks = 0
+        self._max_connections = _MAX_CONNECTIONS
+        self._trial_started_at = self._next_trial_at = 0.0
+        self._bytes = self._first_half_bytes = 0
+        self._previous_trial: tuple[int, float] | None = None
 
-    def size(self, is_sole: bool) -> int:
-        """Return how many chunks to ask for at once.
+    def request_size(self, is_sole: bool) -> int:
+        """Return the number of chunks to ask for in the next request.
 
-        :param is_sole: nobody else gives them
+        :param is_sole: True if no other provider is available for the image,
+            which allows longer requests
         """
         if self._speed is None:
-            return _LEAST_SHARED
-        least, seconds = (
-            (_LEAST, _SECONDS) if is_sole else (_LEAST_SHARED, _SECONDS_SHARED)
+            return _MIN_CHUNKS_SHARED
+        minimum, seconds = (
+            (_MIN_CHUNKS, _SECONDS)
+            if is_sole
+            else (_MIN_CHUNKS_SHARED, _SECONDS_SHARED)
         )
-        # Step by step: others may begin to fetch the image at this moment.
+        # Grow gradually: other nodes may be starting to fetch the same image.
         return min(
-            max(least, min(_MOST, round(self._speed * seconds))),
-            max(_LEAST_SHARED, _STEP * self._came),
+            max(minimum, min(_MAX_CHUNKS, round(self._speed * seconds))),
+            max(_MIN_CHUNKS_SHARED, _STEP * self._last_request_chunks),
         )
 
     def took(self, chunks: int, seconds: float) -> None:
-        """A request brought some chunks."""
+        """Update the speed estimate from a finished request.
+
+        :param chunks: number of chunks that the request delivered
+        :param seconds: duration of the request
+        """
         if chunks:
-            self._came = chunks
+            self._last_request_chunks = chunks
             speed = chunks / max(seconds, 1e-3)
             self._speed = (
                 speed if self._speed is None else (self._speed + speed) / 2
             )
 
     def refused(self, connections: int) -> None:
-        """The provider does not take so many connections."""
-        self._most = max(1, connections - 1)
-        self.connections = self._paying = self._most
-        self._before = None
+        """Lower the connection limit after the provider rejected a request as
+        busy.
 
-    def came(self, size: int, connections: int, now: float) -> None:
-        """Some bytes came, while so many connections were in use."""
-        if self.connections > self._paying and now >= self._leaves:
+        :param connections: number of connections that were open at the time
+        """
+        self._max_connections = max(1, connections - 1)
+        self.connections = self._target_connections = self._max_connections
+        self._previous_trial = None
+
+    def record_bytes(self, size: int, connections: int, now: float) -> None:
+        """Record received data, and adjust the number of connections if due.
+
+        :param size: number of bytes received
+        :param connections: number of connections to the provider in use
+        :param now: current time in seconds
+        """
+        if (
+            self.connections > self._target_connections
+            and now >= self._next_drop_at
+        ):
             self.connections -= 1
-            self._leaves = now + _LEFT_SECONDS
-            # A trial before the last has left would keep those that are left.
-            self._until = now + _KEPT_SECONDS
-        if connections < self.connections or now < self._until:
-            # It is not the number of connections that holds it up.
-            self._began, self._bytes = now, 0
+            self._next_drop_at = now + _DROP_INTERVAL_SECONDS
+            # A trial that starts before the last surplus connection is dropped
+            # would keep the remaining surplus.
+            self._next_trial_at = now + _HOLD_SECONDS
+        if connections < self.connections or now < self._next_trial_at:
+            # The connection count is not the bottleneck, or no trial is due.
+            self._trial_started_at, self._bytes = now, 0
             return
         self._bytes += size
-        took = now - self._began
-        if took < _TRIED_SECONDS / 2:
-            self._half = self._bytes
-        elif took >= _TRIED_SECONDS:
-            # A connection is slow at first, and more comes by itself then.
-            if self._bytes < (1 + _GAIN) * self._half:
-                self._decide(self._bytes / took, now)
-            self._began, self._bytes = now, 0
+        elapsed = now - self._trial_started_at
+        if elapsed < _TRIAL_SECONDS / 2:
+            self._first_half_bytes = self._bytes
+        elif elapsed >= _TRIAL_SECONDS:
+            # Ignore TCP slow start, during which the rate grows anyway.
+            if self._bytes < (1 + _GAIN) * self._first_half_bytes:
+                self._decide(self._bytes / elapsed, now)
+            self._trial_started_at, self._bytes = now, 0
 
     def _decide(self, rate: float, now: float) -> None:
-        count, before = self._before or (0, 0.0)
-        most = (
-            min(self._most, _CONNECTIONS_FAST) if rate > _FAST else self._most
+        previous_count, previous_rate = self._previous_trial or (0, 0.0)
+        limit = (
+            min(self._max_connections, _CONNECTIONS_FAST)
+            if rate > _FAST
+            else self._max_connections
         )
-        if count and rate < before * _GAIN ** (self.connections / count - 1):
-            self._paying = count
-        elif self.connections < most:
-            self._before = self.connections, rate
-            self.connections = min(most, 2 * self.connections)
-            self._paying = self.connections
+        if previous_count and rate < previous_rate * _GAIN ** (
+            self.connections / previous_count - 1
+        ):
+            self._target_connections = previous_count
+        elif self.connections < limit:
+            self._previous_trial = self.connections, rate
+            self.connections = min(limit, 2 * self.connections)
+            self._target_connections = self.connections
             if self._speed is not None:
-                self._speed /= 2  # on a link that is full, each has half now
+                # On a saturated link, each connection now gets half the rate.
+                self._speed /= 2
             return
-        self._before = None
-        self._until = now + _KEPT_SECONDS
+        self._previous_trial = None
+        self._next_trial_at = now + _HOLD_SECONDS

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which of an image's chunks a node lacks and wants, and for whom."""
+"""Track which chunks of an image a node still needs, and at which priority."""
 
 from collections.abc import Iterator, Mapping
 
@@ -8,101 +8,134 @@ from glance_geo.core.transfer.priority import Priority
 
 
 class ChunkDemand:
-    """What readers need next, each in its order, and what is planned: that
-    comes when no reader lacks anything.
+    """The chunks of one image that still have to be downloaded.
 
-    Readers take turns: what one of them needs can be more than a link ever
-    brings in time.
+    Each reader (a client that is downloading the image) has an ordered window
+    of chunks that it needs next. Planned chunks are background work, and are
+    requested only when no reader's chunks remain to be requested. Readers are
+    served round-robin, because one reader's window alone can saturate a link.
     """
 
     def __init__(self) -> None:
         self._planned: ChunkBitmaps = {}
-        self._planned_for = Priority.PLACEMENT
+        self._planned_priority = Priority.PLACEMENT
         self._readers: dict[str, ChunkBitmaps] = {}
-        self._purposes: dict[str, Priority] = {}
+        self._priorities: dict[str, Priority] = {}
 
     def plan(
-        self, parts: Mapping[int, int], purpose: Priority = Priority.PLACEMENT
+        self,
+        positions: Mapping[int, int],
+        purpose: Priority = Priority.PLACEMENT,
     ) -> None:
-        """Have some chunks brought, when no reader lacks any."""
+        """Add chunks to download in the background, after those that readers
+        need.
+
+        :param positions: positions of the chunks in the manifest
+        :param priority: all background chunks share the most urgent priority
+            given
+        """
         if self._planned:
-            purpose = min(purpose, self._planned_for)
-        self._planned_for = purpose
-        for part, mask in parts.items():
+            purpose = min(purpose, self._planned_priority)
+        self._planned_priority = purpose
+        for part, mask in positions.items():
             add(self._planned, part, mask)
 
     def cancel(self, part: int, mask: int) -> None:
-        """Have some chunks not brought, unless a reader needs them."""
+        """Remove chunks from the background work. Readers' needs are
+        unaffected.
+
+        :param part: number of a group of 64 chunk positions
+        :param mask: one bit for each chunk of that group to remove
+        """
         remove(self._planned, part, mask)
 
-    def read(
+    def set_reader_window(
         self,
         reader: str,
-        parts: ChunkBitmaps,
+        positions: ChunkBitmaps,
         purpose: Priority = Priority.READ,
     ) -> None:
-        """Have brought what a reader needs next, in order.
+        """Replace the ordered set of chunks that a reader needs next.
 
-        :param parts: in place of what it needed before; none: it has gone
+        :param reader: identifies a client that is reading the image
+        :param positions: positions of the chunks; empty to remove the reader
         """
-        if parts:
-            self._readers[reader] = dict(parts)
-            self._purposes[reader] = purpose
+        if positions:
+            self._readers[reader] = dict(positions)
+            self._priorities[reader] = purpose
         else:
             self._readers.pop(reader, None)
-            self._purposes.pop(reader, None)
+            self._priorities.pop(reader, None)
 
     def count(self, reader: str) -> int:
-        """Return how many chunks a reader lacks."""
+        """Return the number of chunks that a reader still needs; 0 if unknown."""
         return count(self._readers.get(reader, {}))
 
-    def settle(self, part: int, mask: int) -> None:
-        """Some chunks are here, whoever brought them, or not wanted."""
-        for reader, places in list(self.in_order()):
-            remove(places, part, mask)
-            # Nobody says that a reader has gone.
-            if reader is not None and not places:
-                self.read(reader, {})
+    def discard(self, part: int, mask: int) -> None:
+        """Remove chunks from all demand, because they arrived or were
+        abandoned.
+
+        :param part: number of a group of 64 chunk positions
+        :param mask: one bit for each chunk of that group to remove
+        """
+        for reader, positions in list(self.in_order()):
+            remove(positions, part, mask)
+            # Readers do not sign off, so drop each one when it needs nothing.
+            if reader is not None and not positions:
+                self.set_reader_window(reader, {})
 
     def in_order(self) -> Iterator[tuple[str | None, ChunkBitmaps]]:
-        """Yield each reader and what it needs, and then what is planned, for
-        no reader."""
+        """Yield (reader ID, needed chunk positions) in the order of service.
+
+        The last pair has the reader ID None and contains the background work.
+        """
         yield from self._readers.items()
         yield None, self._planned
 
-    def had_turn(self, reader: str) -> None:
-        """Something was asked for, for a reader: others come before it now."""
+    def rotate_reader(self, reader: str) -> None:
+        """Move a reader to the end of the round-robin order after serving it."""
         self._readers[reader] = self._readers.pop(reader)
 
     def has(self, part: int, mask: int) -> bool:
-        """Whether some of those chunks are to be brought."""
-        return any(mask & its.get(part, 0) for _, its in self.in_order())
+        """Return True if any of the given chunks still has to be downloaded.
+
+        :param part: number of a group of 64 chunk positions
+        :param mask: one bit for each chunk of that group to test
+        """
+        return any(
+            mask & positions.get(part, 0) for _, positions in self.in_order()
+        )
 
     def all(self) -> ChunkBitmaps:
-        """Return all that is wanted."""
-        found = dict(self._planned)
+        """Return the positions of all chunks that readers or background work
+        need.
+        """
+        needed = dict(self._planned)
         for window in self._readers.values():
             for part, mask in window.items():
-                add(found, part, mask)
-        return found
+                add(needed, part, mask)
+        return needed
 
     def __bool__(self) -> bool:
-        return any(its for _, its in self.in_order())
+        return any(positions for _, positions in self.in_order())
 
     @property
-    def is_read(self) -> bool:
-        """Whether some reader lacks something."""
+    def has_readers(self) -> bool:
+        """True if at least one reader of the image still needs chunks."""
         return any(self._readers.values())
 
     @property
     def purpose(self) -> Priority:
-        """What most is to be asked for: it is that of the most urgent of those
-        who lack something."""
+        """The priority for the next chunk request.
+
+        This is the most urgent priority among the readers that need chunks, or
+        the priority of the background work if there is no such reader.
+        """
         return min(
             (
-                self._purposes[reader]
+                self._priorities[reader]
                 for reader, window in self._readers.items()
                 if window
             ),
-            default=self._planned_for,
+            default=self._planned_priority,
         )

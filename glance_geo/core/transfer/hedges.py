@@ -1,118 +1,140 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Asking a second time for chunks that are on their way, and late.
+"""Hedged requests: request late chunks a second time on another connection.
 
-A hedge buys time with bytes, and whether a request is late is a guess: on a
-node that is busy itself, all are. So hedges have a budget (Dean and Barroso,
-The Tail at Scale, 2013). Only a request that has been seen to be slow for a
-while is beyond it: little comes of such a one, so little can come twice.
+A hedge spends bandwidth to save time, and lateness is only an estimate: on an
+overloaded node, every request looks late. Hedges therefore have a quota (Dean
+and Barroso, The Tail at Scale, 2013). Requests that have been measured as slow
+for some time are exempt. They deliver little, so little can arrive twice.
 
-Times are in seconds, and told.
+Times are in seconds and are passed in by the caller.
 """
 
 from collections.abc import Callable, Collection, Iterable
 
-from glance_geo.core.transfer.bitmaps import ChunkBitmaps, add, count, last_of
+from glance_geo.core.transfer.bitmaps import (
+    ChunkBitmaps,
+    add,
+    count,
+    last_positions,
+)
 from glance_geo.core.transfer.provider import Providers
 from glance_geo.core.transfer.requests import ChunkRequest
 from glance_geo.core.transfer.stragglers import is_overdue
 
-# So many chunks may be asked for twice, and this share of those that came.
-ALLOWED = 8
-ALLOWED_SHARE = 0.05
-# What a hedge has to gain, even if it takes so many times as long as usual.
+# The hedge quota: this many chunks, plus this fraction of the chunks received.
+HEDGE_QUOTA = 8
+HEDGE_QUOTA_FRACTION = 0.05
+# A hedge must save _GAIN_SECONDS even if it takes _CAUTION times as long as
+# expected.
 _GAIN_SECONDS = 1.0
 _CAUTION = 2.0
 
 
 class Hedges:
-    """Of one image's data at one node."""
+    """Selects late chunks of one image to request a second time, within a
+    quota.
+    """
 
     def __init__(self, providers: Providers):
         self._providers = providers
-        self._allowed = float(ALLOWED)
+        self._quota = float(HEDGE_QUOTA)
 
-    def came(self, chunks: int) -> None:
-        """Some chunks came that were wanted."""
-        self._allowed += ALLOWED_SHARE * chunks
+    def record_received(self, chunks: int) -> None:
+        """Raise the quota of duplicate requests after ``chunks`` needed chunks
+        arrived.
+        """
+        self._quota += HEDGE_QUOTA_FRACTION * chunks
 
     def choose(
         self,
         speed: float,
         requests: Collection[ChunkRequest],
-        most: int,
-        gives: Callable[[int], int],
+        limit: int,
+        available: Callable[[int], int],
         now: float,
     ) -> ChunkBitmaps:
-        """Return what to ask somebody for that is on its way over a much
-        slower connection: another provider's, or one that lost packets.
+        """Select chunks to request again because their connection is much
+        slower.
 
-        It is the end of that request, which goes on with its beginning
-        meanwhile, and is left where they meet (work stealing, Blumofe and
-        Leiserson, 1999).
+        The slow connection may belong to another provider, or may have lost
+        packets. The chunks are taken from the end of the slow request. That
+        request continues from its start, and is aborted where the two meet
+        (work stealing, Blumofe and Leiserson, 1999).
 
-        :param speed: chunks a second that are expected of that one
-        :param most: how many chunks
-        :param gives: returns what that one can be asked for of a part
+        :param speed: expected chunks per second on the new connection
+        :param requests: the requests in flight
+        :param limit: maximum number of chunks to select
+        :param available: maps a part (group of 64 chunk positions) to the mask
+            of chunks that can be requested on the new connection
+        :returns: positions of the chunks; empty if no hedge is worthwhile
         """
-        twice = _asked_twice(
-            each
-            for each in requests
-            if not self._providers[each.provider].silent
+        duplicated = _requested_twice(
+            active
+            for active in requests
+            if not self._providers[active.provider].unresponsive
         )
-        for request in self._late(speed, requests, most, now):
+        for request in self._late(speed, requests, limit, now):
             is_free = is_overdue(request, speed, now)
-            found = last_of(
+            selected = last_positions(
                 (
                     (
                         part,
                         mask
-                        & gives(part)
-                        & ~(request.hedged.get(part, 0) | twice.get(part, 0)),
+                        & available(part)
+                        & ~(
+                            request.hedged.get(part, 0)
+                            | duplicated.get(part, 0)
+                        ),
                     )
                     for part, mask in request.left.items()
                 ),
-                most if is_free else min(most, int(self._allowed)),
+                limit if is_free else min(limit, int(self._quota)),
             )
-            if found:
-                self._allowed -= 0 if is_free else count(found)
-                for place in found.items():
-                    add(request.hedged, *place)
-                return found
+            if selected:
+                self._quota -= 0 if is_free else count(selected)
+                for position in selected.items():
+                    add(request.hedged, *position)
+                return selected
         return {}
 
     def _late(
         self,
         speed: float,
         requests: Iterable[ChunkRequest],
-        most: int,
+        limit: int,
         now: float,
     ) -> list[ChunkRequest]:
-        """Return the requests that would end earlier if somebody brought some
-        of their chunks; the latest first."""
+        """Return the requests that a hedge would speed up, largest gain first."""
         gains: dict[ChunkRequest, float] = {}
         for request in requests:
-            usual = self._providers[request.provider].speed
-            if request.is_held_back or not speed:
+            usual_speed = self._providers[request.provider].speed
+            if request.is_throttled or not speed:
                 continue
             if is_overdue(request, speed, now):
-                # However fast its provider was, or if that is not known.
+                # Measured as slow, so the provider's usual speed is
+                # irrelevant.
                 gains[request] = now - request.began
                 continue
-            if not usual:
+            if not usual_speed:
                 continue
-            left = min(count(request.left), request.most - request.came)
+            remaining = min(
+                count(request.left), request.limit - request.received
+            )
             gain = (
-                left / request.speed(usual, now)
-                - _CAUTION * min(left, most) / speed
+                remaining / request.speed(usual_speed, now)
+                - _CAUTION * min(remaining, limit) / speed
             )
             if gain > _GAIN_SECONDS:
                 gains[request] = gain
         return sorted(gains, key=gains.__getitem__, reverse=True)
 
 
-def _asked_twice(requests: Iterable[ChunkRequest]) -> ChunkBitmaps:
-    """Return what is on its way over two connections. A third would not help:
-    where a hedge is late too, mostly this node is what is slow."""
+def _requested_twice(requests: Iterable[ChunkRequest]) -> ChunkBitmaps:
+    """Return the chunks that are already in flight on two connections.
+
+    A third request would not help: if a hedge is late too, the bottleneck is
+    usually this node.
+    """
     once: ChunkBitmaps = {}
     twice: ChunkBitmaps = {}
     for request in requests:

@@ -1,34 +1,37 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What chunks move for."""
+"""Priority classes of chunk transfers."""
 
 import enum
 
 
 class Priority(enum.IntEnum):
-    """What chunks move for: where a link has no room for all, the first goes
-    first. Nodes tell each other the numbers."""
+    """The priority of a chunk transfer. Lower values get bandwidth first.
+
+    The numeric values are part of the protocol between nodes.
+    """
 
     BOOT = 0
-    """Somebody reads ranges of an image, as a guest does that boots from it,
-    and waits for each."""
+    ('A client reads byte ranges and waits for each, like a booting instance.')
     READ = 1
-    """Somebody reads an image."""
+    'A client downloads the image.'
     PREFETCH = 2
-    """Nobody waits, and somebody may soon."""
+    'No client is waiting, but one may need the image soon.'
     PLACEMENT = 3
-    """Placement wants a copy."""
+    'The placement policy requires a replica.'
     REPAIR = 4
-    """A check of the chunk store found damage."""
+    'A check of the chunk store found damaged chunks.'
 
     @property
     def label(self) -> str:
-        """Its name in a status, and in metrics."""
+        """The lower-case name of the priority, for status output and metrics."""
         return self.name.lower()
 
     @classmethod
-    def told(cls, value: object) -> 'Priority':
-        """Return what another node says; ``READ`` if it does not, or says what
-        is not known here."""
+    def from_wire(cls, value: object) -> 'Priority':
+        """Parse the numeric priority in a request from another node.
+
+        :returns: ``READ`` if the value is missing or is not a known priority
+        """
         if isinstance(value, int) and 0 <= value < len(cls):
             return cls(value)
         return cls.READ

@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node knows of others that may give it an image's chunks."""
+"""Track the providers from which a node can download one image's chunks.
+
+For each provider, the scheduler needs to know which chunks it has, how fast it
+is, and whether it is failing. A *swarm member* is a provider that is still
+downloading the image itself. Chunks are addressed by part and mask; see
+``core.transfer.bitmaps``. Times are in seconds and are passed in by the
+caller.
+"""
 
 import enum
 import heapq
@@ -11,313 +18,432 @@ from glance_geo.core.transfer.bitmaps import (
     ChunkBitmaps,
     add,
     count,
-    first_of,
+    first_positions,
     remove,
 )
 from glance_geo.core.transfer.throughput import Throughput
 
-# What a node has not that seemed to have all does not come to it soon.
-_LACKS_SECONDS = 30.0
-# What is on its way to a node is there soon, or never.
-_SOON_SECONDS = 0.25
+# If a supposedly complete replica lacks a chunk, it will not get it soon.
+_MISSING_SECONDS = 30.0
+# A chunk in flight to another node arrives there soon or not at all.
+_IN_FLIGHT_SECONDS = 0.25
 _TRIES = 6
 _EMPTY = 8
 _EMPTY_SECONDS = 0.5
-# Who gives nothing while it could have given so many chunks, and for so long,
-# may have gone.
-_SILENT_CHUNKS = 4
-_SILENT_SECONDS = 3.0
-# After a failure.
-_PAUSE_SECONDS = 2.0
-# Over how many connections each is asked while others fetch the image too.
+# A provider is unresponsive if it sends nothing for the time that this many
+# chunks should take, plus this many seconds.
+_STALL_CHUNKS = 4
+_STALL_SECONDS = 3.0
+# Initial backoff after a failure.
+_BACKOFF_SECONDS = 2.0
+# Connections per provider while other nodes fetch the same image.
 _SHARED_CONNECTIONS = 2
 
 
 class SourceRank(enum.IntEnum):
-    """How much of an image somebody has, as far as is known; best first."""
+    """The preference class of a download source for an image; lowest is best."""
 
-    NEAR = 1
-    """All or some, and it is of this site: other sites are asked for the rest
-    alone."""
-    WHOLE = 2
+    SAME_SITE = 1
+    (
+        'A node of this site with some or all of the image. Other sites are '
+        'asked only for the chunks that it lacks.'
+    )
+    COMPLETE = 2
     """All."""
-    PART = 3
-    """What was told of it. It fetches the image too."""
+    PARTIAL = 3
+    (
+        'A node that is still downloading the image, and has only the '
+        'chunks that were announced for it.'
+    )
 
 
 class Provider:
-    """Somebody who may give chunks of one image.
+    """The state of one source (a node or IPFS) for the download of one image.
 
-    :ivar held: what it is said to have, if that is not all
-    :ivar vain: what it was said to have, and did not give
-    :ivar speed: chunks a second over one connection
-    :ivar throughput: over all of them
-    :ivar since: when it was heard first that it has something
-    :ivar at: the part that it was asked for last
-    :ivar asked: when that was
-    :ivar heard: when something came of it last, over any connection
-    :ivar failed: it gave nothing; it is asked now and then, not before
-        ``again``, and others for the same
-    :ivar doubted: it has given nothing since it failed
-    :ivar silent: it was asked, and nothing comes
+    Times are in seconds.
+
+    :ivar announced: chunks that it is reported to have, if its replica is
+        partial
+    :ivar undelivered: announced chunks that it failed to send
+    :ivar speed: chunks per second on one connection
+    :ivar throughput: rate over all connections
+    :ivar first_announced_at: when chunks were first announced for it
+    :ivar last_part: the part (group of 64 chunk positions) requested last
+    :ivar requested_at: time of the last request
+    :ivar last_response_at: when any connection last received something from it
+    :ivar failed: its last request failed; it is retried from ``retry_at``, and
+        the same chunks are requested from other providers
+    :ivar on_probation: it has sent no chunk since its last failure
+    :ivar unresponsive: a request is open, but nothing arrives
     """
 
-    def __init__(self, name: str, standing: SourceRank):
+    def __init__(self, name: str, rank: SourceRank):
         self.name = name
-        self.standing = standing
-        self.held: ChunkBitmaps = {}
-        self.vain: ChunkBitmaps = {}
-        self._said: ChunkBitmaps = {}
+        self.rank = rank
+        self.announced: ChunkBitmaps = {}
+        self.undelivered: ChunkBitmaps = {}
+        self._self_announced: ChunkBitmaps = {}
         self.speed = 0.0
         self.throughput = Throughput()
-        self.at = -1
-        self.failed = self.doubted = self.silent = False
-        self.again = self.since = self.asked = self.heard = 0.0
+        self.last_part = -1
+        self.failed = self.on_probation = self.unresponsive = False
+        self.retry_at = self.first_announced_at = self.requested_at = (
+            self.last_response_at
+        ) = 0.0
         self._empty = 0
-        self._pause_seconds = _PAUSE_SECONDS
-        # What it lacks for now, and until when.
-        self._lacks: ChunkBitmaps = {}
-        self._until: list[tuple[float, int, int]] = []
-        # What it did not give once, twice …
+        self._backoff_seconds = _BACKOFF_SECONDS
+        # Chunks that are temporarily unavailable there, and a heap of expiry
+        # times.
+        self._unavailable: ChunkBitmaps = {}
+        self._expiries: list[tuple[float, int, int]] = []
+        # Entry n holds the chunks that it failed to send more than n times.
         self._tried: list[ChunkBitmaps] = [{} for _ in range(_TRIES)]
 
     @property
-    def answers(self) -> bool:
-        return not (self.failed or self.silent)
+    def is_responsive(self) -> bool:
+        """True unless the provider has failed or has stopped responding."""
+        return not (self.failed or self.unresponsive)
 
-    def may_give(self, part: int, now: float) -> int:
-        """Return what it has of a part, or will have, as far as is known."""
-        if self.standing is SourceRank.PART:
-            return self.held.get(part, 0)
-        return self.gives(part, now)
+    def expected_chunks(self, part: int, now: float) -> int:
+        """Return the mask of chunks that the provider has or is expected to
+        get.
 
-    def gives(self, part: int, now: float) -> int:
-        """Return what it can be asked for of a part."""
-        while self._until and self._until[0][0] <= now:
-            _, *places = heapq.heappop(self._until)
-            remove(self._lacks, *places)
-        has_all = self.standing is not SourceRank.PART
-        mask = ALL if has_all else self.held.get(part, 0)
-        return mask & ~self._lacks.get(part, 0)
+        :param part: number of the group of 64 chunk positions to look up
+        """
+        if self.rank is SourceRank.PARTIAL:
+            return self.announced.get(part, 0)
+        return self.available_chunks(part, now)
 
-    def _pause(self, part: int, mask: int, until: float) -> None:
+    def available_chunks(self, part: int, now: float) -> int:
+        """Return the mask of chunks that can be requested from the provider
+        now.
+
+        :param part: number of the group of 64 chunk positions to look up
+        """
+        while self._expiries and self._expiries[0][0] <= now:
+            _, *position = heapq.heappop(self._expiries)
+            remove(self._unavailable, *position)
+        has_all = self.rank is not SourceRank.PARTIAL
+        mask = ALL if has_all else self.announced.get(part, 0)
+        return mask & ~self._unavailable.get(part, 0)
+
+    def _suspend_chunks(self, part: int, mask: int, until: float) -> None:
         if mask:
-            add(self._lacks, part, mask)
-            heapq.heappush(self._until, (until, part, mask))
+            add(self._unavailable, part, mask)
+            heapq.heappush(self._expiries, (until, part, mask))
 
-    def refused(self, part: int, mask: int, now: float) -> None:
-        """It had not what it was asked for."""
-        if self.standing is not SourceRank.PART:
-            self._pause(part, mask, now + _LACKS_SECONDS)
+    def record_missing(self, part: int, mask: int, now: float) -> None:
+        """Record that the provider did not have some requested chunks.
+
+        The chunks are not requested from it again for a while. A provider that
+        is still downloading the image is retried a few times with exponential
+        backoff, unless it had announced the chunks itself.
+
+        :param part: number of a group of 64 chunk positions
+        :param mask: one bit for each missing chunk of that group
+        """
+        if self.rank is not SourceRank.PARTIAL:
+            self._suspend_chunks(part, mask, now + _MISSING_SECONDS)
             return
-        it_said = mask & self._said.get(part, 0)
-        mask &= ~it_said
-        if it_said:
+        self_announced = mask & self._self_announced.get(part, 0)
+        mask &= ~self_announced
+        if self_announced:
             self._empty += 1
             if self._empty > _EMPTY:
                 self.fail(now)
-        for times, tried in enumerate(self._tried):
-            first = mask & ~tried.get(part, 0)
-            add(tried, part, first)
-            self._pause(part, first, now + _SOON_SECONDS * 2**times)
-            mask &= ~first
-        mask |= it_said
-        remove(self.held, part, mask)
-        add(self.vain, part, mask)
+        for attempt, tried in enumerate(self._tried):
+            newly_missing = mask & ~tried.get(part, 0)
+            add(tried, part, newly_missing)
+            self._suspend_chunks(
+                part, newly_missing, now + _IN_FLIGHT_SECONDS * 2**attempt
+            )
+            mask &= ~newly_missing
+        mask |= self_announced
+        remove(self.announced, part, mask)
+        add(self.undelivered, part, mask)
 
     def lacks(self, part: int, mask: int) -> bool:
-        """Whether it did not give some chunks that it should have."""
-        its = self.vain if self.standing is SourceRank.PART else self._lacks
-        return its.get(part, 0) & mask != 0
+        """Return True if the provider failed to send any of the given chunks.
 
-    def has(self, part: int, mask: int) -> None:
-        """It says itself that it has some chunks."""
-        add(self._said, part, mask)
-        add(self.held, part, mask & ~self.vain.get(part, 0))
+        :param part: number of a group of 64 chunk positions
+        :param mask: one bit for each chunk of that group to test
+        """
+        missing = (
+            self.undelivered
+            if self.rank is SourceRank.PARTIAL
+            else self._unavailable
+        )
+        return missing.get(part, 0) & mask != 0
 
-    def will_have(self, part: int, mask: int, now: float) -> None:
-        """Some chunks are on their way to it, another one says."""
-        if self.standing is not SourceRank.PART:
+    def record_announced(self, part: int, mask: int) -> None:
+        """Record that the provider itself announced that it has some chunks.
+
+        :param part: number of a group of 64 chunk positions
+        :param mask: one bit for each announced chunk of that group
+        """
+        add(self._self_announced, part, mask)
+        add(self.announced, part, mask & ~self.undelivered.get(part, 0))
+
+    def record_incoming(self, part: int, mask: int, now: float) -> None:
+        """Record another node's report that it is sending chunks to this
+        provider.
+
+        The chunks can be requested after a short delay. The report is ignored
+        unless the provider is known to be still downloading the image.
+
+        :param part: number of a group of 64 chunk positions
+        :param mask: one bit for each reported chunk of that group
+        """
+        if self.rank is not SourceRank.PARTIAL:
             return
-        if not self.held:
-            self.since = now
-        mask &= ~(self.held.get(part, 0) | self.vain.get(part, 0))
-        add(self.held, part, mask)
-        self._pause(part, mask, now + _SOON_SECONDS)
+        if not self.announced:
+            self.first_announced_at = now
+        mask &= ~(self.announced.get(part, 0) | self.undelivered.get(part, 0))
+        add(self.announced, part, mask)
+        self._suspend_chunks(part, mask, now + _IN_FLIGHT_SECONDS)
 
     def fail(self, now: float) -> None:
-        """It gave nothing, and said why, or broke off."""
-        self.failed = self.doubted = True
-        self.again = now + self._pause_seconds
-        self._pause_seconds = min(2 * self._pause_seconds, _LACKS_SECONDS)
+        """Mark the provider as failed after a rejected or interrupted request.
 
-    def hope(self) -> None:
-        """It may be asked again, for everything."""
-        self.failed = self.silent = False
-        self.again = 0.0
-        self._pause_seconds = _PAUSE_SECONDS
-        self.vain.clear()
-        self._lacks.clear()
-        self._until.clear()
+        It is retried after a backoff that doubles from 2 to at most 30
+        seconds.
+        """
+        self.failed = self.on_probation = True
+        self.retry_at = now + self._backoff_seconds
+        self._backoff_seconds = min(
+            2 * self._backoff_seconds, _MISSING_SECONDS
+        )
+
+    def reset_failures(self) -> None:
+        """Clear failures and known missing chunks, so that all can be
+        requested again.
+        """
+        self.failed = self.unresponsive = False
+        self.retry_at = 0.0
+        self._backoff_seconds = _BACKOFF_SECONDS
+        self.undelivered.clear()
+        self._unavailable.clear()
+        self._expiries.clear()
 
     @property
-    def patience(self) -> float:
-        """For how many seconds it may give nothing before others are asked."""
-        return _SILENT_SECONDS + _SILENT_CHUNKS / (self.speed or 1.0)
+    def stall_timeout(self) -> float:
+        """Seconds without data after which chunks are requested from other
+        providers.
+        """
+        return _STALL_SECONDS + _STALL_CHUNKS / (self.speed or 1.0)
 
-    def takes(self, chunks: int, now: float) -> float:
-        """Return in how many seconds it would give some chunks."""
+    def estimate_seconds(self, chunks: int, now: float) -> float:
+        """Estimate how many seconds the provider needs to send ``chunks``
+        chunks.
+        """
         if self.speed:
             return chunks / self.speed
-        # It has given nothing yet: as long again as it was waited for.
-        return now - self.since
+        # No speed is known yet: assume as long again as the wait so far.
+        return now - self.first_announced_at
 
-    def gave(self, chunks: int, began: float, now: float) -> None:
-        """It gave some chunks, or none, over one connection."""
-        self.throughput.ended(began, now)
+    def record_request(
+        self, chunks: int, started_at: float, now: float
+    ) -> None:
+        """Update the provider's speed and failure state from a finished
+        request.
+
+        :param chunks: number of chunks that the request delivered; may be 0
+        :param started_at: start time of the request in seconds
+        """
+        self.throughput.record_request(started_at, now)
         if chunks:
-            speed = chunks / max(now - began, 1e-3)
+            speed = chunks / max(now - started_at, 1e-3)
             self.speed = (self.speed + speed) / 2 if self.speed else speed
             self._empty = 0
-            self.failed = self.doubted = False
-            self._pause_seconds = _PAUSE_SECONDS
-        elif self.standing is SourceRank.PART:
-            self.rest(now)
+            self.failed = self.on_probation = False
+            self._backoff_seconds = _BACKOFF_SECONDS
+        elif self.rank is SourceRank.PARTIAL:
+            self.defer(now)
 
-    def rest(self, now: float) -> None:
-        """It gives nothing at the moment, and that is no failure."""
-        self.again = now + _EMPTY_SECONDS
+    def defer(self, now: float) -> None:
+        """Send no request to the provider for 0.5 seconds, without counting a
+        failure.
+        """
+        self.retry_at = now + _EMPTY_SECONDS
 
 
-def overdue(
-    wanted: ChunkBitmaps,
+def find_overdue_chunks(
+    needed: ChunkBitmaps,
     members: Iterable[Provider],
     seconds: float,
     now: float,
 ) -> tuple[ChunkBitmaps, Sequence[str]]:
-    """Return what one of some providers would give later than it should, and
-    those without which that has to come: nobody who has it is faster.
+    """Find the chunks that slow, partial replicas would deliver too late.
 
-    :param seconds: in which all should be here
+    Each chunk is assumed to come from the fastest provider that has it.
+
+    :param needed: positions of the chunks that have to be downloaded
+    :param members: providers that are still downloading the image themselves
+    :param seconds: time within which all chunks should arrive
+    :returns: (the chunks that the latest provider would deliver after that
+        time, the names of that provider and all slower ones, which a new
+        request should bypass)
     """
-    # Each chunk comes from the fastest of those that have it.
-    ranked = sorted(members, key=lambda each: each.takes(1, now))
+    ranked = sorted(
+        members, key=lambda provider: provider.estimate_seconds(1, now)
+    )
     slowest, late = len(ranked), {}
-    for at, its_own in enumerate(_divided(wanted, ranked)):
-        chunks = count(its_own)
-        takes = ranked[at].takes(chunks, now) if chunks else 0.0
-        if takes > seconds:
-            excess = math.ceil(chunks * (1 - seconds / takes))
-            slowest, late = at, first_of(its_own.items(), excess)
-            seconds = takes
-    return late, [each.name for each in ranked[slowest:]]
+    for index, assigned in enumerate(_assign_chunks(needed, ranked)):
+        chunks = count(assigned)
+        duration = (
+            ranked[index].estimate_seconds(chunks, now) if chunks else 0.0
+        )
+        if duration > seconds:
+            excess = math.ceil(chunks * (1 - seconds / duration))
+            slowest, late = index, first_positions(assigned.items(), excess)
+            seconds = duration
+    return late, [provider.name for provider in ranked[slowest:]]
 
 
-def _divided(
-    wanted: ChunkBitmaps, members: Iterable[Provider]
+def _assign_chunks(
+    needed: ChunkBitmaps, members: Iterable[Provider]
 ) -> Iterator[ChunkBitmaps]:
-    """Yield what each has that none before it has."""
-    left = dict(wanted)
-    for each in members:
-        found: ChunkBitmaps = {}
-        for part, mask in list(left.items()):
-            held = mask & each.held.get(part, 0)
-            add(found, part, held)
-            remove(left, part, held)
-        yield found
+    """Yield, for each provider, its needed chunks that no earlier provider
+    has.
+    """
+    remaining = dict(needed)
+    for provider in members:
+        assigned: ChunkBitmaps = {}
+        for part, mask in list(remaining.items()):
+            present = mask & provider.announced.get(part, 0)
+            add(assigned, part, present)
+            remove(remaining, part, present)
+        yield assigned
 
 
 class Providers:
-    """All who may give chunks of one image.
+    """All known download sources for the chunks of one image, by name.
 
-    :ivar shared: what those have who fetch the image too, and answer
-    :ivar is_alone: somebody said that nobody else fetches it
+    :ivar shared: chunks available from responsive nodes that are still
+        downloading the image themselves
+    :ivar is_alone: a provider reported that no other node fetches the image
     """
 
     def __init__(self) -> None:
         self.is_alone = False
-        self._known: dict[str, Provider] = {}
+        self._providers: dict[str, Provider] = {}
         self.shared: ChunkBitmaps = {}
 
     @property
     def names(self) -> Collection[str]:
-        return list(self._known)
+        """A snapshot of the names of all known providers of the image."""
+        return list(self._providers)
 
     def __iter__(self) -> Iterator[Provider]:
-        return iter(self._known.values())
+        return iter(self._providers.values())
 
     def __getitem__(self, name: str) -> Provider:
-        return self._known[name]
+        return self._providers[name]
 
     def is_sole(self, name: str) -> bool:
-        """Whether nobody else gives something of the image."""
-        return not any(its.answers for its in self if its.name != name)
+        """Return True if no provider other than ``name`` is responding."""
+        return not any(
+            provider.is_responsive
+            for provider in self
+            if provider.name != name
+        )
 
-    def connections(self, name: str, pays: int) -> int:
-        """Return over how many connections to ask somebody.
+    def connections(self, name: str, optimum: int) -> int:
+        """Return how many connections to use for this image to the named
+        provider.
 
-        :param pays: how many would pay, if nobody else fetched the image: each
-            would take from the others then
+        The number is 1 for a provider that recently failed or has a partial
+        replica. It is at most 2 if other nodes may be fetching the image,
+        because more connections would only take bandwidth from them.
+
+        :param optimum: the best number if no other node fetched the image
         """
-        its = self._known[name]
-        if its.doubted or its.standing is SourceRank.PART:
+        provider = self._providers[name]
+        if provider.on_probation or provider.rank is SourceRank.PARTIAL:
             return 1
-        # Whether others fetch it is told with the first answer.
-        is_alone = (its.speed or self.is_alone) and not self.shared
-        return pays if is_alone else min(pays, _SHARED_CONNECTIONS)
+        # The first response reports whether other nodes fetch the image.
+        is_alone = (provider.speed or self.is_alone) and not self.shared
+        return optimum if is_alone else min(optimum, _SHARED_CONNECTIONS)
 
-    def meet(self, name: str, standing: SourceRank) -> None:
-        """Note that somebody may have some of the image."""
-        its = self._known.get(name)
-        if its is None:
-            self._known[name] = Provider(name, standing)
-        elif standing < its.standing:
-            its.standing = standing
-            self.share()
+    def register(self, name: str, rank: SourceRank) -> None:
+        """Register a provider of the image, or raise the rank of a known
+        provider.
+        """
+        provider = self._providers.get(name)
+        if provider is None:
+            self._providers[name] = Provider(name, rank)
+        elif rank < provider.rank:
+            provider.rank = rank
+            self.refresh_shared()
 
-    def has(self, name: str, part: int, mask: int) -> None:
-        """Note that somebody has some chunks."""
-        self._known[name].has(part, mask)
+    def record_announced(self, name: str, part: int, mask: int) -> None:
+        """Record that the named provider announced that it has some chunks.
+
+        :param part: number of a group of 64 chunk positions
+        :param mask: one bit for each announced chunk of that group
+        """
+        self._providers[name].record_announced(part, mask)
         self._add_shared(name, part, mask)
 
-    def will_have(self, name: str, part: int, mask: int, now: float) -> None:
-        """Note that some chunks are on their way to somebody."""
-        self._known[name].will_have(part, mask, now)
+    def record_incoming(
+        self, name: str, part: int, mask: int, now: float
+    ) -> None:
+        """Record that another node is sending some chunks to the named
+        provider.
+
+        :param part: number of a group of 64 chunk positions
+        :param mask: one bit for each reported chunk of that group
+        """
+        self._providers[name].record_incoming(part, mask, now)
         self._add_shared(name, part, mask)
 
     def _add_shared(self, name: str, part: int, mask: int) -> None:
-        its = self._known[name]
-        mask &= its.held.get(part, 0)
-        if its.standing is SourceRank.PART and its.answers:
+        provider = self._providers[name]
+        mask &= provider.announced.get(part, 0)
+        if provider.rank is SourceRank.PARTIAL and provider.is_responsive:
             add(self.shared, part, mask)
 
-    def hope(self) -> None:
-        """Let everybody be asked again who failed, or lacked something."""
-        for its in self:
-            its.hope()
-        self.share()
+    def reset_failures(self) -> None:
+        """Clear all providers' failures and known missing chunks, to allow a
+        retry.
+        """
+        for provider in self:
+            provider.reset_failures()
+        self.refresh_shared()
 
     def members(self) -> Iterator[Provider]:
-        """Yield those that fetch the image too, and answer."""
-        for its in self:
-            if its.standing is SourceRank.PART and its.answers:
-                yield its
+        """Yield the responsive providers that are still downloading the image."""
+        for provider in self:
+            if provider.rank is SourceRank.PARTIAL and provider.is_responsive:
+                yield provider
 
-    def share(self) -> None:
-        """See again what those have: one answers again, or does no more."""
+    def refresh_shared(self) -> None:
+        """Recompute ``shared``, the chunks available from partial replicas.
+
+        Call this when a provider fails, recovers or turns out to lack chunks.
+        """
         self.shared = {}
-        for its in self.members():
-            for part, mask in its.held.items():
+        for provider in self.members():
+            for part, mask in provider.announced.items():
                 add(self.shared, part, mask)
 
-    def gives(self, its: Provider, part: int, now: float) -> int:
-        """Return what one of them is to be asked for of a part, rather than
-        another one."""
-        mask = its.gives(part, now)
-        if its.standing is SourceRank.WHOLE:
+    def preferred_chunks(
+        self, provider: Provider, part: int, now: float
+    ) -> int:
+        """Return the mask of chunks for which ``provider`` is a preferred
+        source.
+
+        Chunks that a node of this site can send are excluded for remote
+        providers. Chunks that a partial replica can send are excluded for
+        complete replicas.
+
+        :param part: number of the group of 64 chunk positions to look up
+        """
+        mask = provider.available_chunks(part, now)
+        if provider.rank is SourceRank.COMPLETE:
             mask &= ~self.shared.get(part, 0)
-        if its.standing is not SourceRank.NEAR:
+        if provider.rank is not SourceRank.SAME_SITE:
             for other in self:
-                if other.standing is SourceRank.NEAR and other.answers:
-                    mask &= ~other.gives(part, now)
+                if other.rank is SourceRank.SAME_SITE and other.is_responsive:
+                    mask &= ~other.available_chunks(part, now)
         return mask

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Byte rates by the time of day, as operators write them."""
+"""Parse and evaluate bandwidth limits that depend on the time of day."""
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -11,106 +11,127 @@ _WINDOW = re.compile(r'([01]?\d|2[0-3]):([0-5]\d)-([01]?\d|2[0-4]):([0-5]\d)')
 _DAY = 24 * 60
 _UNLIMITED = 'unlimited'
 
-LEAST = 1000
-"""Bytes a second: with less, a chunk would take minutes."""
+MIN_RATE = 1000
+('The lowest limit in bytes per second. Below it, a chunk would take minutes.')
 
 
 class RateWindow(NamedTuple):
-    """A rate that counts at some time of each day.
+    """A bandwidth limit that applies during a time range of each day.
 
-    :ivar start: minutes after midnight; ``end``: of the first minute that is
-        not in it any more, before ``start`` if midnight is
-    :ivar rate: bytes a second; None: any number
+    :ivar start: first minute of the range, counted from midnight
+    :ivar end: first minute after the range; less than ``start`` if the range
+        spans midnight
+    :ivar rate: bytes per second, or None for unlimited
     """
 
     start: int
     end: int
     rate: float | None
 
-    def has(self, minute: int) -> bool:
-        """Say whether a minute of the day is in it."""
+    def contains(self, minute: int) -> bool:
+        """Return True if the time range includes ``minute``, counted from
+        midnight.
+        """
         if self.start < self.end:
             return self.start <= minute < self.end
         return minute >= self.start or minute < self.end
 
 
 class RateSchedule(NamedTuple):
-    """How many bytes a second may move.
+    """A bandwidth limit that can vary with the time of day.
 
-    :ivar usual: when no window says otherwise; None: any number
+    :ivar default: bytes per second outside all windows, or None for unlimited
+    :ivar windows: time ranges that have their own limit
     """
 
-    usual: float | None = None
+    default: float | None = None
     windows: Sequence[RateWindow] = ()
 
     def at(self, minute: int) -> float | None:
-        """Return the rate at a minute of the day; the first window counts."""
+        """Return the limit in bytes per second at a time of day; None if
+        unlimited.
+
+        If several time windows match, the first one applies.
+
+        :param minute: minutes after midnight
+        """
         for window in self.windows:
-            if window.has(minute):
+            if window.contains(minute):
                 return window.rate
-        return self.usual
+        return self.default
 
 
-def _rate(text: str) -> float | None:
+def _parse_rate(text: str) -> float | None:
     if text == _UNLIMITED:
         return None
-    found = _RATE.fullmatch(text)
-    if found is None:
+    match = _RATE.fullmatch(text)
+    if match is None:
         raise ValueError(
-            f'{text!r} is no rate such as 500K, 12.5M or {_UNLIMITED}'
+            f'{text!r} is not a valid bandwidth limit: use bytes per second, '
+            f'such as 500K or 12.5M, or {_UNLIMITED}'
         )
-    rate = float(found[1]) * _UNITS[found[2].upper()]
-    if rate < LEAST:
+    rate = float(match[1]) * _UNITS[match[2].upper()]
+    if rate < MIN_RATE:
         raise ValueError(
-            f'{text!r} is less than {LEAST} bytes a second: "glance-geo '
-            f'transfer pause" stops transfers'
+            f'bandwidth limit {text!r} is below the minimum of {MIN_RATE} bytes '
+            'per second: to stop transfers, run "glance-geo transfer pause"'
         )
     return rate
 
 
 def parse(entries: Iterable[str]) -> RateSchedule:
-    """Return the rates that some entries say, such as ``20M`` and
-    ``22:00-06:00 100M``.
+    """Parse the entries of a bandwidth limit option.
 
-    :raises ValueError: one is neither, or several have no window
+    :param entries: each is a rate in bytes per second, optionally preceded by
+        a time range, such as ``20M`` or ``22:00-06:00 100M``
+    :raises ValueError: an entry is malformed, or several have no time range
     """
-    usual: list[float | None] = []
+    defaults: list[float | None] = []
     windows = []
     for entry in entries:
         *window, rate = entry.split() or ['']
         if not window:
-            usual.append(_rate(rate))
+            defaults.append(_parse_rate(rate))
             continue
-        found = _WINDOW.fullmatch(' '.join(window))
-        if found is None:
+        match = _WINDOW.fullmatch(' '.join(window))
+        if match is None:
             raise ValueError(
-                f'{" ".join(window)!r} is no time of day such as 22:00-06:00'
+                f'{" ".join(window)!r} is not a valid time range for a '
+                'bandwidth limit: use the form 22:00-06:00'
             )
         start, end = (
-            int(found[at]) * 60 + int(found[at + 1]) for at in (1, 3)
+            int(match[group]) * 60 + int(match[group + 1]) for group in (1, 3)
         )
         if end > _DAY or start == end:
-            raise ValueError(f'{found[0]!r} is no part of a day')
-        windows.append(RateWindow(start, end, _rate(rate)))
-    if len(usual) > 1:
-        raise ValueError('several rates count all day')
-    return RateSchedule(usual[0] if usual else None, windows)
+            raise ValueError(
+                f'time range {match[0]!r} of a bandwidth limit is empty or '
+                'ends after 24:00'
+            )
+        windows.append(RateWindow(start, end, _parse_rate(rate)))
+    if len(defaults) > 1:
+        raise ValueError(
+            'several bandwidth limits have no time range: keep only one of '
+            'them'
+        )
+    return RateSchedule(defaults[0] if defaults else None, windows)
 
 
 def parse_by_site(entries: Iterable[str]) -> Mapping[str, RateSchedule]:
-    """Return site -> rates of entries that begin with the name of one, such as
-    ``paris 2M``.
+    """Parse per-site bandwidth limits, and return a schedule for each site
+    name.
 
-    :raises ValueError: as ``parse``, naming the site
+    :param entries: each is a site name, an optional time range and a rate in
+        bytes per second, such as ``paris 2M`` or ``paris 22:00-06:00 10M``
+    :raises ValueError: an entry is invalid; the message names the site
     """
-    its: dict[str, list[str]] = {}
+    entries_by_site: dict[str, list[str]] = {}
     for entry in entries:
         site, _, rest = entry.strip().partition(' ')
-        its.setdefault(site, []).append(rest)
-    found = {}
-    for site, said in its.items():
+        entries_by_site.setdefault(site, []).append(rest)
+    schedules = {}
+    for site, site_entries in entries_by_site.items():
         try:
-            found[site] = parse(said)
+            schedules[site] = parse(site_entries)
         except ValueError as error:
             raise ValueError(f'{site}: {error}') from error
-    return found
+    return schedules

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a provider is asked for, and what it tells beside the chunks."""
+"""Requests for chunks, and the information that accompanies their responses."""
 
 import dataclasses
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -8,15 +8,19 @@ from typing import NamedTuple, Protocol, overload
 from glance_geo.core.transfer.bitmaps import ChunkBitmaps
 from glance_geo.core.transfer.priority import Priority
 
-MOST = 4096
-"""How many chunks a request may name."""
-# What a request brings in so many seconds tells how fast it is.
-_TELLING_SECONDS = 1.0
+MAX_REQUEST_CHUNKS = 4096
+'The maximum number of chunks in one request.'
+# Weight of the provider's usual speed in a request's speed estimate, expressed
+# as seconds of measurement.
+_PRIOR_WEIGHT_SECONDS = 1.0
 
 
 class DeltaBase(Protocol):
-    """An image of which whoever asks has all: chunks that are like some of its
-    own may come as the difference from them."""
+    """A complete local image that serves as the base for delta compression.
+
+    A provider can send a chunk as a delta against a similar chunk of this
+    image.
+    """
 
     @property
     def image(self) -> str: ...
@@ -25,40 +29,51 @@ class DeltaBase(Protocol):
     def manifest(self) -> bytes: ...
 
     def read(self, table: int, index: int) -> bytes:
-        """Return a chunk by its place in the manifest.
+        """Return the data of the base image's chunk at a position in its
+        manifest.
 
-        :raises ChunkMissing: it is not here any more
-        :raises IndexError: there is no such place
+        :param table: 0 for the root of the manifest, n + 1 for segment n
+        :param index: index of the chunk in that table
+        :raises ChunkMissing: the chunk is no longer stored on this node
+        :raises IndexError: the manifest has no such position
         """
 
 
 class SwarmInfo(NamedTuple):
-    """What a provider tells of others that fetch an image at the moment.
+    """A provider's report about other nodes that are downloading the same
+    image.
 
-    :ivar given: (node, part, mask): chunks that it gave to others
-    :ivar seen: how much of that the caller has been told by now
+    :ivar sent: (node, part, mask) for chunks that the provider sent to other
+        nodes, where the mask selects from a part (group of 64 chunk positions)
+    :ivar seen: cursor into the provider's log of sent chunks, to pass with the
+        next request
     """
 
-    given: Sequence[tuple[str, int, int]] = ()
+    sent: Sequence[tuple[str, int, int]] = ()
     seen: int = 0
 
 
 @dataclasses.dataclass(frozen=True)
 class PositionedNames(Sequence[bytes]):
-    """Names of chunks that also says where in the manifest they are. Whoever
-    is asked may use either.
+    """A list of requested chunk names, with their manifest positions and
+    options.
 
-    :ivar places: see ``core.transfer.bitmaps``; in the order of the names
-    :ivar most: how many of the chunks are to be given at most
-    :ivar without: nodes at which they are not to be had
-    :ivar once: what others were given is not to be given again
-    :ivar seen: see ``SwarmInfo``; None: nobody wants to know what others were
-        given
-    :ivar told: to be called with what the provider tells, if it does
-    :ivar bases: returns images that are here, like this one, and at the
-        provider too; best first
-    :ivar held_back: to be called if the budget of whoever asks does not let
-        all of it come at once
+    A provider may treat this as a plain sequence of names, or use the more
+    compact positions.
+
+    :ivar positions: the same chunks as bitmaps, in the order of the names
+    :ivar limit: maximum number of these chunks to send
+    :ivar excluded_nodes: nodes to which the provider must not refer the
+        requester
+    :ivar once: refer the requester to other nodes for chunks already sent to
+        them
+    :ivar seen: the last ``SwarmInfo.seen``, or None to request no swarm report
+    :ivar on_swarm_info: called with the provider's swarm report, if it sends
+        one
+    :ivar bases: returns similar images that both ends have, best first, for
+        delta compression
+    :ivar on_throttled: called if the requester's bandwidth limit does not
+        allow all chunks at once
     """
 
     names: Sequence[bytes]
@@ -67,32 +82,35 @@ class PositionedNames(Sequence[bytes]):
     without: Collection[str]
     once: bool
     seen: int | None
-    told: Callable[[SwarmInfo], None]
+    on_swarm_info: Callable[[SwarmInfo], None]
     bases: Callable[[], Sequence[DeltaBase]] = tuple
-    held_back: Callable[[], None] = lambda: None
+    on_throttled: Callable[[], None] = lambda: None
 
     def __len__(self) -> int:
         return len(self.names)
 
     @overload
-    def __getitem__(self, at: int) -> bytes: ...
+    def __getitem__(self, index: int) -> bytes: ...
 
     @overload
-    def __getitem__(self, at: slice) -> Sequence[bytes]: ...
+    def __getitem__(self, index: slice) -> Sequence[bytes]: ...
 
-    def __getitem__(self, at: int | slice) -> bytes | Sequence[bytes]:
-        return self.names[at]
+    def __getitem__(self, index: int | slice) -> bytes | Sequence[bytes]:
+        return self.names[index]
 
 
 @dataclasses.dataclass(frozen=True)
 class FirstRequest:
-    """What a read of a range needs to begin: the manifest, the segment there,
-    and some of its chunks.
+    """A request for everything that is needed to start reading a byte range.
 
-    :ivar start: of the range, in bytes; ``stop``: its end
-    :ivar most: how many chunks
-    :ivar told: to be called with how many other nodes fetch the image, if the
-        provider tells
+    One response carries the manifest root, the segment that covers ``start``,
+    and the first chunks of the range.
+
+    :ivar start: offset of the first byte of the range
+    :ivar stop: offset after the last byte of the range
+    :ivar limit: maximum number of chunks to send
+    :ivar on_swarm_size: called with the number of other nodes that are
+        fetching the image, if the provider reports it
     """
 
     image: str
@@ -106,49 +124,51 @@ class FirstRequest:
 
 @dataclasses.dataclass(eq=False)
 class ChunkRequest:
-    """What is asked of one provider at once.
+    """The scheduler's state of one chunk request in flight to one provider.
 
-    :ivar most: how many of the chunks are to come
-    :ivar without: nodes that are known to have some of them, and do not give
-        them
-    :ivar left: what may still come
-    :ivar passed: what does not come
-    :ivar heard: when something came last
-    :ivar purpose: of the most urgent of those who lacked something when it was
-        asked
-    :ivar hedged: what was asked for again, of somebody else or over another
-        connection
-    :ivar was_silent: for a while nothing was expected of it, and others were
-        asked for the same
-    :ivar is_overtaken: a much faster provider was asked for some of it
-    :ivar is_held_back: it is slow by this node's own budget, and ends by
-        itself once it has brought its turn's worth
+    :ivar positions: the requested chunks
+    :ivar limit: maximum number of these chunks that the provider should send
+    :ivar excluded_nodes: nodes that should have some of the chunks but do not
+        deliver them
+    :ivar last_response_at: when the provider last answered for a chunk
+    :ivar remaining: chunks that may still arrive
+    :ivar priority: the most urgent priority of the demand when the request was
+        made
+    :ivar skipped: chunks that the provider did not send
+    :ivar received: number of chunks received so far
+    :ivar hedged: chunks that were requested again on another connection
+    :ivar was_stalled: the provider stopped responding for a while, so the
+        chunks were requested from other providers
+    :ivar is_overtaken: some chunks were requested from a much faster provider
+    :ivar is_throttled: this node's own bandwidth limit slows the request,
+        which ends by itself after the granted number of bytes
     """
 
     provider: str
     parts: ChunkBitmaps
-    most: int
+    limit: int
     without: frozenset[str]
     began: float
-    heard: float
+    last_response_at: float
     left: ChunkBitmaps
     purpose: Priority
-    passed: ChunkBitmaps = dataclasses.field(default_factory=dict)
-    came: int = 0
+    skipped: ChunkBitmaps = dataclasses.field(default_factory=dict)
+    received: int = 0
     hedged: ChunkBitmaps = dataclasses.field(default_factory=dict)
-    was_silent: bool = False
+    was_stalled: bool = False
     is_overtaken: bool = False
-    is_held_back: bool = False
+    is_throttled: bool = False
 
-    def hold_back(self) -> None:
-        self.is_held_back = True
+    def mark_throttled(self) -> None:
+        """Record that this node's own bandwidth limit slows the request."""
+        self.is_throttled = True
 
-    def speed(self, usual: float, now: float) -> float:
-        """Return how many chunks a second it brings, as far as can be told.
+    def speed(self, usual_speed: float, now: float) -> float:
+        """Estimate the speed of this request in chunks per second.
 
-        :param usual: chunks a second of its provider: what is believed until
-            it brought some, or should have
+        :param usual_speed: the provider's usual chunks per second, which
+            dominates the estimate while the request is young
         """
-        return (self.came + usual * _TELLING_SECONDS) / (
-            now - self.began + _TELLING_SECONDS
+        return (self.received + usual_speed * _PRIOR_WEIGHT_SECONDS) / (
+            now - self.began + _PRIOR_WEIGHT_SECONDS
         )

@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which chunks of an image a node asks of whom next.
+"""Decide which chunks of an image to request from which provider next.
 
-Connections ask the schedule whenever they are free: a provider that is fast
-gives more by itself, and nothing has to be planned anew when one slows or
-goes. What readers wait for comes first and in order, then what placement
-wants. Where several nodes fetch an image, each begins with another part of it,
-and they give each other what they have: who has all of it gives each chunk
-about once.
+Each connection asks the schedule for work when it becomes free. A fast
+provider therefore delivers more, and no replanning is needed when a provider
+slows down or disappears. The chunks that readers wait for are requested first
+and in order, then those for background transfers. If several nodes fetch an
+image at once, each starts at a different position and they exchange chunks, so
+that a complete replica sends each chunk about once.
 
-Times are in seconds, and told.
+Times are in seconds and are passed in by the caller.
 """
 
 import functools
@@ -18,11 +18,11 @@ import random
 from collections.abc import Callable, Collection, Iterable
 
 from glance_geo.core.transfer.bitmaps import (
-    PART,
+    PART_SIZE,
     ChunkBitmaps,
     add,
     count,
-    first_of,
+    first_positions,
     remove,
 )
 from glance_geo.core.transfer.demand import ChunkDemand
@@ -31,370 +31,463 @@ from glance_geo.core.transfer.provider import (
     Provider,
     Providers,
     SourceRank,
-    overdue,
+    find_overdue_chunks,
 )
-from glance_geo.core.transfer.requests import MOST, ChunkRequest
+from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS, ChunkRequest
 from glance_geo.core.transfer.stragglers import Stragglers, is_overdue
 
-# What would come later than the rest by so much is asked of another one too.
+# Chunks are also requested from another provider if they would take longer
+# than _LATE_SECONDS plus _LATE times the estimate for all other chunks.
 _LATE_SECONDS = 5.0
 _LATE = 3.0
-# Who is asked by several is offered more than is to come, and gives what it
-# has given to nobody.
+# In a swarm, a request to a complete replica lists this many times more chunks
+# than it needs. The provider picks those that it has not sent to any node yet.
 _OFFERED = 4
-_SPREAD = 0.3
-# Shorter requests would mostly wait for their first byte.
-_FEWEST = 8
-# How often others that fetch the image too are asked what they have, and for
-# few chunks: each request costs some milliseconds at both ends.
-_NEWS_SECONDS = 1.0
-_GATHER_SECONDS = 0.4
+_JITTER = 0.3
+# Smaller requests would spend most of their time waiting for the first byte.
+_MIN_REQUEST_CHUNKS = 8
+# Minimum intervals for polling a swarm member for new chunks, and for
+# requesting fewer than _MANY chunks. Each request costs some milliseconds at
+# both ends.
+_POLL_SECONDS = 1.0
+_BATCH_SECONDS = 0.4
 _MANY = 16
-# How far ahead of a reader is fetched: seconds, and chunks. Where others read
-# the same, there must be enough for each to begin elsewhere.
-_AHEAD_SECONDS = 10.0
-_AHEAD = 512
-_AHEAD_SHARED = 1024
-_AHEAD_MOST = 8192
+# The read-ahead window, in seconds and in chunks. If other nodes read the same
+# image, it must be large enough for each to start at a different position.
+_READ_AHEAD_SECONDS = 10.0
+_READ_AHEAD_MIN = 512
+_READ_AHEAD_MIN_SHARED = 1024
+_READ_AHEAD_MAX = 8192
 
 
 class Schedule:
-    """Of one image's data at one node.
+    """Assigns the missing chunks of one image to requests to its providers.
 
-    :param chance: by which nodes begin with different parts
-    :ivar wants: what is to come
-    :ivar providers: who may give it
+    :param rng: random generator, seeded differently on each node so that nodes
+        start at different positions
+    :ivar demand: the chunks that still have to be downloaded
+    :ivar providers: the sources from which they can be requested
     """
 
-    def __init__(self, chance: random.Random):
-        self._chance = chance
-        self.wants = ChunkDemand()
+    def __init__(self, rng: random.Random):
+        self._rng = rng
+        self.demand = ChunkDemand()
         self.providers = Providers()
         self._hedges = Hedges(self.providers)
         self._requests: dict[ChunkRequest, None] = {}
-        self._flying: ChunkBitmaps = {}
+        self._in_flight: ChunkBitmaps = {}
         self._speed = 0.0
 
-    def ahead(self) -> int:
-        """Return how many chunks should be fetched ahead of a reader."""
-        least = _AHEAD_SHARED if self.providers.shared else _AHEAD
-        # What it was once: few connections are busy while one holds up all.
+    def read_ahead_size(self) -> int:
+        """Return the number of chunks to download ahead of a reader's
+        position.
+        """
+        minimum = (
+            _READ_AHEAD_MIN_SHARED
+            if self.providers.shared
+            else _READ_AHEAD_MIN
+        )
+        # Use the peak speed: few connections are busy while one stalls the
+        # reader.
         self._speed = max(
             self._speed,
             sum(
-                self.providers[each.provider].speed for each in self._requests
+                self.providers[request.provider].speed
+                for request in self._requests
             ),
         )
-        return int(min(_AHEAD_MOST, max(least, self._speed * _AHEAD_SECONDS)))
+        return int(
+            min(
+                _READ_AHEAD_MAX,
+                max(minimum, self._speed * _READ_AHEAD_SECONDS),
+            )
+        )
 
-    def lost(self, now: float) -> ChunkBitmaps:
-        """Return what is wanted, and nobody is left to be asked for."""
-        found: ChunkBitmaps = {}
-        for part, mask in self.wants.all().items():
-            mask &= ~self._flying.get(part, 0)
-            for its in self.providers:
-                if mask and not its.failed:
-                    mask &= ~its.may_give(part, now)
-            add(found, part, mask)
-        return found
+    def unobtainable_chunks(self, now: float) -> ChunkBitmaps:
+        """Return the needed chunks that are not in flight and that no provider
+        has.
+        """
+        unobtainable: ChunkBitmaps = {}
+        for part, mask in self.demand.all().items():
+            mask &= ~self._in_flight.get(part, 0)
+            for provider in self.providers:
+                if mask and not provider.failed:
+                    mask &= ~provider.expected_chunks(part, now)
+            add(unobtainable, part, mask)
+        return unobtainable
 
-    # -- asking -----------------------------------------------------------
-    def asked(self, name: str | None = None) -> int:
-        """Return how many requests to somebody are under way, or to all."""
+    # -- requests ---------------------------------------------------------
+    def count_requests(self, name: str | None = None) -> int:
+        """Return the number of requests in flight to one provider, or to all
+        if None.
+        """
         return sum(
             name in (None, request.provider) for request in self._requests
         )
 
-    def next(self, name: str, most: int, now: float) -> ChunkRequest | None:
-        """Return what to ask somebody for; None: nothing, for now.
+    def next_request(
+        self, name: str, limit: int, now: float
+    ) -> ChunkRequest | None:
+        """Create the next chunk request for a provider, and register it as in
+        flight.
 
-        :param most: how many chunks
+        :param name: name of the provider
+        :param limit: target number of chunks, which is varied at random by 30%
+        :returns: None if there is nothing to request from the provider now
         """
-        self._notice_silence(now)
-        its = self.providers[name]
-        if now < its.again or its.silent:
+        self._detect_stalls(now)
+        provider = self.providers[name]
+        if now < provider.retry_at or provider.unresponsive:
             return None
-        if its.standing is SourceRank.PART:
-            most = max(most, _MANY)
-        # Or all connections of one provider would end and ask together, and
-        # the link be idle meanwhile.
-        most = round(most * self._chance.uniform(1 - _SPREAD, 1 + _SPREAD))
-        offered = most
-        if self.providers.shared and its.standing is SourceRank.WHOLE:
-            offered = min(_OFFERED * most, MOST)
-        without = {each.name for each in self.providers if not each.answers}
-        stragglers = Stragglers(self.providers, self._under_way(), now)
-        behind = stragglers.behind(its)
-        flying = self._flying_but(behind)
+        if provider.rank is SourceRank.PARTIAL:
+            limit = max(limit, _MANY)
+        # Without jitter, all connections to a provider would finish together
+        # and leave the link idle until their next requests.
+        limit = round(limit * self._rng.uniform(1 - _JITTER, 1 + _JITTER))
+        offered = limit
+        if self.providers.shared and provider.rank is SourceRank.COMPLETE:
+            offered = min(_OFFERED * limit, MAX_REQUEST_CHUNKS)
+        excluded_nodes = {
+            other.name for other in self.providers if not other.is_responsive
+        }
+        stragglers = Stragglers(self.providers, self._live_requests(), now)
+        slow_requests = stragglers.requests_to_take_over(provider)
+        in_flight = self._in_flight_except(slow_requests)
 
-        def gives(part: int) -> int:
-            mask = self.providers.gives(its, part, now)
-            return mask & ~stragglers.left_to_others(its, part)
+        def available(part: int) -> int:
+            mask = self.providers.preferred_chunks(provider, part, now)
+            return mask & ~stragglers.reserved_for_faster(provider, part)
 
-        for reader, wants in self.wants.in_order():
-            left = {
-                part: mask & ~flying.get(part, 0)
-                for part, mask in wants.items()
+        for reader, needed in self.demand.in_order():
+            unrequested = {
+                part: mask & ~in_flight.get(part, 0)
+                for part, mask in needed.items()
             }
-            portion = max(round(its.speed), self._share(left))
-            parts = self._pick(
-                its, left, gives, reader is None, min(offered, portion)
+            portion = max(
+                round(provider.speed), self._fair_request_size(unrequested)
             )
-            if parts:
+            positions = self._pick(
+                provider,
+                unrequested,
+                available,
+                reader is None,
+                min(offered, portion),
+            )
+            if positions:
                 if reader is not None:
-                    self.wants.had_turn(reader)
+                    self.demand.rotate_reader(reader)
                 break
         else:
-            parts = self._hedge(stragglers.speed(its), most, gives, now)
-            if not parts:
-                parts = self._late(its, most, without, now)
-        if not self._is_worth_it(its, parts, now):
-            return None
-        its.asked = now
-        for each in behind:
-            each.is_overtaken |= any(
-                mask & each.left.get(part, 0) for part, mask in parts.items()
+            positions = self._hedge(
+                stragglers.speed(provider), limit, available, now
             )
-        for part, mask in parts.items():
-            add(self._flying, part, mask)
-            without.update(
-                each.name for each in self.providers if each.lacks(part, mask)
+            if not positions:
+                positions = self._late(provider, limit, excluded_nodes, now)
+        if not self._is_worth_requesting(provider, positions, now):
+            return None
+        provider.requested_at = now
+        for other in slow_requests:
+            other.is_overtaken |= any(
+                mask & other.left.get(part, 0)
+                for part, mask in positions.items()
+            )
+        for part, mask in positions.items():
+            add(self._in_flight, part, mask)
+            excluded_nodes.update(
+                other.name
+                for other in self.providers
+                if other.lacks(part, mask)
             )
         request = ChunkRequest(
             name,
-            parts,
-            most,
-            frozenset(without),
+            positions,
+            limit,
+            frozenset(excluded_nodes),
             now,
             now,
-            dict(parts),
-            self.wants.purpose,
+            dict(positions),
+            self.demand.purpose,
         )
         self._requests[request] = None
         return request
 
-    def _flying_but(self, these: Collection[ChunkRequest]) -> ChunkBitmaps:
-        """Return what is on its way by other requests than these."""
-        if not these:
-            return self._flying
-        flying: ChunkBitmaps = {}
-        for each in self._under_way():
-            if each not in these:
-                for place in each.left.items():
-                    add(flying, *place)
-        return flying
+    def _in_flight_except(
+        self, ignored: Collection[ChunkRequest]
+    ) -> ChunkBitmaps:
+        """Return the chunks in flight, ignoring the given requests."""
+        if not ignored:
+            return self._in_flight
+        in_flight: ChunkBitmaps = {}
+        for request in self._live_requests():
+            if request not in ignored:
+                for position in request.left.items():
+                    add(in_flight, *position)
+        return in_flight
 
-    def _share(self, left: ChunkBitmaps) -> int:
-        """Return how many chunks one connection is to bring, so that all end
-        at about the same time (guided self-scheduling, Polychronopoulos and
-        Kuck, 1987)."""
-        return max(_FEWEST, math.ceil(count(left) / (len(self._requests) + 1)))
+    def _fair_request_size(self, unrequested: ChunkBitmaps) -> int:
+        """Return the request size that lets all connections finish at about
+        the same time (guided self-scheduling, Polychronopoulos and Kuck,
+        1987).
+        """
+        return max(
+            _MIN_REQUEST_CHUNKS,
+            math.ceil(count(unrequested) / (len(self._requests) + 1)),
+        )
 
-    def _is_worth_it(
-        self, its: Provider, parts: ChunkBitmaps, now: float
+    def _is_worth_requesting(
+        self, provider: Provider, positions: ChunkBitmaps, now: float
     ) -> bool:
-        """Whether to ask somebody for so little now. One that fetches the
-        image too has more a moment later, and tells what it has by then."""
-        if its.standing is not SourceRank.PART:
-            return bool(parts)
-        if not self.wants:
+        """Return True if a request for these chunks is worth sending now.
+
+        Small requests to a swarm member are delayed, because it will soon have
+        more chunks. An occasional empty request asks it which chunks it has.
+        """
+        if provider.rank is not SourceRank.PARTIAL:
+            return bool(positions)
+        if not self.demand:
             return False
-        since = now - its.asked
-        if not parts:
-            return since > _NEWS_SECONDS
-        return count(parts) >= _MANY or since > _GATHER_SECONDS
+        elapsed = now - provider.requested_at
+        if not positions:
+            return elapsed > _POLL_SECONDS
+        return count(positions) >= _MANY or elapsed > _BATCH_SECONDS
 
     def _pick(
         self,
-        its: Provider,
-        left: ChunkBitmaps,
-        gives: Callable[[int], int],
+        provider: Provider,
+        unrequested: ChunkBitmaps,
+        available: Callable[[int], int],
         is_planned: bool,
-        most: int,
+        limit: int,
     ) -> ChunkBitmaps:
-        free = [
+        candidates = [
             (part, mask)
-            for part, wanted in left.items()
-            if wanted and (mask := wanted & gives(part))
+            for part, needed in unrequested.items()
+            if needed and (mask := needed & available(part))
         ]
-        if not free:
+        if not candidates:
             return {}
-        if its.standing is SourceRank.PART:
-            # What nobody else has first: then others can give it too.
+        if provider.rank is SourceRank.PARTIAL:
+            # Rarest first: this node can then serve those chunks to others.
             others = [
-                each for each in self.providers.members() if each is not its
+                member
+                for member in self.providers.members()
+                if member is not provider
             ]
-            free = [
+            candidates = [
                 (part, rare)
-                for part, mask in free
+                for part, mask in candidates
                 if (
                     rare := mask
-                    & ~_union(each.held.get(part, 0) for each in others)
+                    & ~_union(
+                        member.announced.get(part, 0) for member in others
+                    )
                 )
-            ] or free
+            ] or candidates
         if is_planned or self.providers.shared:
-            free = self._from_somewhere(its, free)
-        found = first_of(free, most)
-        its.at = next(reversed(found))
-        return found
+            candidates = self._choose_start(provider, candidates)
+        selected = first_positions(candidates, limit)
+        provider.last_part = next(reversed(selected))
+        return selected
 
-    def _from_somewhere(
-        self, its: Provider, free: list[tuple[int, int]]
+    def _choose_start(
+        self, provider: Provider, candidates: list[tuple[int, int]]
     ) -> list[tuple[int, int]]:
-        """Go on behind what was asked last, or else begin anywhere: others
-        that want the same begin elsewhere."""
-        for at, (part, _) in enumerate(free):
-            if part in (its.at, its.at + 1):
-                return free[at:] + free[:at]
-        at = self._chance.randrange(len(free))
-        part, mask = free[at]
-        later = mask & -(1 << self._chance.randrange(PART))
-        return [(part, later or mask), *free[at + 1 :], *free[:at]]
+        """Continue after the last requested part, or else start at a random
+        position.
 
-    # -- what comes late --------------------------------------------------
-    def _notice_silence(self, now: float) -> None:
-        for request in self._requests:
-            its = self.providers[request.provider]
-            # One connection that hangs beside sound ones is for a hedge.
-            waited = now - max(request.heard, its.heard)
-            if not its.silent and waited > its.patience:
-                self._set_silent(its, True)
-
-    def _set_silent(self, its: Provider, silent: bool) -> None:
-        if its.silent != silent:
-            its.silent = silent
-            self.providers.share()
-            for each in self._requests:
-                if each.provider == its.name:
-                    self._note_flying(each.left)
-                    each.was_silent = True
-
-    def _under_way(self) -> list[ChunkRequest]:
-        """Return the requests of which something is expected."""
+        Other nodes that need the same chunks then start at different
+        positions.
+        """
+        for index, (part, _) in enumerate(candidates):
+            if part in (provider.last_part, provider.last_part + 1):
+                return candidates[index:] + candidates[:index]
+        index = self._rng.randrange(len(candidates))
+        part, mask = candidates[index]
+        later = mask & -(1 << self._rng.randrange(PART_SIZE))
         return [
-            each
-            for each in self._requests
-            if not self.providers[each.provider].silent
+            (part, later or mask),
+            *candidates[index + 1 :],
+            *candidates[:index],
         ]
 
-    def _note_flying(self, some: Iterable[int]) -> None:
-        """See anew what is on its way of some parts. Two requests may have a
-        chunk: it is on its way while one of them may bring it."""
-        requests = self._under_way()
-        for part in some:
-            self._flying.pop(part, None)
-            for each in requests:
-                add(self._flying, part, each.left.get(part, 0))
+    # -- late requests ----------------------------------------------------
+    def _detect_stalls(self, now: float) -> None:
+        for request in self._requests:
+            provider = self.providers[request.provider]
+            # One stalled connection among healthy ones is left to hedging.
+            waited = now - max(
+                request.last_response_at, provider.last_response_at
+            )
+            if not provider.unresponsive and waited > provider.stall_timeout:
+                self._set_unresponsive(provider, True)
+
+    def _set_unresponsive(
+        self, provider: Provider, unresponsive: bool
+    ) -> None:
+        if provider.unresponsive != unresponsive:
+            provider.unresponsive = unresponsive
+            self.providers.refresh_shared()
+            for request in self._requests:
+                if request.provider == provider.name:
+                    self._refresh_in_flight(request.left)
+                    request.was_stalled = True
+
+    def _live_requests(self) -> list[ChunkRequest]:
+        """Return the requests in flight whose providers are still responding."""
+        return [
+            request
+            for request in self._requests
+            if not self.providers[request.provider].unresponsive
+        ]
+
+    def _refresh_in_flight(self, part_numbers: Iterable[int]) -> None:
+        """Recompute the chunks in flight for some parts.
+
+        Two requests can contain the same chunk. It counts as in flight while
+        either of them may still deliver it.
+        """
+        requests = self._live_requests()
+        for part in part_numbers:
+            self._in_flight.pop(part, None)
+            for request in requests:
+                add(self._in_flight, part, request.left.get(part, 0))
 
     def _hedge(
-        self, speed: float, most: int, gives: Callable[[int], int], now: float
+        self,
+        speed: float,
+        limit: int,
+        available: Callable[[int], int],
+        now: float,
     ) -> ChunkBitmaps:
-        # All is on its way: what comes late is divided among those that are
-        # free, as the rest was.
-        wanted = self.wants.all()
+        # Everything is in flight, so divide the late chunks among the free
+        # connections in the same way as new chunks.
+        needed = self.demand.all()
         return self._hedges.choose(
             speed,
             self._requests,
-            min(most, self._share(wanted)),
-            lambda part: gives(part) & wanted.get(part, 0),
+            min(limit, self._fair_request_size(needed)),
+            lambda part: available(part) & needed.get(part, 0),
             now,
         )
 
     def _late(
-        self, its: Provider, most: int, without: set[str], now: float
+        self,
+        provider: Provider,
+        limit: int,
+        excluded_nodes: set[str],
+        now: float,
     ) -> ChunkBitmaps:
-        """Return what one of the others that fetch the image has alone, and
-        would give much later than the rest comes; add it to those without
-        which that has to come."""
-        if its.standing is SourceRank.PART:
+        """Return chunks that a slow swarm member would deliver much later than
+        the rest.
+
+        The members to bypass for these chunks are added to ``excluded_nodes``.
+        """
+        if provider.rank is SourceRank.PARTIAL:
             return {}
-        wanted = self.wants.all()
+        needed = self.demand.all()
         for request in self._requests:
-            # What is on its way comes twice, unless that way is very slow.
+            # Chunks in flight would arrive twice, unless their request is very
+            # slow.
             if not (
-                self.providers[request.provider].standing is SourceRank.PART
-                and is_overdue(request, its.speed, now)
+                self.providers[request.provider].rank is SourceRank.PARTIAL
+                and is_overdue(request, provider.speed, now)
             ):
                 for part, mask in request.left.items():
-                    remove(wanted, part, mask)
-        speed = sum(each.speed for each in self.providers)
-        rest = count(wanted) / speed if speed else 0.0
-        seconds = _LATE_SECONDS + _LATE * rest
-        late, those = overdue(wanted, self.providers.members(), seconds, now)
-        without.update(those)
-        return first_of(
+                    remove(needed, part, mask)
+        speed = sum(other.speed for other in self.providers)
+        remaining_seconds = count(needed) / speed if speed else 0.0
+        seconds = _LATE_SECONDS + _LATE * remaining_seconds
+        late, slow_members = find_overdue_chunks(
+            needed, self.providers.members(), seconds, now
+        )
+        excluded_nodes.update(slow_members)
+        return first_positions(
             (
-                (part, mask & its.gives(part, now))
+                (part, mask & provider.available_chunks(part, now))
                 for part, mask in late.items()
             ),
-            most,
+            limit,
         )
 
-    # -- what comes -------------------------------------------------------
-    def arrived(
+    # -- responses --------------------------------------------------------
+    def record_received(
         self, request: ChunkRequest, part: int, mask: int, now: float
     ) -> bool:
-        """Some chunks came of a request.
+        """Record that a request delivered some chunks.
 
-        :returns: whether to leave it: others have come before it
+        :param part: number of a group of 64 chunk positions
+        :param mask: one bit for each delivered chunk of that group
+        :returns: True if the request should be aborted, because other requests
+            have overtaken it
         """
-        request.came += mask.bit_count()
-        self.providers[request.provider].throughput.came(mask.bit_count(), now)
-        self._heard(request, part, mask, now)
-        if self.wants.has(part, mask):
-            self._hedges.came(mask.bit_count())
+        request.received += mask.bit_count()
+        self.providers[request.provider].throughput.record_received(
+            mask.bit_count(), now
+        )
+        self._record_response(request, part, mask, now)
+        if self.demand.has(part, mask):
+            self._hedges.record_received(mask.bit_count())
         elif request.is_overtaken and request.left:
             return True
-        self.wants.settle(part, mask)
-        if not (request.left and (request.hedged or request.was_silent)):
+        self.demand.discard(part, mask)
+        if not (request.left and (request.hedged or request.was_stalled)):
             return False
-        wanted = self.wants.all()
+        needed = self.demand.all()
         return not any(
-            mask & wanted.get(part, 0) for part, mask in request.left.items()
+            mask & needed.get(part, 0) for part, mask in request.left.items()
         )
 
-    def passed(
+    def record_skipped(
         self, request: ChunkRequest, part: int, mask: int, now: float
     ) -> None:
-        """Some chunks do not come of a request."""
-        add(request.passed, part, mask)
-        self._heard(request, part, mask, now)
+        """Record that the provider skipped some of the chunks of a request.
 
-    def _heard(
+        :param part: number of a group of 64 chunk positions
+        :param mask: one bit for each skipped chunk of that group
+        """
+        add(request.skipped, part, mask)
+        self._record_response(request, part, mask, now)
+
+    def _record_response(
         self, request: ChunkRequest, part: int, mask: int, now: float
     ) -> None:
-        its = self.providers[request.provider]
-        request.heard = its.heard = now
+        provider = self.providers[request.provider]
+        request.last_response_at = provider.last_response_at = now
         remove(request.left, part, mask)
-        self._note_flying([part])
-        self._set_silent(its, False)
+        self._refresh_in_flight([part])
+        self._set_unresponsive(provider, False)
 
-    def ended(self, request: ChunkRequest, now: float, failed: bool) -> None:
-        """A request is over.
+    def finish_request(
+        self, request: ChunkRequest, now: float, failed: bool
+    ) -> None:
+        """Remove a finished request, and update its provider's speed and
+        state.
 
-        :param failed: it was refused, or broke off
+        :param failed: True if the request was rejected or interrupted
         """
         del self._requests[request]
-        self._note_flying(request.left)
-        its = self.providers[request.provider]
-        self._set_silent(its, False)
+        self._refresh_in_flight(request.left)
+        provider = self.providers[request.provider]
+        self._set_unresponsive(provider, False)
         if request.parts:
-            its.gave(request.came, request.began, now)
+            provider.record_request(request.received, request.began, now)
         if failed:
             if not any(
-                each.provider == its.name
-                and each.heard > max(each.began, now - _LATE_SECONDS)
-                for each in self._requests
+                other.provider == provider.name
+                and other.last_response_at
+                > max(other.began, now - _LATE_SECONDS)
+                for other in self._requests
             ):
-                its.fail(now)
-                self.providers.share()
+                provider.fail(now)
+                self.providers.refresh_shared()
         elif request.parts and request.left == request.parts:
-            # Its link has no room now, say: others may take that over.
-            its.rest(now)
-        elif request.came < request.most:
-            for part, mask in request.passed.items():
-                its.refused(part, mask, now)
-            self.providers.share()
+            # For example, its bandwidth limit is reached. Others may take
+            # over.
+            provider.defer(now)
+        elif request.received < request.limit:
+            for part, mask in request.skipped.items():
+                provider.record_missing(part, mask, now)
+            self.providers.refresh_shared()
 
 
 def _union(masks: Iterable[int]) -> int:

@@ -1,26 +1,36 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whom a node gave which chunks of one manifest, while several nodes fetch it.
+"""Record which chunks a node sent to which peers while several fetch an image.
 
-So a node gives each chunk about once, however many want it: who comes for one
-that was given to another is told who has it, and asks there. Nobody waits for
-what does not come: whoever names the nodes that it asked in vain gets the
-chunk.
+The log lets a node send each chunk about once, however many peers need it. A
+peer that requests a chunk that was already sent is referred to the node that
+received it. A referral cannot block a download: the peer can name the nodes
+that failed to deliver, and then receives the chunk directly.
 """
 
 import itertools
 from collections.abc import Collection
 from typing import NamedTuple
 
-from glance_geo.core.transfer.bitmaps import ChunkBitmaps, add, first, remove
+from glance_geo.core.transfer.bitmaps import (
+    ChunkBitmaps,
+    add,
+    lowest_bits,
+    remove,
+)
 
-# Who asked for nothing for so long does not fetch any more.
+# A node that has sent no request for this long is no longer fetching.
 _FETCHING_SECONDS = 10.0
-_TOLD = 512
-_REMEMBERED = 32768
+_MAX_REPORTED_ENTRIES = 512
+_MAX_LOG_ENTRIES = 32768
 
 
 class SentChunks(NamedTuple):
-    """Chunks of one part that a node was given."""
+    """A log entry: chunks that were sent to a node, or that this node
+    received.
+
+    :ivar part: number of a group of 64 chunk positions in the manifest
+    :ivar mask: one bit for each of the chunks in that group
+    """
 
     node: str
     part: int
@@ -28,97 +38,129 @@ class SentChunks(NamedTuple):
 
 
 class SeedingLog:
-    """Of one manifest. Times are in seconds, and told.
+    """Records which chunks of one image this node has sent to which peers.
 
-    :param own: the name of this node
+    Peers that download the image at the same time are referred to each other,
+    so that each chunk is sent about once. Times are in seconds.
+
+    :param local_node: the name of this node
     """
 
-    def __init__(self, own: str):
-        self._own = own
-        self._given: dict[int, dict[str, int]] = {}
-        self._asked: dict[str, float] = {}
-        # What was given, in order; what it had before has been forgotten.
+    def __init__(self, local_node: str):
+        self._local_node = local_node
+        self._sent: dict[int, dict[str, int]] = {}
+        self._requested_at: dict[str, float] = {}
+        # The sent chunks in order. The oldest entries are dropped, and only
+        # counted.
         self._log: list[SentChunks] = []
-        self._forgotten = self._told = 0
+        self._dropped = self._reported = 0
 
     @property
     def nodes(self) -> Collection[str]:
-        """Those that asked for some of it."""
-        return self._asked.keys()
+        """The names of the nodes that have requested chunks of this image."""
+        return self._requested_at.keys()
 
     def others(self, node: str | None, now: float) -> int:
-        """Return how many nodes fetch at this moment, beside one."""
+        """Return how many nodes other than ``node`` requested chunks in the
+        last 10 s.
+        """
         return sum(
-            now - at < _FETCHING_SECONDS
-            for each, at in self._asked.items()
-            if each != node
+            now - requested_at < _FETCHING_SECONDS
+            for other, requested_at in self._requested_at.items()
+            if other != node
         )
 
     def begins(self, node: str, now: float) -> int:
-        """A node begins to fetch; return how many others do."""
-        self._asked[node] = now
+        """Record a request from ``node``, and return how many other nodes are
+        fetching.
+        """
+        self._requested_at[node] = now
         return self.others(node, now)
 
     def give(
         self,
         node: str,
-        wanted: ChunkBitmaps,
-        most: int,
-        without: Collection[str],
+        requested: ChunkBitmaps,
+        limit: int,
+        excluded_nodes: Collection[str],
         now: float,
     ) -> tuple[ChunkBitmaps, list[SentChunks]]:
-        """Return what a node is to be given of what it wants, and who has some
-        of the rest.
+        """Choose which requested chunks to send to a node, and log them as
+        sent.
 
-        :param most: how many chunks it wants
-        :param without: nodes that it asked in vain, or may not ask
+        While other nodes are fetching, chunks that were already sent to them
+        are not sent again, and the requester is referred to those nodes.
+
+        :param requested: positions of the requested chunks
+        :param limit: maximum number of chunks to send
+        :param excluded_nodes: nodes that failed the requester, or that it may
+            not ask
+        :returns: (the chunks to send, the referrals to other nodes)
         """
         is_shared = self.begins(node, now) > 0
-        found: ChunkBitmaps = {}
-        elsewhere: list[SentChunks] = []
-        for part, mask in wanted.items():
-            given = self._given.setdefault(part, {})
-            for other, its in given.items() if is_shared else ():
-                if mask & its and other != node and other not in without:
-                    elsewhere.append(SentChunks(other, part, mask & its))
-                    mask &= ~its
-            mask = first(mask, most)
+        allocated: ChunkBitmaps = {}
+        referrals: list[SentChunks] = []
+        for part, mask in requested.items():
+            sent = self._sent.setdefault(part, {})
+            for other, sent_mask in sent.items() if is_shared else ():
+                if (
+                    mask & sent_mask
+                    and other != node
+                    and other not in excluded_nodes
+                ):
+                    referrals.append(SentChunks(other, part, mask & sent_mask))
+                    mask &= ~sent_mask
+            mask = lowest_bits(mask, limit)
             if mask:
-                most -= mask.bit_count()
-                found[part] = mask
-                add(given, node, mask)
-                self._note(node, part, mask)
-        return found, elsewhere
+                limit -= mask.bit_count()
+                allocated[part] = mask
+                add(sent, node, mask)
+                self._append(node, part, mask)
+        return allocated, referrals
 
-    def got(self, part: int, mask: int) -> None:
-        """Note that some chunks came to this node: now it can give them."""
-        self._note(self._own, part, mask)
+    def record_received(self, part: int, mask: int) -> None:
+        """Log that this node received some chunks and can now serve them.
 
-    def _note(self, node: str, part: int, mask: int) -> None:
-        if self._log and self._forgotten + len(self._log) > self._told:
+        :param part: number of a group of 64 chunk positions
+        :param mask: one bit for each received chunk of that group
+        """
+        self._append(self._local_node, part, mask)
+
+    def _append(self, node: str, part: int, mask: int) -> None:
+        if self._log and self._dropped + len(self._log) > self._reported:
             last = self._log[-1]
             if last[:2] == (node, part):
                 self._log[-1] = SentChunks(node, part, last.mask | mask)
                 return
         self._log.append(SentChunks(node, part, mask))
-        if len(self._log) > _REMEMBERED:
-            self._forgotten += len(self._log) // 2
+        if len(self._log) > _MAX_LOG_ENTRIES:
+            self._dropped += len(self._log) // 2
             del self._log[: len(self._log) // 2]
 
-    def take_back(self, node: str, part: int, mask: int) -> None:
-        """Note that a node did not get what it was to be given."""
-        remove(self._given.get(part, {}), node, mask)
+    def cancel_allocation(self, node: str, part: int, mask: int) -> None:
+        """Record that chunks allocated to ``node`` were not sent after all.
+
+        :param part: number of a group of 64 chunk positions
+        :param mask: one bit for each unsent chunk of that group
+        """
+        remove(self._sent.get(part, {}), node, mask)
 
     def news(self, node: str, seen: int) -> tuple[list[SentChunks], int]:
-        """Return what others were given, and this one has, and how much of
-        that the node has seen then.
+        """Return new log entries that show ``node`` which other nodes have
+        chunks.
 
-        :param seen: as this returned it last; 0: nothing
+        :param seen: the cursor from the previous call, or 0 to read from the
+            start
+        :returns: (up to 512 entries, without those about ``node``; the new
+            cursor)
         """
-        if seen > self._forgotten + len(self._log):
-            seen = 0  # of a ledger before this one: the node began anew
-        start = max(0, seen - self._forgotten)
-        some = list(itertools.islice(self._log, start, start + _TOLD))
-        told = self._forgotten + start + len(some)
-        self._told = max(self._told, told)
-        return [each for each in some if each.node != node], told
+        if seen > self._dropped + len(self._log):
+            # The cursor is from an earlier log, such as one before a restart.
+            seen = 0
+        start = max(0, seen - self._dropped)
+        entries = list(
+            itertools.islice(self._log, start, start + _MAX_REPORTED_ENTRIES)
+        )
+        cursor = self._dropped + start + len(entries)
+        self._reported = max(self._reported, cursor)
+        return [entry for entry in entries if entry.node != node], cursor

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What comes of an image at this moment: how much, from whom and how fast.
-Pure reckoning, told the time."""
+"""Statistics of an image download: bytes transferred, rate and sources.
+
+The module performs no I/O, and callers pass in the current time.
+"""
 
 import collections
 from collections.abc import Mapping
@@ -9,20 +11,22 @@ from typing import Any, NamedTuple, Self
 from glance_geo.core.records import fields
 
 _SECONDS = 10.0
-# What comes within so long counts as one arrival.
+# Data that arrives within this many seconds is merged into one sample.
 _STEP = 0.5
-# What comes first, a manifest, says little of the rest.
+# The first data is the manifest, which says little about the later rate.
 _STEADY_SECONDS = 2.0
 _SOURCES_MAXIMUM = 1000
 
 
 class TransferStats(NamedTuple):
-    """What came of an image to a node, from others.
+    """Statistics of one node's download of one image.
 
-    :ivar moved: bytes that crossed links for it, since its agent began
-    :ivar speed: bytes of the image itself that come in a second now; 0: none,
-        or that is not known yet
-    :ivar sources: who gives some now -> bytes a second on the link
+    The field names are also keys in the replica reports that nodes exchange.
+
+    :ivar moved: bytes received over the network since the agent started
+    :ivar speed: current rate in bytes of uncompressed image data per second; 0
+        if idle or not known yet
+    :ivar sources: network bytes per second from each currently active source
     """
 
     moved: int = 0
@@ -30,15 +34,17 @@ class TransferStats(NamedTuple):
     sources: Mapping[str, int] = {}  # noqa: RUF012 - never changed
 
     @classmethod
-    def told(cls, value: object) -> Self | None:
-        """Return what another node tells; None: it makes no sense."""
+    def from_wire(cls, value: object) -> Self | None:
+        """Parse statistics reported by another node; return None if they are
+        invalid.
+        """
         if not isinstance(value, Mapping):
             return None
-        its: Mapping[str, Any] = value
-        found = cls._make(map(its.get, cls._fields))
-        return found if found._is_sound() else None
+        message: Mapping[str, Any] = value
+        stats = cls._make(map(message.get, cls._fields))
+        return stats if stats._is_valid() else None
 
-    def _is_sound(self) -> bool:
+    def _is_valid(self) -> bool:
         return (
             fields.is_count(self.moved)
             and fields.is_count(self.speed)
@@ -50,50 +56,61 @@ class TransferStats(NamedTuple):
 
 
 class RateMeter:
-    """Bytes a second, of late.
+    """Measures a rate in bytes per second over a sliding time window.
 
-    Times are in seconds, by any clock that goes forward.
+    Times are in seconds, from any monotonic clock.
 
-    :param seconds: over how many
+    :param seconds: length of the window
     """
 
     def __init__(self, seconds: float = _SECONDS) -> None:
         self._seconds = seconds
         self._total: int | None = None
-        self._began = 0.0
-        self._lately = collections.deque[tuple[float, int]]()
+        self._started_at = 0.0
+        self._samples = collections.deque[tuple[float, int]]()
 
     def add(self, size: int, now: float) -> None:
-        """Count bytes that came."""
-        self._forget(now)
-        if not self._lately:
-            # A pause before is no part of this rate.
-            self._began = now
-        elif now - self._lately[-1][0] < _STEP:
-            at, before = self._lately.pop()
-            self._lately.append((at, before + size))
+        """Record that ``size`` bytes arrived at time ``now``."""
+        self._expire(now)
+        if not self._samples:
+            # Exclude the preceding idle time from the rate.
+            self._started_at = now
+        elif now - self._samples[-1][0] < _STEP:
+            sampled_at, previous = self._samples.pop()
+            self._samples.append((sampled_at, previous + size))
             return
-        self._lately.append((now, size))
+        self._samples.append((now, size))
 
     def reached(self, total: int, now: float) -> None:
-        """Count what came since this was told last how much there is."""
-        before = total if self._total is None else self._total
+        """Record a cumulative byte count, adding its growth since the previous
+        call.
+
+        The first call only sets the baseline.
+        """
+        previous = total if self._total is None else self._total
         self._total = total
-        self.add(max(0, total - before), now)
+        self.add(max(0, total - previous), now)
 
     def rate(self, now: float) -> int:
-        """Return how many bytes a second came of late; 0: none did."""
-        self._forget(now)
-        # Of what has just begun, nobody can tell yet.
-        seconds = max(1.0, min(self._seconds, now - self._began))
-        return int(sum(size for _, size in self._lately) / seconds)
+        """Return the average bytes per second in the window; 0 if nothing
+        arrived.
+        """
+        self._expire(now)
+        # Average over at least a second, so that a first burst is not
+        # inflated.
+        seconds = max(1.0, min(self._seconds, now - self._started_at))
+        return int(sum(size for _, size in self._samples) / seconds)
 
     def steady_rate(self, now: float) -> int:
-        """Return the same once it tells what is to come; 0 before."""
-        if now - self._began < _STEADY_SECONDS:
+        """Return the rate in bytes per second, or 0 in the first 2 s of
+        activity.
+
+        The rate at the start of a transfer is too unreliable for an estimate.
+        """
+        if now - self._started_at < _STEADY_SECONDS:
             return 0
         return self.rate(now)
 
-    def _forget(self, now: float) -> None:
-        while self._lately and self._lately[0][0] < now - self._seconds:
-            self._lately.popleft()
+    def _expire(self, now: float) -> None:
+        while self._samples and self._samples[0][0] < now - self._seconds:
+            self._samples.popleft()

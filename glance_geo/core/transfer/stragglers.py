@@ -1,18 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Requests that have been seen to be slow, and who takes their chunks over.
+"""Detect slow requests (stragglers), and reassign their chunks to fast
+providers.
 
-How fast a provider was is known when a request of it ends, and a request over
-a link that has just become narrow does not end. So once a request has lasted
-for a while, its provider is judged by what came in that while. What a
-straggler still has to bring is asked of a much faster one as if it were not on
-its way, in the order in which readers need it. Little comes of a straggler, so
-little can come twice (backup tasks: Dean and Ghemawat, MapReduce, 2004).
+A provider's speed is normally updated when a request ends, but a request on a
+link that has just become slow may not end for a long time. Once a request has
+lasted for a measurement window, its provider is therefore judged by the data
+received in that window. The remaining chunks of a straggler are requested from
+a much faster provider as if they were not in flight, in the order in which
+readers need them. A straggler delivers little, so little can arrive twice
+(backup tasks: Dean and Ghemawat, MapReduce, 2004).
 
-Those that fetch the image too have no part in this: their rate tells what they
-hold, not how wide their link is. The schedule goes past them by its own rule.
+Providers that are still downloading the image are excluded, because their rate
+reflects the chunks that they have, not their bandwidth. The schedule has a
+separate rule for bypassing them.
 
-Times are in seconds, and told; a speed is in chunks a second over one
-connection, a rate over all connections to a provider.
+Times are in seconds. A *speed* is in chunks per second on one connection, and
+a *rate* is in chunks per second over all connections to a provider.
 """
 
 import math
@@ -23,25 +26,30 @@ from glance_geo.core.transfer.provider import Provider, Providers, SourceRank
 from glance_geo.core.transfer.requests import ChunkRequest
 from glance_geo.core.transfer.throughput import WINDOW_SECONDS
 
-# Who brings this share of what another one would, for a whole window, is slow.
-_OVERDUE_SHARE = 0.25
+# A provider is slow if it stays below this fraction of another's rate for a
+# full window.
+_OVERDUE_FRACTION = 0.25
 
 
 def is_overdue(request: ChunkRequest, speed: float, now: float) -> bool:
-    """Say whether a request has been seen to be slow.
+    """Return True if a request has run for over 5 s at under a quarter of
+    ``speed``.
 
-    :param speed: of another connection
+    :param speed: chunks per second expected from another connection
     """
-    took = now - request.began
+    elapsed = now - request.began
     return (
-        took > WINDOW_SECONDS and request.came < _OVERDUE_SHARE * speed * took
+        elapsed > WINDOW_SECONDS
+        and request.received < _OVERDUE_FRACTION * speed * elapsed
     )
 
 
 class Stragglers:
-    """Of one image's data at one node, at one moment.
+    """A snapshot of which providers of one image are much slower than others.
 
-    :param requests: those of which something is expected
+    :param requests: the requests in flight whose providers are still
+        responding
+    :param now: time of the snapshot in seconds
     """
 
     def __init__(
@@ -54,55 +62,65 @@ class Stragglers:
         self._requests = requests
         self._now = now
         self._long = Counter(
-            each.provider
-            for each in requests
-            if now - each.began > WINDOW_SECONDS
-            and not each.is_held_back
-            and providers[each.provider].standing is not SourceRank.PART
+            request.provider
+            for request in requests
+            if now - request.began > WINDOW_SECONDS
+            and not request.is_throttled
+            and providers[request.provider].rank is not SourceRank.PARTIAL
         )
         self._rates = {
             name: providers[name].throughput.recent(now) for name in self._long
         }
 
-    def speed(self, its: Provider) -> float:
-        """Return what to expect of another connection to somebody; 0: nothing
-        is known. One that hangs says nothing of the next; several do."""
-        count = self._long[its.name]
-        if count < 2:
-            return its.speed
-        return min(its.speed, self._rates[its.name] / count)
+    def speed(self, provider: Provider) -> float:
+        """Return the chunks per second to expect from a new connection to a
+        provider.
 
-    def _rate(self, its: Provider) -> float:
-        return self._rates.get(its.name, its.throughput.shown)
+        One long-running request does not lower the estimate, but several do.
+
+        :returns: 0 if the speed is not known
+        """
+        count = self._long[provider.name]
+        if count < 2:
+            return provider.speed
+        return min(provider.speed, self._rates[provider.name] / count)
+
+    def _rate(self, provider: Provider) -> float:
+        return self._rates.get(provider.name, provider.throughput.peak)
 
     def _lags(self, name: str, rate: float) -> bool:
-        return self._rates.get(name, math.inf) < _OVERDUE_SHARE * rate
+        return self._rates.get(name, math.inf) < _OVERDUE_FRACTION * rate
 
-    def behind(self, its: Provider) -> list[ChunkRequest]:
-        """Return the requests of others that somebody is to take over."""
-        if its.standing is SourceRank.PART:
+    def requests_to_take_over(self, provider: Provider) -> list[ChunkRequest]:
+        """Return the slow requests whose chunks ``provider`` should take over."""
+        if provider.rank is SourceRank.PARTIAL:
             return []
-        rate = self._rate(its)
+        rate = self._rate(provider)
         if not rate and all(
-            each.provider != its.name for each in self._requests
+            request.provider != provider.name for request in self._requests
         ):
-            rate = math.inf  # It has not been tried, and one request tells.
+            rate = math.inf  # Not tried yet, and one request will measure it.
         return [
-            each
-            for each in self._requests
-            if self._lags(each.provider, rate) and not each.is_held_back
+            request
+            for request in self._requests
+            if self._lags(request.provider, rate) and not request.is_throttled
         ]
 
-    def left_to_others(self, its: Provider, part: int) -> int:
-        """Return what somebody is not to be asked for of a part, since a much
-        faster one gives it."""
+    def reserved_for_faster(self, provider: Provider, part: int) -> int:
+        """Return the mask of chunks to leave to providers much faster than
+        this one.
+
+        :param part: number of the group of 64 chunk positions to look up
+        """
         mask = 0
-        if its.name in self._long:
+        if provider.name in self._long:
             for other in self._providers:
                 if (
-                    other.answers
-                    and other.standing is not SourceRank.PART
-                    and self._lags(its.name, self._rate(other))
+                    other.is_responsive
+                    and other.rank is not SourceRank.PARTIAL
+                    and self._lags(provider.name, self._rate(other))
                 ):
-                    mask |= self._providers.gives(other, part, self._now)
+                    mask |= self._providers.preferred_chunks(
+                        other, part, self._now
+                    )
         return mask

@@ -1,47 +1,62 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How many chunks a second a provider gives, over all connections to it.
+"""Measure the chunks per second from a provider over all its connections.
 
-Connections share a link, so what one of them brings says little of another
-provider's link. Times are in seconds, and told.
+Connections share a link, so the speed of a single connection is not suitable
+for comparing the links of two providers. Times are in seconds and are passed
+in by the caller.
 """
 
 from collections import deque
 
 WINDOW_SECONDS = 5.0
-"""What came in so long a time tells how fast a link is now."""
+'Length of the window over which the current rate of a link is measured.'
 _STEP_SECONDS = 0.1
 
 
 class Throughput:
-    """Of one provider, for one image.
+    """Measures the download rate of one image from one provider, in chunks/s.
 
-    :ivar shown: the most that it gave since it was last seen to be slow; 0:
-        it has not been tried. A short request may wait for a round trip alone.
+    :ivar peak: the highest rate since the last long request, or 0 if the
+        provider has not been tried. The peak is used because a short request
+        may spend most of its time on the round trip.
     """
 
     def __init__(self) -> None:
-        self.shown = 0.0
-        # (when, chunks that came from then on, within a step)
+        self.peak = 0.0
+        # (start time, chunks received) for each sampling step
         self._steps: deque[tuple[float, int]] = deque()
 
-    def came(self, chunks: int, now: float) -> None:
-        """Some chunks came of it."""
-        when = now
+    def record_received(self, chunks: int, now: float) -> None:
+        """Record that ``chunks`` chunks arrived from the provider at time
+        ``now``.
+        """
+        step_start = now
         if self._steps and now - self._steps[-1][0] < _STEP_SECONDS:
-            when, before = self._steps.pop()
-            chunks += before
-        self._steps.append((when, chunks))
+            step_start, previous = self._steps.pop()
+            chunks += previous
+        self._steps.append((step_start, chunks))
         while self._steps[0][0] < now - WINDOW_SECONDS:
             self._steps.popleft()
 
     def recent(self, now: float, seconds: float = WINDOW_SECONDS) -> float:
-        """Return the rate of the last seconds, of a window at most."""
+        """Return the chunks per second over the last ``seconds`` (at most 5)
+        seconds.
+        """
         seconds = min(max(seconds, _STEP_SECONDS), WINDOW_SECONDS)
-        came = sum(its for when, its in self._steps if when >= now - seconds)
-        return came / seconds
+        received = sum(
+            chunks
+            for step_start, chunks in self._steps
+            if step_start >= now - seconds
+        )
+        return received / seconds
 
-    def ended(self, began: float, now: float) -> None:
-        """A request is over, and the link was in use since it began."""
-        rate = self.recent(now, now - began)
-        is_long = now - began > WINDOW_SECONDS
-        self.shown = rate if is_long else max(self.shown, rate)
+    def record_request(self, started_at: float, now: float) -> None:
+        """Update the peak rate when a request that began at ``started_at``
+        ends.
+
+        A request longer than the 5-second window replaces the peak with the
+        current rate. A shorter request can only raise the peak.
+        """
+        rate = self.recent(now, now - started_at)
+        is_long = now - started_at > WINDOW_SECONDS
+        self.peak = rate if is_long else max(self.peak, rate)

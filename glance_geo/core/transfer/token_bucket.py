@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Shares byte rates among those who want to move something.
+"""Share bandwidth limits between transfers, using token buckets with
+priorities.
 
-Each rate fills a bucket, and whoever moves bytes takes them from the buckets
-of all rates that he goes by: of his link, say, and of the node. Where there is
-not enough for all, the first purpose goes first; but of what goes by, each
-other one earns a twentieth, and goes when that is enough for it. Who waits for
-a link does not hold up those who do not need it.
+Each limit fills a bucket. A transfer takes its bytes from the buckets of all
+limits that apply to it, such as that of its link and that of the node. If
+there are not enough tokens, the most urgent priority is served first. To
+prevent starvation, every other waiting priority earns a credit of 5% of the
+granted bytes, and is served when its credit suffices. A transfer that waits
+for one link does not delay transfers on other links.
 """
 
 import itertools
@@ -14,24 +16,24 @@ from collections.abc import Mapping
 
 from glance_geo.core.transfer.priority import Priority
 
-SHARE = 0.05
-"""Of a rate, what each purpose gets that others go before."""
+CREDIT_FRACTION = 0.05
+('The fraction of granted bytes that each other waiting priority is credited.')
 BURST_SECONDS = 1.0
-ATOM = 32 * 1024
-"""Bytes that move at once, however low the rate is: about a chunk."""
-# Of a burst: whoever waits for much gets it in so many steps, so that others
-# can go between, and each step is worth a request.
+MIN_BURST_BYTES = 32 * 1024
+'The smallest burst in bytes, however low the limit is: about one chunk.'
+# A large request is granted once a bucket holds 1/_STEPS of a burst. Other
+# transfers can then interleave, and each grant is still worth a request.
 _STEPS = 4
 
-_SOONEST = 0.005
-_LONGEST = 1.0
+_MIN_RETRY_SECONDS = 0.005
+_MAX_RETRY_SECONDS = 1.0
 
 
 class _Bucket:
-    """What may move now by one rate.
+    """The token bucket of one bandwidth limit.
 
-    :ivar level: bytes; less than 0: more moved than was to be
-    :ivar earned: purpose -> bytes that it may move before its turn
+    :ivar level: available bytes; negative if more was transferred than granted
+    :ivar earned: for each priority, the bytes that it may transfer out of turn
     """
 
     def __init__(self, rate: float, now: float):
@@ -42,7 +44,7 @@ class _Bucket:
 
     def _set(self, rate: float) -> None:
         self.rate = rate
-        self._burst = max(rate * BURST_SECONDS, ATOM)
+        self._burst = max(rate * BURST_SECONDS, MIN_BURST_BYTES)
 
     def change(self, rate: float, now: float) -> None:
         self.fill(now)
@@ -50,37 +52,40 @@ class _Bucket:
         self.level = min(self.level, self._burst)
 
     def fill(self, now: float) -> None:
-        passed = max(0.0, now - self._now)
+        elapsed = max(0.0, now - self._now)
         self._now = max(now, self._now)
-        self.level = min(self._burst, self.level + self.rate * passed)
+        self.level = min(self._burst, self.level + self.rate * elapsed)
 
-    def step(self, wanted: int) -> float:
-        """Return how much there has to be for somebody to go on."""
-        return min(wanted, max(self._burst / _STEPS, ATOM))
+    def step(self, nbytes: int) -> float:
+        """Return the level that the bucket needs before it grants a request."""
+        return min(nbytes, max(self._burst / _STEPS, MIN_BURST_BYTES))
 
-    def owes(self, claim: 'Ticket') -> bool:
-        """Say whether somebody is to go before his turn."""
-        return self.earned[claim.purpose] >= self.step(claim.wanted)
+    def has_credit(self, ticket: 'Ticket') -> bool:
+        """Return True if the ticket's priority has enough credit to be served
+        first.
+        """
+        return self.earned[ticket.purpose] >= self.step(ticket.requested)
 
-    def take(self, claim: 'Ticket', size: int, others: set[Priority]) -> None:
+    def take(self, ticket: 'Ticket', size: int, others: set[Priority]) -> None:
         self.level -= size
         for purpose in others:
             self.earned[purpose] = min(
-                self.earned[purpose] + size * SHARE, self._burst
+                self.earned[purpose] + size * CREDIT_FRACTION, self._burst
             )
-        if self.owes(claim):
-            self.earned[claim.purpose] -= size
+        if self.has_credit(ticket):
+            self.earned[ticket.purpose] -= size
         else:
-            self.earned[claim.purpose] = 0.0
+            self.earned[ticket.purpose] = 0.0
 
 
 class Ticket:
-    """Somebody who wants to move bytes, again and again.
+    """Represents one transfer in its repeated requests for bandwidth.
 
-    :param rates: names of the rates that he goes by
-    :param image: what it is of
-    :ivar wanted: how many bytes he waits for
-    :ivar granted: how many he may move, and does not know of yet
+    :param rates: names of the bandwidth limits that apply to the transfer
+    :param image: ID of the image that is transferred
+    :ivar requested: bytes that the transfer is waiting for
+    :ivar granted: bytes that were granted, but not yet collected by the
+        transfer
     """
 
     def __init__(
@@ -89,12 +94,14 @@ class Ticket:
         self.image = image
         self.purpose = purpose
         self.rates = rates
-        self.wanted = self.granted = 0
+        self.requested = self.granted = 0
 
 
 class TokenBuckets:
-    """For one direction of all links of a node. Times are in seconds, and
-    told; for one thread at a time."""
+    """Token buckets that enforce a node's bandwidth limits in one direction.
+
+    Times are in seconds and are passed in by the caller. Not thread-safe.
+    """
 
     def __init__(self) -> None:
         self._buckets: dict[str, _Bucket] = {}
@@ -102,9 +109,10 @@ class TokenBuckets:
         self._waiting: dict[Ticket, int] = {}
 
     def set(self, rates: Mapping[str, float], now: float) -> None:
-        """Change the rates, at any time.
+        """Replace the bandwidth limits, even while transfers are waiting.
 
-        :param rates: name -> bytes a second; one that is not there is no limit
+        :param rates: bytes per second for each limit name; other names are
+            unlimited
         """
         for name in self._buckets.keys() - rates.keys():
             del self._buckets[name]
@@ -114,92 +122,113 @@ class TokenBuckets:
             else:
                 self._buckets[name] = _Bucket(rate, now)
 
-    def ask(self, claim: Ticket, wanted: int, now: float) -> int:
-        """Return how many bytes somebody may move now; 0: he has to wait, and
-        keeps his place.
+    def try_acquire(self, ticket: Ticket, nbytes: int, now: float) -> int:
+        """Request bandwidth for a transfer without blocking.
 
-        :param wanted: how many he wants, more than 0
+        :param nbytes: number of bytes requested; must be positive
+        :returns: the bytes granted, or 0 if the transfer has to wait, in which
+            case it keeps its position in the queue
         """
-        if not self._its(claim):
-            self._waiting.pop(claim, None)
-            claim.granted = 0
-            return wanted
-        if not claim.granted:
-            claim.wanted = wanted
-            self._waiting.setdefault(claim, next(self._turns))
+        if not self._buckets_for(ticket):
+            self._waiting.pop(ticket, None)
+            ticket.granted = 0
+            return nbytes
+        if not ticket.granted:
+            ticket.requested = nbytes
+            self._waiting.setdefault(ticket, next(self._turns))
             self._admit(now)
-        granted, claim.granted = claim.granted, 0
+        granted, ticket.granted = ticket.granted, 0
         return granted
 
-    def wait(self, claim: Ticket) -> tuple[float, str]:
-        """Return in how many seconds it is worth asking again, and by which
-        rate somebody waits for so long."""
+    def retry_delay(self, ticket: Ticket) -> tuple[float, str]:
+        """Return (seconds until a waiting transfer should retry, name of the
+        limit).
+
+        The named limit is the one that delays the transfer the longest.
+        """
         longest, name = max(
             (
-                ((each.step(claim.wanted) - each.level) / each.rate, name)
-                for name, each in self._its(claim).items()
+                (
+                    (bucket.step(ticket.requested) - bucket.level)
+                    / bucket.rate,
+                    name,
+                )
+                for name, bucket in self._buckets_for(ticket).items()
             ),
             default=(0.0, ''),
         )
-        return min(max(longest, _SOONEST), _LONGEST), name
+        return min(max(longest, _MIN_RETRY_SECONDS), _MAX_RETRY_SECONDS), name
 
-    def moved(self, claim: Ticket, more: int) -> None:
-        """Note that somebody moved more than he was to; less than 0: less."""
-        for bucket in self._its(claim).values():
-            bucket.level -= more
+    def adjust(self, ticket: Ticket, excess: int) -> None:
+        """Correct the buckets when a transfer did not use exactly the bytes
+        granted.
 
-    def leave(self, claim: Ticket) -> None:
-        """Somebody wants nothing any more."""
-        self._waiting.pop(claim, None)
-        self.moved(claim, -claim.granted)
-        claim.granted = 0
+        :param excess: bytes transferred beyond the grant; negative to refund
+            bytes
+        """
+        for bucket in self._buckets_for(ticket).values():
+            bucket.level -= excess
+
+    def release(self, ticket: Ticket) -> None:
+        """Remove a finished transfer from the queue, and refund its
+        uncollected grant.
+        """
+        self._waiting.pop(ticket, None)
+        self.adjust(ticket, -ticket.granted)
+        ticket.granted = 0
 
     @property
     def waiting(self) -> Mapping[Ticket, int]:
-        """Those who wait."""
+        """The tickets that wait for bandwidth, each with its arrival sequence
+        number.
+        """
         return self._waiting
 
-    def _its(self, claim: Ticket) -> dict[str, _Bucket]:
+    def _buckets_for(self, ticket: Ticket) -> dict[str, _Bucket]:
         return {
             name: self._buckets[name]
-            for name in claim.rates
+            for name in ticket.rates
             if name in self._buckets
         }
 
     def _admit(self, now: float) -> None:
-        """Let go on whoever may."""
+        """Grant bandwidth to the waiting tickets that can be served, in order."""
         for bucket in self._buckets.values():
             bucket.fill(now)
-        spent: set[str] = set()
-        for claim in sorted(self._waiting, key=self._turn):
-            its = self._its(claim)
-            if not spent.isdisjoint(its):
+        reserved: set[str] = set()
+        for ticket in sorted(self._waiting, key=self._turn):
+            buckets = self._buckets_for(ticket)
+            if not reserved.isdisjoint(buckets):
                 continue
-            short = {
+            exhausted = {
                 name
-                for name, bucket in its.items()
-                if bucket.level < bucket.step(claim.wanted)
+                for name, bucket in buckets.items()
+                if bucket.level < bucket.step(ticket.requested)
             }
-            if short:
-                # Those behind him do not take what he waits for.
-                spent |= short
+            if exhausted:
+                # Later tickets must not take the tokens that this one waits
+                # for.
+                reserved |= exhausted
                 continue
-            self._grant(claim, its)
+            self._grant(ticket, buckets)
 
-    def _turn(self, claim: Ticket) -> tuple[bool, Priority, int]:
+    def _turn(self, ticket: Ticket) -> tuple[bool, Priority, int]:
         return (
-            not any(each.owes(claim) for each in self._its(claim).values()),
-            claim.purpose,
-            self._waiting[claim],
+            not any(
+                bucket.has_credit(ticket)
+                for bucket in self._buckets_for(ticket).values()
+            ),
+            ticket.purpose,
+            self._waiting[ticket],
         )
 
-    def _grant(self, claim: Ticket, its: Mapping[str, _Bucket]) -> None:
-        levels = (int(each.level) for each in its.values())
-        size = min([claim.wanted, *levels])
-        for name, bucket in its.items():
+    def _grant(self, ticket: Ticket, buckets: Mapping[str, _Bucket]) -> None:
+        levels = (int(entry.level) for entry in buckets.values())
+        size = min([ticket.requested, *levels])
+        for name, bucket in buckets.items():
             others = {
-                each.purpose for each in self._waiting if name in each.rates
+                entry.purpose for entry in self._waiting if name in entry.rates
             }
-            bucket.take(claim, size, others - {claim.purpose})
-        del self._waiting[claim]
-        claim.granted = size
+            bucket.take(ticket, size, others - {ticket.purpose})
+        del self._waiting[ticket]
+        ticket.granted = size

@@ -118,7 +118,7 @@ class Swarm:
         if self._chunks is None:
             return peers
         # Peers are asked for what a preferred swarm has not.
-        standing = SourceRank.NEAR if self._prefer else None
+        standing = SourceRank.SAME_SITE if self._prefer else None
         own = Candidate(self._chunks.label, self._chunks, standing)
         return [own, *peers] if self._prefer else [*peers, own]
 

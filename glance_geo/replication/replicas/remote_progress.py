@@ -219,7 +219,7 @@ class Watching:
 def _rests(holding: Mapping[str, Any]) -> bool:
     """Say whether nothing comes, nor is about to: it is asked of those alone
     who want an image, or have some of it."""
-    movement = TransferStats.told(holding.get('movement'))
+    movement = TransferStats.from_wire(holding.get('movement'))
     state = (holding.get('pull') or {}).get('state')
     return not (movement and movement.sources) and (
         state in (State.FAILED, State.DOES_NOT_FIT)

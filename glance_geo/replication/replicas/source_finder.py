@@ -146,9 +146,9 @@ class Holders:
             if node.is_down:
                 return None
             if node.is_beside:
-                return SourceRank.NEAR
+                return SourceRank.SAME_SITE
             has_all = rank.get(node.name) in (_WHOLE, _HOME)
-            return SourceRank.WHOLE if has_all else None
+            return SourceRank.COMPLETE if has_all else None
 
         return [
             Candidate(each.name, each.peer, standing(each))

@@ -123,7 +123,8 @@ class Bits:
                     asked.manifest,
                     tables,
                     self._bases(site_of(caller), document),
-                    Priority.told(document.get('purpose')) <= Priority.READ,
+                    Priority.from_wire(document.get('purpose'))
+                    <= Priority.READ,
                 )
             )
         if 'start' in document:
@@ -143,7 +144,9 @@ class Bits:
             )
         wanted = _named(
             tables,
-            bitmaps.checked(document.get('places'), messages.NAMES_MAXIMUM),
+            bitmaps.validate_positions(
+                document.get('places'), messages.NAMES_MAXIMUM
+            ),
         )
         if 'seen' not in document:
             return asked.answer(
@@ -178,7 +181,7 @@ class Bits:
             given, elsewhere = (
                 ledger.give(caller, here, most, without, time.monotonic())
                 if 'without' in document
-                else (bitmaps.first_of(here.items(), most), [])
+                else (bitmaps.first_positions(here.items(), most), [])
             )
 
         def told() -> bytes:
@@ -225,7 +228,7 @@ class Bits:
             if left:
                 with self._ledgers.of(asked.manifest) as ledger:
                     for place in left.items():
-                        ledger.take_back(caller, *place)
+                        ledger.cancel_allocation(caller, *place)
 
     def _load(
         self, asked: _Asked, names: Sequence[bytes | None]
@@ -299,11 +302,11 @@ def _named(tables: Tables, wanted: ChunkBitmaps) -> list[_Named]:
     :raises PeerMisbehaved: the manifest has no such place
     """
     named: list[_Named] = []
-    for part, bit in bitmaps.each(wanted):
+    for part, bit in bitmaps.iter_positions(wanted):
         name = None
         try:
             table = tables.table(bitmaps.table_of(part))
-            name = table[bitmaps.index(part, bit)]
+            name = table[bitmaps.table_index(part, bit)]
         except errors.ChunkMissing:
             pass  # of a segment that is not here, nothing is
         except IndexError as error:

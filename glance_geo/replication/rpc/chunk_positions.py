@@ -8,7 +8,7 @@ from glance_geo.core import errors
 from glance_geo.core.records import fields
 from glance_geo.core.transfer import bitmaps
 from glance_geo.core.transfer.requests import (
-    MOST,
+    MAX_REQUEST_CHUNKS,
     DeltaBase,
     PositionedNames,
     SwarmInfo,
@@ -16,7 +16,7 @@ from glance_geo.core.transfer.requests import (
 from glance_geo.replication.rpc import framing
 
 # Each costs more to take in than to send: twice what is told of one request.
-_GIVEN_MAXIMUM = 2 * MOST
+_GIVEN_MAXIMUM = 2 * MAX_REQUEST_CHUNKS
 
 
 def asked(
@@ -77,5 +77,5 @@ def _is_given(each: object) -> bool:
     # Others are told the names of nodes that are not known here.
     if not fields.is_name(node) or type(part) is not int:
         return False
-    bitmaps.checked({part: mask}, bitmaps.PART)
+    bitmaps.validate_positions({part: mask}, bitmaps.PART_SIZE)
     return True

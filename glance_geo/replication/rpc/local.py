@@ -287,7 +287,7 @@ class LocalServer:
                         document['manifest'],
                         document['names'],
                         document.get('kept', True),
-                        Priority.told(document.get('purpose')),
+                        Priority.from_wire(document.get('purpose')),
                         reading and ReadPosition(*reading),
                     )
                 )

@@ -9,10 +9,10 @@ import webob
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import NAME_BYTES
-from glance_geo.core.transfer.requests import MOST
+from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS
 from glance_geo.replication.rpc import framing
 
-NAMES_MAXIMUM = MOST
+NAMES_MAXIMUM = MAX_REQUEST_CHUNKS
 _ID_MAXIMUM = 64
 _BASES_MAXIMUM = 4
 

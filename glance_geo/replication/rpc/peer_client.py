@@ -229,7 +229,7 @@ class PeerClient(Exchanges):
                     f'{len(names)} were asked for'
                 )
             if isinstance(names, PositionedNames) and frames.last:
-                names.told(chunk_positions.crowd(frames.last))
+                names.on_swarm_info(chunk_positions.crowd(frames.last))
 
     @contextmanager
     def opening(self, asked: FirstRequest) -> Iterator[framing.FrameReader]:

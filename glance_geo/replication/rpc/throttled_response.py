@@ -103,7 +103,7 @@ class Giving:
                 response.app_iter,
                 self._flow,
                 peer,
-                Priority.told(document.get('purpose')),
+                Priority.from_wire(document.get('purpose')),
                 check,
             )
             return response

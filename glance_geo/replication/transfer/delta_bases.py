@@ -131,7 +131,7 @@ class Likenesses:
                 holders = frozenset(
                     each.node
                     for each in self._find(copy.image, copy.manifest)
-                    if each.rank is SourceRank.WHOLE
+                    if each.rank is SourceRank.COMPLETE
                 )
                 if holders:
                     found.append(Alike(copy, holders))

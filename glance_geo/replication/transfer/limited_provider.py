@@ -90,7 +90,7 @@ class LimitedProvider:
         wanted = chunks * AVERAGE
         granted = wanted and self._flow.ask(claim, wanted)[0]
         if granted < wanted:
-            names.held_back()
+            names.on_throttled()
             granted = granted or self._take(claim, wanted, _SECONDS)
             if not granted:
                 return

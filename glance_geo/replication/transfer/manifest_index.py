@@ -133,7 +133,7 @@ class Tables:
     def may_have(self, part: int) -> bool:
         """Say whether a part is one of the manifest, as far as its root
         tells."""
-        number, first = bitmaps.table_of(part), bitmaps.index(part, 1)
+        number, first = bitmaps.table_of(part), bitmaps.table_index(part, 1)
         segments = self.root.segments
         if not number:
             return first < len(segments)
@@ -151,7 +151,8 @@ class Tables:
         for part, mask in places.items():
             table = self.table(bitmaps.table_of(part))
             found += [
-                table[bitmaps.index(part, b)] for b in bitmaps.bits(mask)
+                table[bitmaps.table_index(part, b)]
+                for b in bitmaps.iter_bits(mask)
             ]
         return found
 
@@ -184,7 +185,7 @@ class Tables:
     def listed(self, number: int) -> Iterator[tuple[int, int, bytes]]:
         """Yield (part, mask, name) of what a table lists."""
         for index, name in enumerate(self.table(number)):
-            yield *bitmaps.place(number, index), name
+            yield *bitmaps.position_of(number, index), name
 
     def opening(self, start: int, stop: int, most: int) -> list[bytes]:
         """Return the names of what a read of a range needs to begin: the
@@ -204,7 +205,7 @@ class Tables:
         each segment, then its chunks."""
         _, segments = self._read_root()
         for number in segments.between(start, stop):
-            yield *bitmaps.place(0, number), segments[number]
+            yield *bitmaps.position_of(0, number), segments[number]
             table = self.table(number + 1)
             for index in table.between(start, stop):
-                yield *bitmaps.place(number + 1, index), table[index]
+                yield *bitmaps.position_of(number + 1, index), table[index]

@@ -103,10 +103,10 @@ class Flow:
         with self._lock:
             now = self._clock()
             self._look(now)
-            granted = self._budget.ask(claim, wanted, now)
+            granted = self._budget.try_acquire(claim, wanted, now)
             if granted:
                 return granted, 0.0
-            seconds, rate = self._budget.wait(claim)
+            seconds, rate = self._budget.retry_delay(claim)
             self._full[rate] = now
             is_news = (
                 rate != NODE
@@ -192,7 +192,7 @@ class Flow:
         """
         with self._lock:
             self._moved[claim.rates[-1], claim.purpose] += size
-            self._budget.moved(claim, size - granted)
+            self._budget.adjust(claim, size - granted)
 
     def failed(self, site: str, error: errors.GeoError) -> None:
         """Count a request that a site did not answer as it should; not what
@@ -212,7 +212,7 @@ class Flow:
     def leave(self, claim: Ticket) -> None:
         """Somebody moves nothing any more."""
         with self._lock:
-            self._budget.leave(claim)
+            self._budget.release(claim)
 
     def stop(self) -> None:
         """Let nobody wait any longer."""

@@ -39,4 +39,4 @@ class Ledgers:
             ledger = self._kept.get(manifest)
             if ledger is not None:
                 for place in places.items():
-                    ledger.got(*place)
+                    ledger.record_received(*place)

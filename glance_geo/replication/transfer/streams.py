@@ -85,8 +85,8 @@ class Streams:
 
         def turn(transfer: Transfer) -> tuple[bool, int]:
             schedule = transfer.schedule
-            is_read = schedule.wants.is_read
-            return not is_read, schedule.asked() if is_read else 0
+            is_read = schedule.demand.has_readers
+            return not is_read, schedule.count_requests() if is_read else 0
 
         yield from sorted(self.transfers.values(), key=turn)
 
@@ -100,7 +100,7 @@ class Streams:
         while (
             self._busy.total() < _THREADS
             and self._busy[node] < pace.connections
-            and schedule.asked(node)
+            and schedule.count_requests(node)
             < schedule.providers.connections(node, pace.connections)
         ):
             found = transfer.next(node, pace, time.monotonic())
@@ -133,7 +133,7 @@ class Streams:
         node, now = candidate.node, time.monotonic()
         with self.lock:
             self._busy[node] -= 1
-            self._paces[node].took(request.came, now - request.began)
+            self._paces[node].took(request.received, now - request.began)
             transfer.ended(request, now, cause)
             self.staff()
 
@@ -161,16 +161,18 @@ class Streams:
         names, purpose = transfer.asked(request, told), request.purpose
         for (name, data), place in zip(
             verified(provider, wanted.image, wanted.manifest, names, purpose),
-            bitmaps.each(request.parts),
+            bitmaps.iter_positions(request.parts),
             strict=False,
         ):
             now = time.monotonic()
             with self.lock:
                 if not data:
-                    transfer.schedule.passed(request, *place, now)
+                    transfer.schedule.record_skipped(request, *place, now)
                     continue
-                pace.came(len(data), self._busy[candidate.node], now)
-                is_over = transfer.schedule.arrived(request, *place, now)
+                pace.record_bytes(len(data), self._busy[candidate.node], now)
+                is_over = transfer.schedule.record_received(
+                    request, *place, now
+                )
                 transfer.storing(name)
             self._keep(transfer, provider.label, name, data)
             if is_over:

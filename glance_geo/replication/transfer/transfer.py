@@ -130,8 +130,8 @@ class Transfer:
         likely = [each for each in more if each.rank is not None]
         for each in (likely or more)[:_ASKED]:
             self._met.add(each.node)
-            self.schedule.providers.meet(
-                each.node, each.rank or SourceRank.WHOLE
+            self.schedule.providers.register(
+                each.node, each.rank or SourceRank.COMPLETE
             )
         return bool(more)
 
@@ -143,28 +143,28 @@ class Transfer:
         """Somebody told what it gave to others."""
         self._seen[request.provider] = crowd.seen
         now = self._clock()
-        for other, part, mask in crowd.given:
+        for other, part, mask in crowd.sent:
             if not self.tables.may_have(part):
                 continue  # what is noted is bounded by the manifest
             if other == request.provider:
                 # Some of it came there while it answered.
-                bitmaps.remove(request.passed, part, mask)
-                self.schedule.providers.has(other, part, mask)
+                bitmaps.remove(request.skipped, part, mask)
+                self.schedule.providers.record_announced(other, part, mask)
                 continue
             if other in self._candidates:
-                self.schedule.providers.meet(other, SourceRank.PART)
-                self.schedule.providers.will_have(other, part, mask, now)
+                self.schedule.providers.register(other, SourceRank.PARTIAL)
+                self.schedule.providers.record_incoming(other, part, mask, now)
             elif len(self._strangers) <= _STRANGERS:
                 self._strangers.add(other)
             else:
                 continue
             # It has what it refers to another one, and gives it if it is asked
             # without that one.
-            if mask := mask & request.passed.get(part, 0):
+            if mask := mask & request.skipped.get(part, 0):
                 its = self._referred.setdefault((request.provider, part), {})
                 bitmaps.add(its, other, mask)
                 if other not in request.without:
-                    bitmaps.remove(request.passed, part, mask)
+                    bitmaps.remove(request.skipped, part, mask)
 
     # -- who waits for it -------------------------------------------------
     def expect(self, waiter: Waiter) -> None:
@@ -181,14 +181,16 @@ class Transfer:
         """
         wants = self._enter(places, self._storing)
         if waiter.is_reader:
-            self.schedule.wants.read(str(id(waiter)), wants, waiter.purpose)
+            self.schedule.demand.set_reader_window(
+                str(id(waiter)), wants, waiter.purpose
+            )
         else:
-            self.schedule.wants.plan(wants, waiter.purpose)
+            self.schedule.demand.plan(wants, waiter.purpose)
         if not self._met:
             self._meet()
-        if self.schedule.lost(self._clock()):
+        if self.schedule.unobtainable_chunks(self._clock()):
             # Whoever failed, or lacked it, may have it now.
-            self.schedule.providers.hope()
+            self.schedule.providers.reset_failures()
             self._causes.clear()
 
     def lacks_ahead(self, reader: str, start: int) -> int:
@@ -199,8 +201,8 @@ class Transfer:
         """
         if start < self._read.get(reader, 0):
             return 0
-        ahead = self.schedule.ahead()
-        wanted = self.schedule.wants.count(reader)
+        ahead = self.schedule.read_ahead_size()
+        wanted = self.schedule.demand.count(reader)
         return 0 if 2 * wanted > ahead else ahead
 
     def read(
@@ -220,7 +222,7 @@ class Transfer:
                 self._read.clear()
             self._read[reader] = until
         # What came while its places were looked for is here.
-        self.schedule.wants.read(
+        self.schedule.demand.set_reader_window(
             reader, self._enter(places, self._storing | self._stored), purpose
         )
 
@@ -235,20 +237,20 @@ class Transfer:
         """Say whether a chunk is on its way, or will be."""
         place = self._places.get(name)
         return name in self._storing or (
-            place is not None and self.schedule.wants.has(*place)
+            place is not None and self.schedule.demand.has(*place)
         )
 
     def leave(self, waiter: Waiter) -> None:
         """Somebody waits no more."""
         self._waiters.pop(waiter, None)
-        self.schedule.wants.read(str(id(waiter)), {})
+        self.schedule.demand.set_reader_window(str(id(waiter)), {})
         for name in waiter.left:
             place = self._places.get(name)
             if place is None or any(
                 name in each.left for each in self._waiters
             ):
                 continue
-            self.schedule.wants.cancel(*place)
+            self.schedule.demand.cancel(*place)
             if not self.brings(name):
                 del self._places[name]
 
@@ -279,16 +281,16 @@ class Transfer:
         self._failure = error
         for waiter in self._waiters:
             waiter.fail(error)
-        self._settle(self.schedule.wants.all())
+        self._settle(self.schedule.demand.all())
 
     def _settle(self, places: ChunkBitmaps) -> None:
         for place in places.items():
-            self.schedule.wants.settle(*place)
+            self.schedule.demand.discard(*place)
 
     @property
     def is_idle(self) -> bool:
         """Whether nobody wants anything of it."""
-        return not self._waiters and not self.schedule.wants
+        return not self._waiters and not self.schedule.demand
 
     # -- asking -----------------------------------------------------------
     def next(
@@ -298,8 +300,8 @@ class Transfer:
         candidate = self._candidates.get(node)
         if candidate is None:
             return None
-        most = pace.size(self.schedule.providers.is_sole(node))
-        request = self.schedule.next(node, most, now)
+        most = pace.request_size(self.schedule.providers.is_sole(node))
+        request = self.schedule.next_request(node, most, now)
         if request is None:
             return None
         # Those to whom it was referred did not give it, or it would be here.
@@ -325,15 +327,15 @@ class Transfer:
         return PositionedNames(
             self.tables.names(request.parts),
             request.parts,
-            request.most,
+            request.limit,
             request.without,
-            standing is SourceRank.WHOLE and seen is not None,
+            standing is SourceRank.COMPLETE and seen is not None,
             seen,
             told,
             functools.partial(self._bases.at, request.provider)
             if self._bases and not is_of_segments
             else tuple,
-            request.hold_back,
+            request.mark_throttled,
         )
 
     def lost_base(self, request: ChunkRequest) -> None:
@@ -341,7 +343,7 @@ class Transfer:
         a request has not brought is no word of its provider's."""
         if self._bases:
             self._bases.give_up()
-        request.passed.clear()
+        request.skipped.clear()
 
     def ended(
         self, request: ChunkRequest, now: float, cause: Exception | None
@@ -350,13 +352,13 @@ class Transfer:
 
         :param cause: why it broke off
         """
-        self.schedule.ended(request, now, cause is not None)
-        if cause is None and not request.passed:
+        self.schedule.finish_request(request, now, cause is not None)
+        if cause is None and not request.skipped:
             return
         self._causes[request.provider] = cause
-        lost = self.schedule.lost(now)
+        lost = self.schedule.unobtainable_chunks(now)
         while lost and self._meet():
-            lost = self.schedule.lost(now)
+            lost = self.schedule.unobtainable_chunks(now)
         if lost:
             self._give_up(lost)
 
