@@ -18,7 +18,10 @@ from pathlib import Path
 from glance_geo.core import backups, errors, units
 from glance_geo.core.backups import MANIFEST, Backup, BackupFile
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.interfaces.progress import ProgressReporter, silent
+from glance_geo.core.interfaces.progress import (
+    ProgressReporter,
+    ignore_progress,
+)
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.db.migration.read_only import EngineReader
 from glance_geo.disk import exclusive_directory, ownership
@@ -84,8 +87,8 @@ def create(
     node: str,
     records: EngineReader | None,
     store: ChunkStore | None,
-    progress: ProgressReporter = silent,
-    in_bytes: ProgressReporter = silent,
+    progress: ProgressReporter = ignore_progress,
+    in_bytes: ProgressReporter = ignore_progress,
     catalogue: RecordReader | None = None,
 ) -> Created:
     """Back up a node, which may run meanwhile. May be repeated: intact packs
@@ -293,7 +296,7 @@ def path_of(folder: Path, file: BackupFile, backup: Backup) -> Path:
 
 
 def verify(
-    folder: Path, backup: Backup, progress: ProgressReporter = silent
+    folder: Path, backup: Backup, progress: ProgressReporter = ignore_progress
 ) -> None:
     """Read all files of a backup, and compare them with its manifest.
 

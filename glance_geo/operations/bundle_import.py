@@ -18,7 +18,10 @@ from typing import IO, Any
 from glance_geo.core import decisions, errors, units
 from glance_geo.core.images.image_info import chunk_project, read_image_info
 from glance_geo.core.interfaces.agent import AgentCalls
-from glance_geo.core.interfaces.progress import ProgressReporter, silent
+from glance_geo.core.interfaces.progress import (
+    ProgressReporter,
+    ignore_progress,
+)
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Context, Record, includes
 from glance_geo.core.records.vectors import Vector
@@ -288,8 +291,8 @@ def take(
     found: Opened,
     node: Node,
     agent: AgentCalls | None = None,
-    progress: ProgressReporter = silent,
-    in_bytes: ProgressReporter = silent,
+    progress: ProgressReporter = ignore_progress,
+    in_bytes: ProgressReporter = ignore_progress,
 ) -> Taken:
     """Take a bundle in. May run beside everything else, and be repeated: it
     goes on where it was.

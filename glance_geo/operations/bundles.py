@@ -15,7 +15,10 @@ from pathlib import Path
 
 from glance_geo.core import errors, units
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.interfaces.progress import ProgressReporter, silent
+from glance_geo.core.interfaces.progress import (
+    ProgressReporter,
+    ignore_progress,
+)
 from glance_geo.core.interfaces.sources import ChunkSource
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context
@@ -109,7 +112,7 @@ class Maker:
         self,
         found: Lacking,
         source: ChunkSource,
-        progress: ProgressReporter = silent,
+        progress: ProgressReporter = ignore_progress,
     ) -> dict[str, str]:
         """Bring what is not whole at this node, to be carried on; ``plan`` has
         it then. May be repeated.
@@ -174,8 +177,8 @@ class Maker:
         found: Lacking,
         signer: Signer,
         listed: SiteChunks | None = None,
-        progress: ProgressReporter = silent,
-        in_bytes: ProgressReporter = silent,
+        progress: ProgressReporter = ignore_progress,
+        in_bytes: ProgressReporter = ignore_progress,
     ) -> Made:
         """Write a bundle. May be repeated: what is in the folder already, and
         is still lacking, is not written again.

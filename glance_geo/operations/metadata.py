@@ -7,9 +7,9 @@ from collections.abc import Collection, Mapping
 from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import (
     ProgressReporter,
-    counted,
-    silent,
-    stepping,
+    ignore_progress,
+    make_step_counter,
+    with_progress,
 )
 from glance_geo.db.migration import copy
 from glance_geo.db.records.entries import RecordEntries
@@ -32,7 +32,9 @@ class Taken:
 
 
 def export(
-    records: RecordEntries, path: str, progress: ProgressReporter = silent
+    records: RecordEntries,
+    path: str,
+    progress: ProgressReporter = ignore_progress,
 ) -> int:
     """Write all metadata to a file; return how many records it has.
 
@@ -44,7 +46,7 @@ def export(
     total = sum(1 for _ in records.everything())
     name = record_files.write(
         path,
-        counted(records.everything(), 'export', total, progress),
+        with_progress(records.everything(), 'export', total, progress),
         total,
         records.unreadable,
     )
@@ -62,7 +64,9 @@ def export(
 
 
 def take_in(
-    records: RecordStore, path: str, progress: ProgressReporter = silent
+    records: RecordStore,
+    path: str,
+    progress: ProgressReporter = ignore_progress,
 ) -> Taken:
     """Merge the metadata of a file into a site; may be repeated.
 
@@ -74,7 +78,9 @@ def take_in(
 
 
 def merge_file(
-    records: RecordStore, path: str, progress: ProgressReporter = silent
+    records: RecordStore,
+    path: str,
+    progress: ProgressReporter = ignore_progress,
 ) -> tuple[Taken, dict[str, str]]:
     """Merge the valid records of a file into a site; safe to run again.
 
@@ -83,7 +89,7 @@ def merge_file(
     """
     total, found, rejected = record_files.read(path)
     read = changed = 0
-    for record in counted(found, 'import', total, progress):
+    for record in with_progress(found, 'import', total, progress):
         try:
             changed += records.import_record(record)
         except errors.RecordInvalid as error:
@@ -96,7 +102,7 @@ def merge_file(
 def migrate(
     source: copy.Source,
     target: RecordStore,
-    progress: ProgressReporter = silent,
+    progress: ProgressReporter = ignore_progress,
 ) -> Taken:
     """Copy metadata, and compare both. May be cut off and repeated.
 
@@ -105,14 +111,16 @@ def migrate(
     :raises MigrationIncomplete: they differ, or some can't be read
     """
     total = source.count()
-    changed = source.copy_to(target, stepping('copy', total, progress))
+    changed = source.copy_to(
+        target, make_step_counter('copy', total, progress)
+    )
     return Taken(compare(source, target, progress).records, changed)
 
 
 def compare(
     source: copy.Source,
     target: RecordEntries,
-    progress: ProgressReporter = silent,
+    progress: ProgressReporter = ignore_progress,
 ) -> Taken:
     """Make sure that all that a source has is at another place.
 
@@ -120,7 +128,7 @@ def compare(
     """
     total = source.count()
     differing = list(
-        source.differing(target, stepping('verify', total, progress))
+        source.differing(target, make_step_counter('verify', total, progress))
     )
     _refuse_differing(
         [key for key in differing if key not in source.unreadable], total

@@ -8,8 +8,8 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import (
     ProgressReporter,
-    silent,
-    stepping,
+    ignore_progress,
+    make_step_counter,
 )
 from glance_geo.db.migration import metadef_files
 
@@ -43,9 +43,9 @@ def read(folder: Path) -> list[dict[str, Any]]:
 def load(
     data_api: Any,
     documents: list[dict[str, Any]],
-    progress: ProgressReporter = silent,
+    progress: ProgressReporter = ignore_progress,
 ) -> Loaded:
     """Create the namespaces that do not exist yet; may be repeated."""
-    step = stepping('namespaces', len(documents), progress)
+    step = make_step_counter('namespaces', len(documents), progress)
     created = metadef_files.load(data_api, documents, lambda name: step())
     return Loaded(len(documents), created)

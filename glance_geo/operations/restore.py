@@ -14,7 +14,10 @@ from pathlib import Path
 
 from glance_geo.core import errors
 from glance_geo.core.backups import MANIFEST, Backup
-from glance_geo.core.interfaces.progress import ProgressReporter, silent
+from glance_geo.core.interfaces.progress import (
+    ProgressReporter,
+    ignore_progress,
+)
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, includes, join
 from glance_geo.db.migration.read_only import EngineReader
@@ -145,8 +148,8 @@ def restore(
     folder: Path,
     backup: Backup,
     node: Node,
-    progress: ProgressReporter = silent,
-    in_bytes: ProgressReporter = silent,
+    progress: ProgressReporter = ignore_progress,
+    in_bytes: ProgressReporter = ignore_progress,
 ) -> Restored:
     """Make a node anew from a backup that was verified, and that nothing is in
     the way of. May be repeated, also after it was cut off.

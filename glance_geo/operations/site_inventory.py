@@ -15,8 +15,8 @@ from glance_geo.core import errors
 from glance_geo.core.images.manifest import NAME_BYTES
 from glance_geo.core.interfaces.progress import (
     ProgressReporter,
-    counted,
-    silent,
+    ignore_progress,
+    with_progress,
 )
 from glance_geo.core.records import fields, validation
 from glance_geo.core.records.record import Context
@@ -68,7 +68,7 @@ def write(
     site: str,
     records: RecordStore,
     store: ChunkStore,
-    progress: ProgressReporter = silent,
+    progress: ProgressReporter = ignore_progress,
 ) -> tuple[int, int]:
     """Write what this site has; return how many images, and chunks.
 
@@ -89,7 +89,7 @@ def write(
     def frames() -> Iterator[bytes]:
         nonlocal count
         yield framing.pack(head)
-        for (manifest, domain), image in counted(
+        for (manifest, domain), image in with_progress(
             sorted(domains.items()), 'images', len(domains), progress
         ):
             project = store.index.project(domain)

@@ -7,8 +7,8 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import (
     ProgressReporter,
-    counted,
-    silent,
+    ignore_progress,
+    with_progress,
 )
 from glance_geo.core.records import revert
 from glance_geo.core.records.record import Record
@@ -24,7 +24,7 @@ def find(
     site: str,
     since_ms: int = 0,
     keys: Sequence[str] = (),
-    progress: ProgressReporter = silent,
+    progress: ProgressReporter = ignore_progress,
 ) -> list[SiteWrite]:
     """Return the values of a site that are still there.
 
@@ -34,7 +34,7 @@ def find(
     """
     found = [
         row
-        for record in counted(
+        for record in with_progress(
             records.get_keys(keys) if keys else records.everything(),
             'records',
             len(keys) or None,
@@ -56,7 +56,7 @@ def drop(
     site: str,
     found: Sequence[SiteWrite],
     since_ms: int = 0,
-    progress: ProgressReporter = silent,
+    progress: ProgressReporter = ignore_progress,
 ) -> list[SiteWrite]:
     """Take what a site wrote out of the records where something was found, at
     every site. It can't be undone; may be repeated.
@@ -66,7 +66,7 @@ def drop(
     keys = list(dict.fromkeys(row.key for row in found))
     return [
         row
-        for key in counted(keys, 'drop', len(keys), progress)
+        for key in with_progress(keys, 'drop', len(keys), progress)
         for row in drop_from(records, key, site, since_ms)
     ]
 

@@ -8,7 +8,10 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import AgentCalls
-from glance_geo.core.interfaces.progress import ProgressReporter, silent
+from glance_geo.core.interfaces.progress import (
+    ProgressReporter,
+    ignore_progress,
+)
 from glance_geo.core.interfaces.sources import ChunkSource
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.operations.referenced_data import Known
@@ -91,7 +94,7 @@ def repair(
     store: ChunkStore,
     source: ChunkSource,
     problem: Problem,
-    progress: ProgressReporter = silent,
+    progress: ProgressReporter = ignore_progress,
 ) -> None:
     """Fetch what an image lacks. May be repeated.
 
@@ -156,7 +159,7 @@ def check_and_repair(
     seed: int | None,
     expected: Iterable[Expected],
     source: ChunkSource | None,
-    progress: ProgressReporter = silent,
+    progress: ProgressReporter = ignore_progress,
 ) -> Checked:
     """Check a store, and fetch what images lack. May be repeated, and may run
     beside everything else.
@@ -206,7 +209,10 @@ def _repair(
 
 
 def rebuild_index(
-    folder: str, owner: str, known: Known, progress: ProgressReporter = silent
+    folder: str,
+    owner: str,
+    known: Known,
+    progress: ProgressReporter = ignore_progress,
 ) -> Rebuilt:
     """Make a store's index anew, from its packs and metadata. The old one is
     kept beside.

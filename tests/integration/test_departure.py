@@ -10,7 +10,7 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.progress import silent
+from glance_geo.core.interfaces.progress import ignore_progress
 from glance_geo.core.records.resolution import shown
 from glance_geo.operations import drain
 from glance_geo.replication.cluster import membership
@@ -63,21 +63,21 @@ def test_p8_what_a_site_alone_has_goes_to_another_before_it_leaves(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(DATA)
     agent = Commands(paris)
-    done = drain.drain(agent, silent, True)
+    done = drain.drain(agent, ignore_progress, True)
     assert (done.images, done.handed_on, done.safe) == (1, 1, True)
     (heir,) = [site for site in (rennes, nantes) if whole(site, manifest)]
     assert keeps(heir, manifest)
     assert shown(heir.records.get('image', IMAGE))['home'] == heir.name
     # It is said again at once, and still true.
-    assert drain.drain(agent, silent, True) == done
+    assert drain.drain(agent, ignore_progress, True) == done
 
-    drained, by = drain.leave(agent, silent)
+    drained, by = drain.leave(agent, ignore_progress)
     assert drained.safe and by in ('rennes', 'nantes')
     for site in sites:
         wait(lambda s=site: membership.retired(s.records.get('site', 'paris')))
     wait(lambda: 'paris' not in heir.agent.syncs.members())
     with pytest.raises(errors.SiteRetired, match='was retired at site'):
-        drain.leave(agent, silent)
+        drain.leave(agent, ignore_progress)
     paris.stop()
     for site in (rennes, nantes):
         assert read(site, manifest) == DATA
@@ -106,7 +106,7 @@ def test_p8_a_site_leaves_all_parts_of_a_spread_image_to_others(
     monkeypatch.setattr(handing_on, '_IDLE_SECONDS', 0.5)
     paris, rennes, nantes = sites
     manifest = paris.create(DATA, geo_policy='spread')
-    done, by = drain.leave(Commands(paris), silent)
+    done, by = drain.leave(Commands(paris), ignore_progress)
     assert done.safe and by in ('rennes', 'nantes')
     paris.stop()
     assert not whole(rennes, manifest) or not whole(nantes, manifest)
@@ -143,7 +143,7 @@ def test_a_part_is_nothing_to_hand_on_where_another_site_has_all(sites):
 def test_what_placement_keeps_here_is_an_operators_to_decide(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(DATA, geo_policy='local')
-    done, by = drain.leave(Commands(paris), silent)
+    done, by = drain.leave(Commands(paris), ignore_progress)
     assert not done.safe and by is None
     why = (
         'geo_policy=local: the bits stay at paris: give it another '
@@ -181,7 +181,7 @@ def test_a_site_that_is_cut_off_waits_and_goes_on(sites):
         lambda: not any(sync.reachable for sync in paris.agent.syncs.values())
     )
     manifest = paris.create(DATA)
-    done = drain.drain(Commands(paris), silent, False)
+    done = drain.drain(Commands(paris), ignore_progress, False)
     assert not done.safe
     wait(lambda: progress(paris).looked)
     assert progress(paris).waits[IMAGE] == 'no other site can be reached'
@@ -200,7 +200,7 @@ def test_a_site_that_is_full_takes_nothing(sites):
     manifest = paris.create(DATA)
     paris.agent.storage.departure.begin()
     wait(lambda: progress(paris) is not None and progress(paris).stuck)
-    done = drain.drain(Commands(paris), silent, True)
+    done = drain.drain(Commands(paris), ignore_progress, True)
     assert done.stuck == {IMAGE: 'it does not fit at site nantes, rennes'}
     for site in (rennes, nantes):
         site.store.limit = 0
@@ -212,7 +212,7 @@ def test_a_site_may_stay_after_all(sites):
     paris, rennes, _ = sites
     manifest = paris.create(DATA)
     agent = Commands(paris)
-    drain.drain(agent, silent, True)
+    drain.drain(agent, ignore_progress, True)
     wait(lambda: membership.leaving(rennes.records.get('site', 'paris')))
     drain.stay(agent)
     assert paris.agent.storage.departure.status() is None
@@ -296,7 +296,9 @@ def test_an_image_without_data_can_be_uploaded_elsewhere(sites):
         reasons.append(reason)
         paris.records.update('image', IMAGE, lambda present: {'updated_at': 1})
 
-    done = drain.drain(Commands(paris), silent, True, abandon_the_upload)
+    done = drain.drain(
+        Commands(paris), ignore_progress, True, abandon_the_upload
+    )
     assert 'its upload here is not over' in reasons[0]
     assert 'saving for over an hour' in done.stuck[IMAGE]
 
@@ -308,4 +310,6 @@ def test_a_drain_ends_when_another_command_cancels_it(sites):
     paris.create(DATA)
     commands = Commands(paris)
     with pytest.raises(errors.GeoError, match='the drain was cancelled'):
-        drain.drain(commands, silent, True, lambda _: drain.stay(commands))
+        drain.drain(
+            commands, ignore_progress, True, lambda _: drain.stay(commands)
+        )

@@ -16,7 +16,7 @@ from geolab import uploads
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.interfaces.progress import silent
+from glance_geo.core.interfaces.progress import ignore_progress
 from glance_geo.db.api import DataAPI, NoAgent
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.operations import (
@@ -218,7 +218,7 @@ class Cloud:
         leaving = [each for each in self.nodes if each.name == node.name]
         staying = [each for each in self.nodes if each.name != node.name]
         commands = Commands(node)
-        drain.drain(commands, silent, False)
+        drain.drain(commands, ignore_progress, False)
 
         def is_over():
             state = commands.call('/drained', {})['drain']
@@ -232,7 +232,7 @@ class Cloud:
             )
 
         wait(is_over, 120)
-        done = drain.drain(commands, silent, True)
+        done = drain.drain(commands, ignore_progress, True)
         self.evict(staying)
         handed_on = {
             image: data

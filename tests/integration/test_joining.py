@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.progress import silent
+from glance_geo.core.interfaces.progress import ignore_progress
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import drain, join, sites
@@ -86,7 +86,12 @@ class New(Member):
         self.store = agents.ChunkStore(self.folder / 'chunks')
         peer = self.client(by.by, by.address.port)
         try:
-            sites.join(self.records, peer, str(self.folder / 'unseen'), silent)
+            sites.join(
+                self.records,
+                peer,
+                str(self.folder / 'unseen'),
+                ignore_progress,
+            )
         finally:
             peer.close()
 
@@ -155,7 +160,7 @@ def test_who_invited_all_others_may_leave(tmp_path, paris):
                     *(each.name for each in made if each is not site),
                 )
             )
-        _, retired_by = drain.leave(agents.Commands(paris), silent)
+        _, retired_by = drain.leave(agents.Commands(paris), ignore_progress)
         assert retired_by in ('lyon', 'nice', 'metz')
         for site in made:
             wait(

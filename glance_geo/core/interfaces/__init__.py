@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Interfaces between the layers: what each part promises the others.
+"""Interfaces through which the layers of the package use each other.
 
-- ``engine``: what a metadata engine is; ``records``: a site's records, as its
-  agent sees them
-- ``chunks``: the chunks of a node; ``sources``: where missing ones come from;
-  ``pins``: files and chunks in a node of IPFS
-- ``nodes``: those of a site, and which one leads
-- ``agent``: what the other processes of a node ask its agent
-- ``progress``: how far long work is, for whoever shows it
+- ``backend``: the key-value store that holds metadata
+- ``records``: the replicated metadata records of a site
+- ``chunks``: the chunk store of a node
+- ``sources``: providers of chunks that are missing locally
+- ``pins``: files and chunks that are pinned in an IPFS node
+- ``nodes``: the nodes of a site and their leader election
+- ``agent``: requests from the other processes of a node to its agent
+- ``progress``: progress reports of long operations
 """

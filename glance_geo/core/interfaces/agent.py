@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The node's agent, as the other processes of the node use it."""
+"""Interfaces through which glance-api and commands use the node's agent.
+
+The agent is the process on each node that communicates with other nodes.
+"""
 
 from __future__ import annotations
 
@@ -7,31 +10,41 @@ from typing import Any, Protocol
 
 
 class NodeAgent(Protocol):
-    """The node's agent, as the data API uses it."""
+    """The calls that Glance's database API makes to the node's agent."""
 
     def changed(self) -> None:
-        """Hint that records changed; never blocks, never fails."""
+        """Notify the agent that metadata records have changed.
+
+        The notification is best effort: this method never blocks or raises.
+        """
 
     def check_member(self) -> None:
-        """Return if this site takes part, as far as is known here.
+        """Check that this site is still a member of the cluster, according to
+        local knowledge.
 
-        :raises SiteRetired: saying what to do
+        :raises SiteRetired: the site was permanently removed; the message
+            explains how to rejoin
         """
 
     def claim_home(self, image_id: str) -> None:
-        """Make this site the home of a queued image.
+        """Make this site the home site of a queued image, so that it can
+        accept the image's upload.
 
-        :raises HomeUnreachable: the present home is cut off
+        :raises HomeUnreachable: the current home site, which must agree,
+            cannot be reached
         """
 
 
 class AgentCalls(Protocol):
-    """The node's agent, as operators use it."""
+    """The calls that operator commands make to the node's agent."""
 
     def call(self, path: str, document: dict[str, Any]) -> Any:
-        """Return the agent's answer to a call. Every call may be repeated.
+        """Send a request to the agent and return its decoded response.
 
-        :param path: of the call, such as ``/status``
-        :raises AgentAbsent: no agent answers; other errors are the agent's
-            own, as it met them
+        Every request is safe to retry. Errors that occur in the agent are
+        raised again in the caller.
+
+        :param path: name of the operation, such as ``/status``
+        :param document: arguments of the operation
+        :raises AgentUnavailable: no agent responds on this node
         """

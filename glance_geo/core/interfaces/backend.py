@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The interface of metadata engines."""
+"""The interface that every metadata backend implements.
+
+Records are stored in SQLite, Redis, Riak or CockroachDB. To keep the layers
+above independent of the database, each is presented as a key-value store with
+ordered secondary indexes, and declares its guarantees as ``Trait`` values.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +16,7 @@ from typing import Any
 
 
 class Trait(enum.Enum):
-    """A promise that a metadata engine may make."""
+    """An optional capability or guarantee of a metadata backend."""
 
     COMPARE_AND_SET = 'compare-and-set'
     SIBLINGS = 'siblings'
@@ -23,11 +28,13 @@ class Trait(enum.Enum):
 
 @dataclasses.dataclass(frozen=True)
 class Entry:
-    """The content of an engine at a key.
+    """The data that a metadata backend stores under one key.
 
-    :ivar values: one value, or several siblings to be merged
-    :ivar stamp: the number given to the last numbered put of the key
-    :ivar token: opaque; proves to ``put`` what was read
+    :ivar values: one value, or several concurrent values (siblings) that the
+        reader must merge
+    :ivar stamp: sequence number of the key's latest numbered put
+    :ivar token: opaque version token; pass it to ``put`` or ``delete`` to
+        detect concurrent changes
     """
 
     values: tuple[bytes, ...]
@@ -36,17 +43,24 @@ class Entry:
 
 
 UNREADABLE = b''
-"""The value of an entry that is there and can't be read: no record decodes
-from it, so that whoever reads it names it, and nobody takes it for absent."""
+(
+    'Placeholder for the value of an entry that exists but cannot be read.\n'
+    '\n'
+    'It does not decode as a record, so readers report the entry as corrupt '
+    'instead of treating it as absent.'
+)
 
 
 @dataclasses.dataclass(frozen=True)
 class Term:
-    """One position of a key in one index.
+    """A term under which a key is listed in a secondary index.
 
-    :ivar stamped: the engine appends the put's number, as 16 hex digits
-    :ivar descends: the index is scanned in reverse too; only engines whose
-        product walks one way look at it
+    :ivar index: name of the index
+    :ivar value: the term; terms sort bytewise
+    :ivar stamped: the backend appends the put's sequence number to the term,
+        as 16 hex digits
+    :ivar descends: the index is also scanned in reverse order; this matters
+        only to databases that scan in one direction
     """
 
     index: str
@@ -56,16 +70,17 @@ class Term:
 
 
 Position = tuple[bytes, str]
-"""(term, key) in an index."""
+'A position in an index, as (term, key).'
 
 
 @dataclasses.dataclass(frozen=True)
 class Range:
-    """A part of an index, ordered by term.
+    """A range of terms to scan in a secondary index.
 
-    :ivar start: the least term, inclusive; None: from the first
-    :ivar stop: the first term past the range; None: to the last
-    :ivar limit: at most so many positions; None: all
+    :ivar start: lowest term, inclusive; None starts at the first term
+    :ivar stop: upper bound, exclusive; None continues to the last term
+    :ivar reverse: scan in descending order
+    :ivar limit: maximum number of results; None for no limit
     """
 
     index: str
@@ -77,11 +92,11 @@ class Range:
 
 @dataclasses.dataclass(frozen=True)
 class PutResult:
-    """Result of a put.
+    """The result of ``MetadataBackend.put``.
 
-    :ivar number: the put's number, 0 if not numbered
-    :ivar entry: what is at the key now, where that is not just the value
-        that was put: siblings that another writer stored meanwhile
+    :ivar number: sequence number of the put, or 0 if it was not numbered
+    :ivar entry: the key's new content if a concurrent writer has added
+        siblings; None if the key holds only the value that was put
     """
 
     number: int = 0
@@ -89,18 +104,20 @@ class PutResult:
 
 
 Posting = tuple[str, bytes]
-"""(index, term), of a key that is there."""
+'An index entry of a key, as (index name, term).'
 
 
 @dataclasses.dataclass(frozen=True)
 class Repair:
-    """A repair of the index, which brings it in line with an entry.
+    """The changes that make the indexes consistent with one stored entry.
 
-    :ivar entry: as it was read; None: there is none at the key
-    :ivar postings: where it must be
-    :ivar orphans: where it is, and must not be
-    :ivar missing: those of ``postings`` where it is not
-    :ivar terms: what ``postings`` was made of
+    A posting is an index entry of the key, as (index name, term).
+
+    :ivar entry: the entry as it was read, or None if the key does not exist
+    :ivar postings: all postings that the key must have
+    :ivar orphans: postings that exist and must be removed
+    :ivar missing: those of ``postings`` that must be added
+    :ivar terms: the terms from which ``postings`` was computed
     """
 
     key: str
@@ -113,12 +130,12 @@ class Repair:
 
 @dataclasses.dataclass
 class IndexCheckResult:
-    """Result of comparing the index with the entries.
+    """The result of comparing a backend's indexes with its stored entries.
 
-    :ivar entries: how many were compared
-    :ivar missing_entries: keys that the index did not have where it must; mended
-    :ivar orphans: keys that it had where it must not; mended
-    :ivar lost: keys of which the index is all that was left here
+    :ivar entries: number of entries that were checked
+    :ivar missing_entries: keys that were missing from an index and were added
+    :ivar orphans: keys that were wrongly listed in an index and were removed
+    :ivar lost: keys that were indexed, but whose stored entry has been lost
     """
 
     entries: int = 0
@@ -128,49 +145,60 @@ class IndexCheckResult:
 
 
 class MetadataBackend(abc.ABC):
-    """A key-value store with secondary indexes.
+    """A key-value store with secondary indexes, which holds a site's metadata.
 
-    Values and index terms are opaque bytes; terms order bytewise. Every
-    method may be repeated; all but ``put`` are idempotent. Any method raises
-    ``EngineUnavailable`` when the product behind it does not answer: of a put
-    it is then unknown whether it was stored.
+    Values and index terms are opaque bytes, and terms sort bytewise. Every
+    method is safe to retry, and all except ``put`` are idempotent. Any method
+    raises ``BackendUnavailable`` if the database does not respond; a put may
+    or may not have been stored in that case.
 
-    Engines with ``COMPARE_AND_SET`` refuse a put whose token is stale, and
-    number puts. Those with ``SIBLINGS`` take every put and keep what was
-    written concurrently side by side; they number nothing, and their indexes
-    may name a key under terms of any of its siblings: readers check.
+    A backend with the trait ``COMPARE_AND_SET`` rejects a put whose token is
+    stale, and can assign sequence numbers to puts. A backend with ``SIBLINGS``
+    accepts every put and keeps concurrent values side by side. It assigns no
+    sequence numbers, and its indexes may list a key under the terms of any
+    sibling, so readers must verify index results.
     """
 
     traits: frozenset[Trait] = frozenset()
     data_location: str | None = None
-    """Where the data is, the same for every process of the node and with no
-    secret in it; None where nothing can be put back."""
+    (
+        'Identifies the database. It is the same in every process of the '
+        'node and contains no secret. None if the data cannot be restored '
+        'from an older copy.'
+    )
     file: str | None = None
-    """The path of the data, where it is one file."""
+    'Path of the database, if it is a single file.'
 
     def generation(self) -> str:
-        """Return the name of the data's present generation.
+        """Return an identifier of the database's current history.
 
-        It differs after any event that may have taken back numbered puts: a
-        restored backup, a failover.
+        The identifier changes after any event that may have undone numbered
+        puts, such as a restore from backup or a failover.
         """
         return ''
 
     def renew_generation(self) -> None:  # noqa: B027, some have none
-        """Begin another generation of the data: somebody found it restored."""
+        """Change the value of ``generation`` after the database was found to
+        be restored from an older copy.
+        """
 
     def skip(self, number: int) -> None:  # noqa: B027, likewise
-        """Number no later put with this number or a lower one.
+        """Make all later numbered puts use sequence numbers above ``number``.
 
-        The data was put back: those numbers were given out. Repeatable.
+        This prevents the reuse of numbers that were assigned before the
+        database was restored from an older copy. The call is idempotent.
         """
 
     @abc.abstractmethod
     def get_many(self, keys: Sequence[str]) -> dict[str, Entry]:
-        """Return the entries of those of the keys that exist."""
+        """Return the stored entries of the given keys, omitting keys that do
+        not exist.
+        """
 
     def get(self, key: str) -> Entry | None:
-        """Return the entry of a key; None if there is none."""
+        """Return the entry stored under a key, or None if the key does not
+        exist.
+        """
         return self.get_many([key]).get(key)
 
     @abc.abstractmethod
@@ -183,47 +211,53 @@ class MetadataBackend(abc.ABC):
         numbered: bool = False,
         generation: str | None = None,
     ) -> PutResult:
-        """Store a value and its index terms in one atomic step.
+        """Store a value and its index terms atomically.
 
-        :param token: of the entry that was read; None: the key must be new
-        :param numbered: give this put the next number of the engine; puts
-            become visible in the order of their numbers
-        :param generation: refuse the put in another generation of the data
-            than this
-        :raises StaleToken: the key changed since it was read, or it is
-            another generation
+        :param token: version token of the entry that was read, or None if the
+            key must not exist yet
+        :param terms: all index terms under which the key is to be listed
+        :param numbered: assign the backend's next sequence number to this put;
+            numbered puts become visible in the order of their numbers
+        :param generation: if set, reject the put unless ``generation()`` still
+            has this value
+        :raises StaleToken: the key has changed since it was read, or the
+            generation differs
         """
 
     @abc.abstractmethod
     def delete(self, key: str, token: Any = None) -> None:
-        """Remove the key and its terms; a missing key is no error.
+        """Remove a key and its index terms. A missing key is not an error.
 
-        :param token: remove only what was read with this token
-        :raises StaleToken: the key changed since it was read; an engine that
-            keeps siblings keeps what was written since in place of this
+        :param token: if set, remove only the version that was read with this
+            token
+        :raises StaleToken: the key has changed since it was read; a backend
+            with siblings keeps the newer values instead of raising
         """
 
     @abc.abstractmethod
     def scan_and_get(
         self, ranges: Sequence[Range], keys: Sequence[str] = ()
     ) -> tuple[list[list[Position]], dict[str, Entry]]:
-        """Return the positions in each range, and what is at the keys.
+        """Scan index ranges and read keys in one round trip, or concurrently.
 
-        One round trip, or calls that run beside each other.
+        :returns: a list of (term, key) pairs for each range, and the entries
+            of those of ``keys`` that exist
         """
 
     def fetch_many(
         self, ranges: Sequence[Range]
     ) -> list[list[tuple[bytes, str, Entry]]]:
-        """Return the positions in each range with what is at their keys.
+        """Scan index ranges and read the entry of every key in them.
 
-        One round trip, where the product can.
+        Uses one round trip if the database supports that.
+
+        :returns: a list of (term, key, entry) for each range
         """
-        found, _ = self.scan_and_get(ranges)
+        scans, _ = self.scan_and_get(ranges)
         entries = self.get_many(
             list(
                 dict.fromkeys(
-                    key for positions in found for _, key in positions
+                    key for positions in scans for _, key in positions
                 )
             )
         )
@@ -233,7 +267,7 @@ class MetadataBackend(abc.ABC):
                 for term, key in positions
                 if key in entries
             ]
-            for positions in found
+            for positions in scans
         ]
 
     def scan(
@@ -244,9 +278,13 @@ class MetadataBackend(abc.ABC):
         reverse: bool = False,
         limit: int | None = None,
     ) -> list[Position]:
-        """Return the positions in one range."""
-        asked = Range(index, start, stop, reverse, limit)
-        return self.scan_and_get([asked])[0][0]
+        """Return the (term, key) pairs in a range of an index.
+
+        :param start: lowest term, inclusive
+        :param stop: upper bound of the terms, exclusive
+        """
+        index_range = Range(index, start, stop, reverse, limit)
+        return self.scan_and_get([index_range])[0][0]
 
     def fetch(
         self,
@@ -256,33 +294,43 @@ class MetadataBackend(abc.ABC):
         reverse: bool = False,
         limit: int | None = None,
     ) -> list[tuple[bytes, str, Entry]]:
-        """Return the positions in one range with what is at their keys."""
+        """Return (term, key, stored entry) for each key in a range of an
+        index.
+
+        :param start: lowest term, inclusive
+        :param stop: upper bound of the terms, exclusive
+        """
         return self.fetch_many([Range(index, start, stop, reverse, limit)])[0]
 
     @abc.abstractmethod
     def indexes(self, prefix: str) -> list[str]:
-        """Return the names of the indexes in use that begin with a prefix.
+        """Return the names of the indexes in use that start with ``prefix``.
 
-        Engines with ``SIBLINGS`` do not know them, and return none.
+        Backends with the trait ``SIBLINGS`` cannot list their indexes and
+        return an empty list.
         """
 
-    # -- the index and the entries, held against each other ---------------
+    # -- index consistency ------------------------------------------------
     @abc.abstractmethod
     def entries(self) -> Iterator[tuple[str, Entry]]:
-        """Yield all that is stored, each key once, in no order.
+        """Yield every stored (key, entry) once, in no particular order.
 
-        By the entries themselves: no index hides one. Of what is written
-        meanwhile, any may be missed.
+        The scan does not use an index, so it also finds entries that are
+        missing from the indexes. It may miss concurrent writes.
         """
 
     @abc.abstractmethod
     def postings(self) -> Iterator[tuple[str, bytes, str]]:
-        """Yield (index, term, key) of all that is in the indexes."""
+        """Yield every entry of every index, as (index name, term, key)."""
 
     @staticmethod
     def postings_of(terms: Iterable[Term], stamp: int) -> frozenset[Posting]:
-        """Return where an entry with these terms is to be found, as
-        ``postings`` names it."""
+        """Return the (index name, term) pairs under which an entry must be
+        indexed, in the form that ``postings`` yields.
+
+        :param stamp: the entry's sequence number, which is appended to stamped
+            terms
+        """
         return frozenset(
             (
                 term.index,
@@ -293,40 +341,53 @@ class MetadataBackend(abc.ABC):
 
     @abc.abstractmethod
     def repair(self, repair: Repair) -> bool:
-        """Bring the index in line with one entry, in one atomic step.
+        """Atomically correct the index entries of one key.
 
-        :returns: whether it was done: not if the entry changed since
+        :returns: False, without any change, if the key's entry has changed
+            since it was read
         """
 
     def propagate(self, keys: Sequence[str]) -> list[str]:
-        """Bring what is at some keys to all copies of it, indexes too, where
-        the product does so late after a failure. Repeatable.
+        """Push the entries and index terms of some keys to all database
+        replicas.
 
-        :returns: the keys of which some copy may still lack it
+        This is for databases that are slow to do so themselves after a
+        failure. The call is idempotent.
+
+        :returns: the keys that may still be missing from a replica
         """
         return []
 
     @abc.abstractmethod
     def last_number(self) -> int:
-        """Return the number of the latest numbered put that is visible."""
+        """Return the sequence number of the latest numbered put that is
+        visible to readers.
+        """
 
     def wait(self, number: int, timeout: float) -> int:
-        """Wait until a put after this one is visible (``CHANGE_FEED``).
+        """Block until a put with a sequence number above ``number`` is
+        visible.
 
-        :param timeout: in seconds
-        :returns: the number of the latest numbered put, which may be the
-            same when the time is over
+        Requires the trait ``CHANGE_FEED``.
+
+        :param timeout: maximum wait in seconds
+        :returns: the latest sequence number, which may equal ``number`` after
+            a timeout
         """
         raise NotImplementedError
 
     @abc.abstractmethod
     def reset(self) -> None:
-        """Remove everything (for tests and for a bootstrap)."""
+        """Delete all stored data. Used by tests and when a site is
+        bootstrapped.
+        """
 
     def close_idle(self) -> None:  # noqa: B027, engines that survive a fork
-        """Close what a fork would break, as one that follows soon may: it is
-        opened again when needed."""
+        """Close idle connections that would not survive a fork of the process.
+
+        They are reopened on demand.
+        """
 
     @abc.abstractmethod
     def close(self) -> None:
-        """Release what the engine holds open; it can't be used again."""
+        """Close all connections. The backend cannot be used afterwards."""

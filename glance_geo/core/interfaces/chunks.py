@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The chunks of a node.
+"""Interfaces of a node's chunk store, which holds image data.
 
-Each interface is what one kind of work needs; ``LocalChunks`` is all of them.
-What a method does not say: it may be repeated, and it raises
-``StoreUnusable`` when the disk fails, or the node has no chunk store and the
-work needs one.
+Image data is split into chunks, each named by the hash of its content. A
+manifest lists the chunks of an image. Each interface covers one kind of use,
+and ``LocalChunks`` combines them.
+
+Unless stated otherwise, a method is safe to retry, and raises
+``StoreUnusable`` if the disk fails or if it needs a chunk store and the node
+has none.
 """
 
 from __future__ import annotations
@@ -30,86 +33,122 @@ from glance_geo.core.placement.capacity import Capacity
 
 
 class ChunkSession(Protocol):
-    """A writer of the local chunk store: what it put is kept by ``commit``,
-    or goes with ``abort``. A process that dies aborts."""
+    """A write session of the local chunk store.
+
+    ``commit`` keeps the chunks that were written and ``abort`` discards them.
+    The session is aborted if its process dies.
+    """
 
     def unknown(self, names: Sequence[bytes]) -> list[bytes]:
-        """Return those of the chunks that must be put; keep the others."""
+        """Return the names of the chunks that the store lacks and that must be
+        written with ``put``.
+
+        The other chunks are protected from garbage collection during the
+        session.
+        """
 
     def put(self, name: bytes, codec: int, stored: Any, raw: int) -> None:
-        """Append a chunk whose bytes were verified against its name.
+        """Append a chunk that the caller has verified against its name (its
+        content hash).
 
-        :param codec: with ``stored``, as ``ChunkWriter.compress`` gave them
-        :param raw: its size in bytes
-        :raises StoreFull: no room; the session must be aborted
+        :param codec: compression codec, as returned by
+            ``ChunkWriter.compress``
+        :param stored: the encoded bytes, as returned by
+            ``ChunkWriter.compress``
+        :param raw: uncompressed size in bytes
+        :raises StoreFull: no space is left; the session must be aborted
         """
 
     def flush(self) -> None:
-        """Make what was put durable, and findable by everyone.
+        """Make the chunks written so far durable and visible to all readers.
 
-        :raises StoreFull: the session must be aborted
+        :raises StoreFull: no space is left; the session must be aborted
         """
 
     def commit(self) -> None:
-        """Keep what was put: durable when this returns. Not repeatable.
+        """Make all chunks of the session durable and end it. Call this only
+        once.
 
         :raises StoreFull, StoreUnusable: the session must be aborted
         """
 
     def abort(self) -> None:
-        """Give up what was not flushed. Raises nothing of the disk's."""
+        """End the session and discard chunks that were not flushed. Disk
+        errors are ignored.
+        """
 
 
 class ChunkView(Protocol):
-    """One image in the local chunk store."""
+    """Read access to the chunks of one image in the local chunk store."""
 
     def missing(self, names: Iterable[bytes]) -> list[bytes]:
-        """Return those of the chunks that are not here, each once."""
+        """Return the names of those chunks that are not stored locally,
+        without duplicates.
+        """
 
     def load(
         self, names: Sequence[bytes]
     ) -> tuple[dict[bytes, bytes], list[bytes]]:
-        """Return (verified chunks, those that are missing or corrupt)."""
+        """Read and verify several chunks.
+
+        :returns: a mapping from name to content of the intact chunks, and the
+            names of the missing or corrupt chunks
+        """
 
     def read(self, name: bytes) -> bytes:
-        """Return a chunk's bytes, verified.
+        """Return the content of a chunk after verifying it against its name
+        (its content hash).
 
-        :raises ChunkMissing: not here, or found corrupt
+        :raises ChunkMissing: the chunk is not stored locally, or is corrupt
         """
 
     def manifest(self) -> Manifest:
-        """Return the parsed root.
+        """Return the root of the image's manifest, which lists the manifest's
+        segments.
 
-        :raises ChunkMissing: the root is not here
-        :raises ManifestInvalid: it does not add up
+        :raises ChunkMissing: the root is not stored locally
+        :raises ManifestInvalid: the root is malformed or inconsistent
         """
 
     def segment(self, ref: SegmentRef) -> list[Extent]:
-        """Return a segment's extents; raises as ``manifest`` does."""
+        """Return the chunks and holes that one segment of the image's manifest
+        lists.
+
+        :raises ChunkMissing: the segment is not stored locally
+        :raises ManifestInvalid: the segment is malformed or inconsistent
+        """
 
     def chunk_counts(self, keeps: Keeps = ...) -> tuple[int, int, int]:
-        """Return (chunks here, chunks in all, stored bytes here), as the store
-        knows; ``ChunkCounts.agree`` makes it look.
+        """Count the image's chunks according to the store's index.
 
-        :param keeps: which chunks are meant, beside the manifest's own parts
+        The disk is not examined; ``ChunkCounts.check_consistency`` does that.
+
+        :param keeps: selects the data chunks to count; the manifest's own
+            chunks are always counted
+        :returns: (chunks present, total chunks, stored bytes of the present
+            chunks)
         """
 
     def coverage(self) -> Coverage:
-        """Return how many of the image's bytes are here."""
+        """Return how many of the image's bytes are stored locally and how many
+        are missing.
+        """
 
     def verify(self, keeps: Keeps = ...) -> bool:
-        """Read and verify all of it; say whether it is whole.
+        """Read and verify the image's chunks, and return True if all are
+        present and intact.
 
-        :param keeps: which chunks are meant, beside the manifest's own parts
+        :param keeps: selects the data chunks to verify; the manifest's own
+            chunks are always verified
         """
 
 
 class StoredReplica(Protocol):
-    """A copy that was fetched from elsewhere.
+    """A local replica of an image that was downloaded from another node.
 
-    :ivar image: of which it is one
-    :ivar manifest: the name of its manifest
-    :ivar used: when it was read last, seconds since 1970
+    :ivar image: ID of the image
+    :ivar manifest: name (content hash) of the image's manifest
+    :ivar used: time of the last read, in seconds since the Unix epoch
     """
 
     @property
@@ -123,118 +162,170 @@ class StoredReplica(Protocol):
 
 
 class ChunkReader(Protocol):
-    """Reading the chunks that are kept here."""
+    """Read access to the images in the local chunk store."""
 
     def view(self, images: Collection[str], manifest: bytes) -> ChunkView:
-        """Return the part of a manifest that is here, as some image ids keep
-        it."""
+        """Return a view for reading the locally stored chunks of an image.
+
+        :param images: the image IDs under which the data may be stored
+        :param manifest: name (content hash) of the image's manifest
+        """
 
     def find_image_id(
         self, images: Collection[str], manifest: bytes
     ) -> str | None:
-        """Return the id, among some, under which a manifest is kept."""
+        """Return the ID among ``images`` under which a manifest is stored, or
+        None if there is none.
+        """
 
     def replicas(self) -> set[tuple[str, bytes]]:
-        """Return (image, manifest) of everything that is kept."""
+        """Return (image ID, manifest name) of every replica in the store,
+        whether uploaded or downloaded.
+        """
 
     def cached_replicas(
         self, image: str | None = ...
     ) -> Sequence[StoredReplica]:
-        """Return the copies that are kept here only because they were fetched,
-        of one image or of all."""
+        """Return the replicas that were downloaded from other nodes rather
+        than uploaded here.
+
+        :param image: return only the replicas of this image; None for all
+            images
+        """
 
     def shareable(self, project: str, limit: int) -> Sequence[StoredReplica]:
-        """Return images that were whole when they were counted last, and whose
-        chunks a project may share; those that were read last first."""
+        """Return up to ``limit`` replicas against which a project's data may
+        be deduplicated, most recently read first.
+
+        Only replicas that were complete when their chunks were last counted
+        are returned.
+        """
 
     def images_after(self, image: str, limit: int) -> Sequence[str]:
-        """Return images that are kept and follow one in their order."""
+        """Return up to ``limit`` IDs of stored images that sort after
+        ``image``, for paging through the store.
+        """
 
 
 class ChunkWriter(ChunkReader, Protocol):
-    """Taking chunks in, and giving copies up."""
+    """Write access to the local chunk store: adding chunks, and adding or
+    removing replicas.
+    """
 
     def session(self, project: str, copies: bool = ...) -> ChunkSession:
-        """Begin writing; ``commit`` or ``abort`` the session.
+        """Start a write session, which the caller must commit or abort.
 
-        :param project: whose chunks it may share; '' for what all share
-        :param copies: from other sites: they leave room for uploads
-        :raises StoreFull: there is no room
+        :param project: the project within which chunks are deduplicated; ''
+            for the scope that all projects share
+        :param copies: the data comes from other sites, so it must not use the
+            space that is reserved for uploads
+        :raises StoreFull: no space is left
         """
 
     def compress(self, data: bytes) -> tuple[int, Any]:
-        """Return (codec, stored bytes) for ``ChunkSession.put``."""
+        """Compress a chunk, and return (codec, encoded bytes) for
+        ``ChunkSession.put``.
+        """
 
     def add_replica(self, image: str, manifest: bytes, project: str) -> str:
-        """Keep the chunks of a manifest for an image whose bits come here.
+        """Register a replica that is being downloaded, so that garbage
+        collection keeps its chunks.
 
-        :param project: whose chunks it may share; '' for what all share
-        :returns: the project under which it is kept, perhaps since long
+        :param manifest: name (content hash) of the image's manifest
+        :param project: the project within which chunks are deduplicated; ''
+            for the scope that all projects share
+        :returns: the project under which the replica is stored, which may
+            differ if it was already registered
         """
 
     def drop_replica(self, image: str, manifest: bytes) -> None:
-        """Give up a copy that was fetched from elsewhere."""
+        """Remove a replica that was downloaded from another node."""
 
     def share(self, image: str, project: str) -> None:
-        """Let an image's chunks be shared with a project ('': with all)."""
+        """Allow a project's data to be deduplicated against an image's chunks.
+
+        :param project: project ID, or '' for all projects
+        """
 
     def lease(self, copies: Iterable[tuple[str, bytes]], node: str) -> None:
-        """Promise another node, durably, to keep the copies of some images.
+        """Durably commit to keeping some replicas, so that another node can
+        evict its own.
 
-        :param copies: (image, manifest) of each
+        :param copies: (image ID, manifest name) of each replica
+        :param node: name of the node that receives the lease
         """
 
 
 class ChunkCounts(ChunkReader, Protocol):
-    """Counting how much of each image is here."""
+    """Counts how many chunks of each image are stored locally."""
 
     def cached_count(
         self, image: str, manifest: bytes
     ) -> tuple[int, int, int] | None:
-        """Return the last result of ``count``, if the image was whole, and no
-        chunk was set aside or taken back since."""
+        """Return the cached result of ``count`` for an image, or None.
+
+        A result is available only if the replica was complete and no chunk has
+        been quarantined or recovered since.
+        """
 
     def count(
         self, images: Collection[str], manifest: bytes
     ) -> tuple[int, int, int]:
-        """Return the same as ``ChunkView.held``, and remember it if the image
-        is whole."""
+        """Count an image's chunks, and cache the result if the replica is
+        complete.
+
+        :param images: the image IDs under which the data may be stored
+        :returns: (chunks present, total chunks, stored bytes of the present
+            chunks)
+        """
 
     def damage_count(self) -> int:
-        """Return how often chunks were set aside or taken back; less than 0 if
-        that is not known."""
+        """Return how often chunks have been quarantined or recovered, or a
+        negative number if that is unknown.
+
+        A change of the value invalidates earlier chunk counts.
+        """
 
     def check_consistency(self) -> bool:
-        """Hold what the store knows against what lies on the disk.
+        """Compare the store's index with the files on disk, and update the
+        index.
 
-        :returns: whether something was lost, or found again
-        :raises StoreUnusable: they disagree; the text says what to do
+        :returns: True if data was found to be lost or was recovered
+        :raises StoreUnusable: the difference needs an operator; the message
+            says what to do
         """
 
 
 class ChunkMaintenance(Protocol):
-    """Freeing space in the chunk store.
+    """Garbage collection, compaction, scrubbing and space accounting of the
+    chunk store.
 
-    :ivar limit: bytes that the store may take; 0: all of the disk
-    :ivar awaited: bytes that are to come and have no room yet
+    :ivar limit: maximum size of the store in bytes; 0 allows the entire disk
+    :ivar awaited: bytes of pending downloads for which space must still be
+        freed
     """
 
     limit: int
     awaited: int
 
     def take_unchecked(self, limit: int) -> Sequence[str]:
-        """Return images to be checked, each once: they got references, or
-        a deletion was asked for."""
+        """Remove up to ``limit`` image IDs from the queue of images to check
+        against the metadata, and return them.
+
+        An image is queued when a reference to its data is added or a deletion
+        is requested.
+        """
 
     def release_obsolete(
         self, image: str, listed: Collection[tuple[bytes, str]], deleted: bool
     ) -> int:
-        """Drop an image's references that metadata has given up.
+        """Remove the references to an image's data that the metadata no longer
+        needs.
 
-        :param listed: (manifest, nonce) of the locations in the records
-        :param deleted: every image that the id stands for is deleted for
-            good
-        :returns: how many references went
+        :param listed: (manifest name, nonce) of the locations in the image's
+            records
+        :param deleted: every image with this ID is permanently deleted
+        :returns: the number of references that were removed
         """
 
     def collect(
@@ -243,50 +334,63 @@ class ChunkMaintenance(Protocol):
         always: bool,
         kept: Mapping[tuple[str, bytes], Keeps] = ...,
     ) -> Any:
-        """Remove what no reference and no writer needs; return figures.
+        """Garbage-collect the chunks that no image and no write session needs,
+        and return statistics.
 
-        :param evictable: (image, manifest) of copies that could go, for the
-            statistics
-        :param always: also if nothing became garbage since the last time
-        :param kept: (image, manifest) of those of which only some chunks are
-            needed -> which
+        :param evictable: (image ID, manifest name) of the replicas that could
+            be evicted; used only for the statistics
+        :param always: run even if no garbage has been created since the last
+            run
+        :param kept: for each (image ID, manifest name) of which only some
+            chunks are needed, a predicate that selects those chunks
         """
 
     def mark_partial(self, image: str, manifest: bytes) -> None:
-        """Have an image's data count as a copy, of which a part may be here:
-        others keep the rest from now on."""
+        """Treat an image's local data as a replica that may be partial,
+        because other nodes now store the remaining chunks.
+        """
 
     def compact(self, rate: float, stopped: Callable[[], bool]) -> Any:
-        """Rewrite packs that are partly dead; return figures.
+        """Rewrite the pack files that contain dead chunks to free their space,
+        and return statistics.
 
-        :param rate: in bytes per second; 0: as fast as the disk goes
-        :param stopped: asked often; True ends it, and nothing is lost
+        :param rate: I/O limit in bytes per second; 0 for no limit
+        :param stopped: polled often; if it returns True, compaction stops
+            without losing data
         """
 
     def scrub(self, most: int) -> Any:
-        """Read and verify what the packs hold, from where the last call ended,
-        also after a restart; set aside what is damaged. For one thread.
+        """Verify the next stored chunks against their hashes, and quarantine
+        damaged ones.
 
-        :param most: about how many bytes
-        :returns: figures of all that was read so far, in this round
+        Each call resumes where the previous call ended, even after a restart.
+        Only one thread may call this method.
+
+        :param most: approximate number of bytes to read
+        :returns: cumulative statistics of the current pass over the store
         """
 
     def used_bytes(self) -> int:
-        """Return the bytes that the packs take on the disk."""
+        """Return the disk space that the store's pack files occupy, in bytes."""
 
     def live_bytes(self) -> int:
-        """Return the bytes that the packs would take without their dead
-        chunks, as counted by the last collection."""
+        """Return the size in bytes that the pack files would have without dead
+        chunks, as of the last garbage collection.
+        """
 
     def capacity(self) -> Capacity:
-        """Return the room that the store takes and may take."""
+        """Return the store's current size, its size limit and the available
+        space.
+        """
 
     def has_disk_pressure(self) -> bool:
-        """Say whether the packs take nearly what they may."""
+        """Return True if the store has nearly used up the space that it may
+        occupy.
+        """
 
     def statistics(self) -> dict[str, Any]:
-        """Return the figures of the last collection."""
+        """Return the statistics of the last garbage collection."""
 
 
 class LocalChunks(ChunkWriter, ChunkCounts, ChunkMaintenance, Protocol):
-    """The node's chunk store, as its agent sees it."""
+    """All operations that the agent performs on the node's chunk store."""

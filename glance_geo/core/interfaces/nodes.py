@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The nodes of one site, as the agent of one of them knows them."""
+"""Interface of the node registry and leader election within one site."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from glance_geo.core.topology import Address, NodeName
 
 
 class Node(NamedTuple):
-    """A node of this site.
+    """The state of one node of the local site.
 
-    :ivar address: where its agent is reached; None: it does not say
-    :ivar runs: whether its agent does; None: that is not known
-    :ivar is_leader: whether it does what a site does once
+    :ivar address: address of the node's agent, or None if it advertises none
+    :ivar runs: whether the agent is running, or None if that is unknown
+    :ivar is_leader: whether the node performs the tasks that run once per site
     """
 
     address: Address | None = None
@@ -23,34 +23,46 @@ class Node(NamedTuple):
 
 
 class SiteNodes(Protocol):
-    """Which nodes a site has, and which of them does what a site does once.
+    """Tracks the nodes of the local site and elects one of them as leader.
 
-    :ivar is_leader: whether this one does, now. It may be another one a moment
-        later: whatever rests on this must bear to be done by two at once.
+    The leader performs the tasks that run once per site.
+
+    :ivar is_leader: whether this node is currently the leader. Leadership can
+        change at any moment, so a leader's tasks must tolerate running on two
+        nodes at once.
     """
 
     @property
     def is_leader(self) -> bool: ...
 
     def join(self, address: Address | None) -> None:
-        """Begin to take part, as the only agent of this node's name.
+        """Register this node, after checking that no other agent runs under
+        its name.
 
-        Waits, for some seconds, to see whether another one runs.
+        The check can take several seconds.
 
-        :raises ConfigurationInvalid: it does; the text says where
+        :param address: address at which other nodes can reach this agent
+        :raises ConfigurationInvalid: another agent uses the name; the message
+            says where
         """
 
     def send_heartbeat(self, address: Address | None) -> float | None:
-        """Tell the others that this node runs, and lead if nobody does.
+        """Report to the site's other nodes that this node is running, and
+        become leader if there is none.
 
-        May be repeated.
+        The call is safe to retry.
 
-        :returns: seconds until it is due again; None: never
-        :raises EngineUnavailable: nobody may have heard
+        :returns: seconds until the next heartbeat is due, or None if none is
+            needed
+        :raises BackendUnavailable: the heartbeat may not have been stored
         """
 
     def list_nodes(self) -> Mapping[NodeName, Node]:
-        """Return the nodes, this one too, as they were when it told last."""
+        """Return all nodes of the site, including this one, as of this node's
+        last heartbeat.
+        """
 
     def leave(self) -> None:
-        """Say that this node stops: another one leads at once."""
+        """Announce that this node is stopping, so that another node can become
+        leader immediately.
+        """

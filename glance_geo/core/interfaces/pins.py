@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Files and chunks in a node of IPFS."""
+"""Interfaces for storing image data in an IPFS node.
+
+IPFS keeps only the data that is pinned. ``FilePins`` manages the pins of an
+ipfs store's files, and ``ChunkPublisher`` publishes images of the geo store.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +16,11 @@ from glance_geo.core.interfaces.chunks import ChunkView
 
 @dataclasses.dataclass(frozen=True, order=True)
 class PinReference:
-    """A reference that makes a node of IPFS keep a file for an image.
+    """A reference that keeps a file pinned in IPFS on behalf of an image.
 
-    :ivar nonce: of the location that lists it, or ``copy``
+    :ivar cid: IPFS content identifier of the file
+    :ivar nonce: nonce of the image location that lists the file, or ``copy``
+        for a replica that was downloaded from another site
     """
 
     image: str
@@ -23,22 +29,23 @@ class PinReference:
 
 
 class FilePins(Protocol):
-    """Files that the node's IPFS keeps for one store, as its agent sees them.
+    """Manages the files that are pinned in the local IPFS node for one store.
 
-    Every method may be repeated, and raises ``Unreachable`` when the node of
-    IPFS does not answer.
+    Every method is safe to retry, and raises ``Unreachable`` if the IPFS node
+    does not respond.
     """
 
     def all(self) -> list[PinReference]:
-        """Return the references to the files that the node keeps."""
+        """Return all references that keep files pinned."""
 
     def unpin_requests(self) -> list[PinReference]:
-        """Return the deletions that were asked for."""
+        """Return the references whose removal has been requested."""
 
     def check_space(self, size: int) -> None:
-        """Return if a copy of so many bytes fits.
+        """Check that the IPFS node has space for a file of ``size`` bytes.
 
-        :raises StoreFull: it does not; the text has the figures
+        :raises StoreFull: the file does not fit; the message contains the
+            sizes
         """
 
     def pin(
@@ -47,34 +54,42 @@ class FilePins(Protocol):
         stopped: Callable[[], bool] = ...,
         came: Callable[[int], None] = ...,
     ) -> None:
-        """Keep a file: all of it is at the node when this returns.
+        """Add a reference and pin its file, blocking until the IPFS node has
+        all of the file.
 
-        :param came: told how many bytes of it are here, as they come
-        :raises ChunkMissing: some of it could not be found
+        :param stopped: polled during the download; True aborts it
+        :param came: called during the download with the number of bytes
+            present so far
+        :raises ChunkMissing: part of the file could not be found
         """
 
     def unpin(self, ref: PinReference) -> None:
-        """Give a reference up, and the file with its last one."""
+        """Remove a reference, and unpin its file if no other reference
+        remains.
+        """
 
     def clear_unpin_request(self, ref: PinReference) -> None:
-        """Forget that a removal was asked for."""
+        """Discard the pending request to remove a reference."""
 
     def repair(self) -> Sequence[str]:
-        """Pin again what references keep and is not pinned, and unpin what
-        no reference keeps.
+        """Pin every referenced file that is not pinned, and unpin files
+        without a reference.
 
-        :returns: the CIDs of what could not be found any more
+        :returns: the CIDs of referenced files that could no longer be found
         """
 
 
 class ChunkPublisher(Protocol):
-    """Offers the chunks of whole images to others.
+    """Publishes the chunks of complete images in IPFS, so that other sites can
+    download them.
 
-    Raises ``Unreachable`` when the node of IPFS does not answer.
+    Every method raises ``Unreachable`` if the IPFS node does not respond.
     """
 
     def published(self) -> set[tuple[str, bytes]]:
-        """Return (image, manifest) of what is offered."""
+        """Return (image ID, manifest name) of every image that is published in
+        IPFS.
+        """
 
     def publish(
         self,
@@ -83,7 +98,11 @@ class ChunkPublisher(Protocol):
         view: ChunkView,
         stopped: Callable[[], bool],
     ) -> None:
-        """Offer an image; may be repeated."""
+        """Publish an image's chunks in IPFS. The call is idempotent.
+
+        :param view: reads the chunks from the local chunk store
+        :param stopped: polled during the work; True aborts it
+        """
 
     def withdraw(self, image: str, manifest: bytes) -> None:
-        """Offer an image no longer; may be repeated."""
+        """Stop publishing an image in IPFS. The call is idempotent."""

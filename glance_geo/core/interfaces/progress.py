@@ -1,53 +1,68 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Progress reports of long work."""
+"""Callbacks through which long operations report progress, for example to a
+progress bar.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol, TypeVar
 
-Each = TypeVar('Each')
+Item = TypeVar('Item')
 
 
 class ProgressReporter(Protocol):
-    """A function that shows the progress of some work."""
+    """A callback that displays the progress of a long operation."""
 
-    def __call__(self, what: str, done: int, total: int | None) -> object:
-        """Show how much is done; called often, returns at once.
+    def __call__(self, label: str, done: int, total: int | None) -> object:
+        """Report that ``done`` of ``total`` items are finished. This is called
+        often and must not block.
 
-        :param what: is worked through, such as "packs"
-        :param total: None while it is not known; ``done`` in the end
+        :param label: the kind of item that is being processed, such as "packs"
+        :param total: None while the total is unknown; equal to ``done`` in the
+            final call
         """
 
 
-def silent(what: str, done: int, total: int | None) -> None:
-    """Show nothing."""
+def ignore_progress(label: str, done: int, total: int | None) -> None:
+    """Discard a progress report. This is the ``ProgressReporter`` that
+    displays nothing.
+    """
 
 
-def counted(
-    each: Iterable[Each],
-    what: str,
+def with_progress(
+    items: Iterable[Item],
+    label: str,
     total: int | None,
     progress: ProgressReporter,
-) -> Iterator[Each]:
-    """Yield the items of some work, and show its progress."""
+) -> Iterator[Item]:
+    """Yield the items of an iterable, and report progress after each.
+
+    :param label: the kind of item, such as "packs"
+    :param total: expected number of items, or None if unknown
+    """
     done = 0
-    for one in each:
-        yield one
+    for item in items:
+        yield item
         done += 1
-        progress(what, done, None if total is None else max(total, done))
-    progress(what, done, done)
+        progress(label, done, None if total is None else max(total, done))
+    progress(label, done, done)
 
 
-def stepping(
-    what: str, total: int | None, progress: ProgressReporter
+def make_step_counter(
+    label: str, total: int | None, progress: ProgressReporter
 ) -> Callable[[], None]:
-    """Return a function to be called after each step."""
+    """Return a function that counts one finished step and reports the
+    progress.
+
+    :param label: the kind of item, such as "packs"
+    :param total: expected number of steps, or None if unknown
+    """
     done = 0
 
     def step() -> None:
         nonlocal done
         done += 1
-        progress(what, done, None if total is None else max(total, done))
+        progress(label, done, None if total is None else max(total, done))
 
     return step

@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The records of a site, as its agent sees them.
+"""Interfaces of a site's replicated metadata records.
 
-Each interface is what one kind of work needs; ``SiteRecords`` is all of them.
-What a method does not say: it may be repeated, and it raises
-``EngineUnavailable`` when the engine behind the records does not answer.
+A record is one metadata document, such as an image with its properties. Each
+interface covers one kind of use, and ``SiteRecords`` combines them.
+
+Unless stated otherwise, a method is safe to retry, and raises
+``BackendUnavailable`` if the metadata backend does not respond.
 """
 
 from __future__ import annotations
@@ -26,49 +28,64 @@ from glance_geo.core.records.stability_rounds import Round
 
 
 class RecordReader(Protocol):
-    """Reading records. Deleted ones are there too, as tombstones."""
+    """Read access to metadata records, including deleted records (tombstones)."""
 
     def get(self, kind: str, id: str) -> Record | None:
-        """Return a record; None if there is none.
+        """Return the record with the given kind and ID, or None if it does not
+        exist.
 
-        :raises RecordCorrupt, RecordTooNew: it can't be read
+        :raises RecordCorrupt, RecordTooNew: the record cannot be decoded
         """
 
     def list(self, kind: str) -> Iterator[Record]:
-        """Yield the readable records of a kind."""
+        """Yield the records of one kind, such as "image", skipping those that
+        cannot be decoded.
+        """
 
     def list_strict(self, kind: str) -> Iterator[Record]:
-        """Yield the records of a kind, for decisions that rest on having
-        all: also what the index lost.
+        """Yield every record of one kind, including records that are missing
+        from the index.
 
-        :raises RecordCorrupt, RecordTooNew: one can't be read
+        Use this instead of ``list`` for decisions that are unsafe if a record
+        is overlooked.
+
+        :raises RecordCorrupt, RecordTooNew: a record cannot be decoded
         """
 
     def sites(self) -> Iterator[Record]:
-        """Yield the records of all sites, like ``listed`` but for less.
+        """Yield the record of every site. This is as complete as
+        ``list_strict('site')``, but cheaper.
 
-        :raises RecordCorrupt, RecordTooNew: one can't be read
+        :raises RecordCorrupt, RecordTooNew: a record cannot be decoded
         """
 
     def images_of(self, id: str) -> Sequence[Record]:
-        """Return the images whose locations may name an image id: itself,
-        and those that had to leave it.
+        """Return the image records whose locations may refer to an image ID.
 
-        :raises RecordCorrupt, RecordTooNew: one can't be read, and nothing
-            that it may list can go
+        These are the image with that ID and any images that were moved to
+        another ID after an ID collision.
+
+        :raises RecordCorrupt, RecordTooNew: a record cannot be decoded, so the
+            caller must not delete data that is stored under the ID
         """
 
     def states(self, keys: Sequence[str]) -> Iterator[Record | Unreadable]:
-        """Yield the records at some keys; an ``Unreadable`` for each that
-        can't be read."""
+        """Yield the records stored under some keys, with an ``Unreadable`` in
+        place of each record that cannot be decoded.
+        """
 
     def seen_at(self, key: str) -> Context:
-        """Return the writes that are in a record here; none, if it is not
-        here or can't be read."""
+        """Return the version vector of the writes that the local record under
+        a key contains.
+
+        The vector is empty if the record does not exist or cannot be decoded.
+        """
 
 
 class RecordWriter(RecordReader, Protocol):
-    """Writing records, one in one atomic step."""
+    """Write access to metadata records. Each write changes one record
+    atomically.
+    """
 
     def update(
         self,
@@ -78,232 +95,322 @@ class RecordWriter(RecordReader, Protocol):
         *,
         extra: Mapping[str, Any] | None = ...,
     ) -> Any:
-        """Change a record. Repeating it is for ``change`` to make harmless:
-        after ``EngineUnavailable`` it may have been stored.
+        """Create or change a record with an atomic read-modify-write.
 
-        :param change: gets the record (None: there is none) and returns the
-            field changes, or None to write nothing; called again when
-            somebody else wrote in between
-        :param extra: entries beside its fields; they join those that it has
-        :returns: the record as it is now; None if there is none still
-        :raises RecordTooLarge: it would become so
-        :raises IdTaken: an image, or a task, had the id once
-        :raises SiteBehind: the site syncs in before it writes
+        After ``BackendUnavailable`` the write may have been stored, so
+        ``change`` must make a retry harmless.
+
+        :param change: receives the current record, or None, and returns the
+            field changes, or None to write nothing; it is called again after a
+            concurrent write
+        :param extra: entries to add to the data that the record stores outside
+            its fields
+        :returns: the resulting record, or None if it still does not exist
+        :raises RecordTooLarge: the record would exceed the size limit
+        :raises IdTaken: an image or task has used this ID before
+        :raises SiteStale: the site must catch up with other sites before it
+            can write
         """
 
     def merge(self, incoming: Record) -> bool:
-        """Merge in a record that another site sent.
+        """Merge a record that was received from another site into the local
+        record.
 
-        :returns: whether anything here changed
-        :raises RecordInvalid: it can't be united with what is here
+        :returns: True if the local record changed
+        :raises RecordInvalid: the two records cannot be merged
         """
 
 
 class RecordReplication(Protocol):
-    """Exchanging writes between sites.
+    """The operations that replicate metadata writes between sites.
 
-    A vector says, for each incarnation, up to which number all its writes
-    are there.
+    Each site numbers its writes under a writer ID, called an incarnation. A
+    version vector maps each incarnation to the number up to which all of its
+    writes have been applied.
     """
 
     @property
     def incarnation(self) -> str:
-        """The name under which this site's writes are numbered now."""
+        """The writer ID under which this site currently numbers its writes."""
 
     @property
     def replicates(self) -> bool:
-        """Whether the engine itself brings records to the other sites."""
+        """Whether the metadata backend replicates records to other sites
+        itself.
+        """
 
     def vector(self) -> Context:
-        """Return the vector of the writes that are here."""
+        """Return the version vector of the writes that this site has applied."""
 
     def advance(self, seen: Mapping[str, int]) -> None:
-        """Note that everything up to here was absorbed."""
+        """Advance the local version vector after all writes covered by the
+        vector ``seen`` have been merged.
+        """
 
     def newer(self, than: Mapping[str, int]) -> Iterator[Record | Unreadable]:
-        """Yield the records with writes that a vector has not seen, in the
-        order of the writes, and word of those that can't be read."""
+        """Yield the records that contain writes not covered by the version
+        vector ``than``, in write order.
+
+        An ``Unreadable`` takes the place of each record that cannot be
+        decoded.
+        """
 
     def newer_page(
         self, than: Mapping[str, int], limit: int, marked: bytes | None = ...
     ) -> RecordPage:
-        """Begin a page of what is newer than a vector.
+        """Return one page of the records that contain writes not covered by
+        the version vector ``than``.
 
-        :param limit: of records, about
-        :param marked: where to go on among the markers, which come first;
-            None: none of them
+        :param limit: approximate maximum number of records
+        :param marked: position at which to resume among the deletion markers,
+            which precede the records; None omits deletion markers
         """
 
     def join_round(
-        self, theirs: Round | None, teller: str = ..., begin: bool = ...
+        self, peer_round: Round | None, peer: str = ..., begin: bool = ...
     ) -> Round | None:
-        """Unite what is known here of the present round with what another
-        site knows, and enter it; see ``core.records.stability_rounds``.
+        """Merge a peer's view of the current stability round into the local
+        view, and add this site to the round.
 
-        :param theirs: None: the other site knows of none
-        :param begin: begin one if there is none, and something was written
-            since the last
-        :returns: the round as it is known now; None: there is none
-        :raises PeerMisbehaved: there can't be such a round
+        A stability round determines which writes every site has applied; see
+        ``core.records.stability_rounds``.
+
+        :param peer_round: the peer's view, or None if the peer knows of no
+            round
+        :param peer: name of the peer's site
+        :param begin: start a round if none is running and there have been
+            writes since the last round
+        :returns: the merged round, or None if no round is running
+        :raises PeerMisbehaved: the peer's round is impossible
         """
 
     def stable_vector(
         self, sites: Collection[str] | None = ...
     ) -> Context | None:
-        """Return the writes that every site has, where what all had written
-        when they said so is here; None if that is not known.
+        """Return the version vector of the writes that every member site has
+        applied.
 
-        :param sites: all that take part; None: by their records
+        Tombstones covered by this vector can be garbage-collected.
+
+        :param sites: all member sites; None reads them from the site records
+        :returns: None until a stability round has included every member and
+            this site has applied all writes that were reported in that round
         """
 
     def awaited_sites(self, sites: Collection[str]) -> Sequence[str]:
-        """Return the sites, of some, that are not in the present round yet."""
+        """Return those of ``sites`` that have not yet reported their version
+        vector in the current stability round.
+        """
 
     def reported_vector(self, site: str) -> Context | None:
-        """Return what a site had written when it said so last; None: it never
-        did."""
+        """Return the version vector of a site's own writes, as that site last
+        reported it in a stability round, or None if it never has.
+        """
 
 
 class RollbackDetection(Protocol):
-    """Finding out that this site's data went backwards: it was restored."""
+    """Detects that this site's metadata was rolled back, for example by a
+    restore from backup.
+    """
 
     @property
     def stale_reason(self) -> str:
-        """Why this site must take in what others have before it writes; ''
-        if it need not."""
+        """The reason why this site must catch up with other sites before it
+        accepts writes, or '' if it accepts writes.
+        """
 
     def replicated_position(self) -> tuple[str, int]:
-        """Return this site's incarnation, and the number up to which others
-        had its writes when this data knew of it.
+        """Return this site's writer ID (incarnation) and the highest write
+        number that other sites are known to have received.
 
-        What comes with a higher one must not meet what is here before the
-        sender was ``heard``.
+        A received record with a higher number suggests a local rollback. It
+        must not be merged before the sender's vector has been passed to
+        ``detect_rollback``.
         """
 
     def detect_rollback(
-        self, seen: Mapping[str, int], teller: str, passed_on: bool = False
+        self, seen: Mapping[str, int], peer: str, relayed: bool = False
     ) -> bool:
-        """Compare what another site has seen of this one with what is here,
-        and go on under a new name if that is more.
+        """Check whether a peer has seen writes of this site that are missing
+        locally.
 
-        :param passed_on: the other site tells it as it heard it, unchecked
-        :returns: whether this was found now and took numbers back, so that
-            what ``vector`` said before no longer holds
-        :raises PeerMisbehaved: the other site says so again and again
+        If so, the local data was rolled back, and the site continues under a
+        new writer ID (incarnation).
+
+        :param seen: the peer's version vector
+        :param peer: name of the peer's site
+        :param relayed: the peer forwards the vector from a third site without
+            having verified it
+        :returns: True if this call detected a rollback that invalidates
+            earlier results of ``vector``
+        :raises PeerMisbehaved: the peer claims a rollback too often
         """
 
     def mark_caught_up(self) -> None:
-        """Note that what another site has is here: this one may write."""
+        """Allow writes again after a rollback, because this site has now
+        received all records of another site.
+        """
 
 
 class RecordAudit(Protocol):
-    """Comparing records with other sites', and with their index."""
+    """Anti-entropy operations, which compare records with those of other sites
+    and with the local index.
+    """
 
     def kind_indexes(self) -> Sequence[str]:
-        """Return the indexes that each record is in one of."""
+        """Return the names of the per-kind indexes. Every record is listed in
+        exactly one of them.
+        """
 
     def list_digests(
         self, index: str, after: bytes, until: bytes | None, limit: int
     ) -> tuple[Sequence[RecordDigest], bytes | None]:
-        """Return the digests of an index's records after one position and
-        up to another (None: the end), at most so many; and how far that
-        is."""
+        """Return the digests of the records in a range of an index, for
+        comparison with another site.
+
+        :param after: position at which the range starts, exclusive
+        :param until: position at which the range ends, inclusive; None for the
+            end of the index
+        :param limit: maximum number of digests
+        :returns: the digests, and the position up to which they cover the
+            range
+        """
 
     def count_records(
         self, index: str, after: bytes, limit: int
     ) -> tuple[int, bytes | None]:
-        """Count an index's records after a position, up to so many; say
-        where to go on (None: these were all)."""
+        """Count up to ``limit`` records of an index after the position
+        ``after``.
+
+        :returns: the count, and the position at which to continue, or None at
+            the end of the index
+        """
 
     def check_index(self) -> IndexCheckResult:
-        """Hold the index against the records, and bring it in line."""
+        """Compare the indexes with the stored records, repair the indexes, and
+        return the differences.
+        """
 
     def watch(self, touched: Callable[[str], None]) -> None:
-        """Have the keys told of records that this process takes in, unites
-        or forgets, each when that is done: ``newer`` may not show them. For
-        one watcher."""
+        """Register a callback that receives the key of each record that this
+        process has merged or purged.
+
+        Such changes may not appear in ``newer``. Only one callback can be
+        registered.
+        """
 
 
 class RecordGC(Protocol):
-    """Forgetting what was deleted, once every site has passed it.
+    """Garbage collection of deleted records (tombstones) that every site has
+    received.
 
-    What must not come back leaves a marker.
+    A record that must never reappear is replaced by a compact deletion marker.
     """
 
     def tombstones(self, before_us: int) -> Iterator[tuple[Record, Any]]:
-        """Yield what was deleted, or expired, before a time (microseconds
-        since 1970), and the markers that are not needed any more; each with
-        its token."""
+        """Yield the candidates for garbage collection, each with its version
+        token.
+
+        The candidates are records that were deleted or expired before
+        ``before_us``, and deletion markers that are no longer needed.
+
+        :param before_us: time in microseconds since the Unix epoch
+        """
 
     def compact_tombstone(self, record: Record, token: Any) -> bool:
-        """Leave of a tombstone, or of a marker, what is still needed.
+        """Reduce a tombstone or a deletion marker to the part that is still
+        needed to stop the record from reappearing.
 
-        :returns: False if all of it is, or it changed since it was read
+        :param token: version token with which the record was read
+        :returns: False if nothing can be removed, or if the record has changed
+            since it was read
         """
 
     def purge(self, key: str, token: Any) -> bool:
-        """Remove a record without a trace; what was written since it was read
-        stays.
+        """Remove a record without leaving a deletion marker. Writes made since
+        the record was read are kept.
 
-        :returns: False if there was such a write, and the engine can tell
+        :param token: version token with which the record was read
+        :returns: False if the backend detected such a write
         """
 
     def drop(self, key: str) -> bool:
-        """Remove a record that is dead; a live one is kept aside for review,
-        if it is no holding.
+        """Remove a local record that other sites have already
+        garbage-collected.
 
-        :returns: whether it was removed
+        If the record is not deleted locally, and is not a replica report, it
+        is quarantined for an operator to inspect.
+
+        :returns: True if the record was removed
         """
 
     def markers(self) -> Iterator[Record | Unreadable]:
-        """Yield the markers that are left of records which all sites
-        forgot."""
+        """Yield the deletion markers, which remain of records that all sites
+        have garbage-collected.
+        """
 
     def images_with_field_tombstones(self) -> Iterator[Record]:
-        """Yield the images with markers of what was removed from them."""
+        """Yield the image records that contain tombstones of removed fields,
+        such as properties and tags.
+        """
 
     def is_marked(self, key: str, creation: Creation | None) -> bool:
-        """Say whether the record of this creation is known to be gone from a
-        key for good."""
+        """Return True if a deletion marker shows that a record was permanently
+        removed.
+
+        :param creation: identifies the write that created the record, since a
+            key can be reused
+        """
 
     def is_deleted_or_expired(self, record: Record) -> bool:
-        """Say whether a record is deleted, or expired."""
+        """Return True if a record has been deleted or has expired."""
 
     def is_dead(self, record: Record) -> bool:
-        """Say whether what is here tells that a record counts no more: its own
-        marker, or that of the image of which it is a holding, or the page that
-        has taken it in."""
+        """Return True if local data shows that a record is obsolete.
+
+        A record is obsolete if it has a deletion marker. A replica report is
+        also obsolete if its image has a deletion marker, or if the report was
+        compacted into a replica index page.
+        """
 
     def drop_compacted_reports(
         self, page: replica_index.IndexPage
     ) -> set[str]:
-        """Remove the single holdings that a page took in last.
+        """Remove the individual replica reports that were most recently
+        compacted into a replica index page.
 
-        :returns: the images that have one still: it was written since
+        :returns: the IDs of the images whose report remains because it has
+            changed since
         """
 
     def save_page_images(self, id: str, images: Mapping[str, bytes]) -> None:
-        """Keep for this site alone which images a page of it is about, since
-        the page names none.
+        """Store in the site's local state which images a replica index page
+        covers, because the page contains only hashes.
 
-        :param images: image -> manifest
+        :param id: record ID of the page
+        :param images: maps each image ID to its manifest name
         """
 
     def load_page_images(self, id: str) -> dict[str, bytes]:
-        """Return what was kept of a page; nothing, if that was lost."""
+        """Return the mapping from image ID to manifest name that
+        ``save_page_images`` stored for a page, or an empty mapping if it was
+        lost.
+        """
 
     def may_have_been_purged(self, record: Record) -> bool:
-        """Say whether a record may have been here and have been forgotten
-        without a trace."""
+        """Return True if this site may have had a record earlier and
+        garbage-collected it without leaving a deletion marker.
+        """
 
 
 class RecordQuarantine(Protocol):
-    """Records that can't be used, kept for people to look at.
+    """Keeps unreadable or invalid records for an operator to inspect.
 
-    :ivar unreadable: key -> why, of the records that were found unreadable
-        here since this process began, or by the last audit
-    :ivar large: keys of the records that were met and are larger than a write
-        may make one; whoever made one smaller takes it out
+    :ivar unreadable: maps the key of each record that was found unreadable,
+        since the process started or by the last anti-entropy run, to the
+        reason
+    :ivar large: keys of the records that were found to exceed the size limit
+        for writes; code that shrinks such a record removes its key
     """
 
     @property
@@ -314,41 +421,52 @@ class RecordQuarantine(Protocol):
 
     def add_to_quarantine(
         self,
-        what: str,
+        kind: str,
         key: str,
-        why: str,
+        reason: str,
         value: bytes,
         peer: str | None = None,
     ) -> bool:
-        """Keep something for people to look at.
+        """Store a record in the quarantine for an operator to inspect.
 
-        :returns: False if somebody said before that it can be passed over
+        :param kind: category of the entry, such as unreadable or rejected
+        :param reason: description of the problem
+        :param value: the encoded record
+        :param peer: the site that sent the record, if any
+        :returns: False if an operator has already discarded this entry
         """
 
     def list_quarantine(
         self, limit: int | None = None
     ) -> Iterator[QuarantineEntry]:
-        """Yield the entries that were set aside and wait for somebody."""
+        """Yield up to ``limit`` quarantine entries that await an operator's
+        decision.
+        """
 
-    def quarantine_pruned(self, key: str, why: str, value: bytes) -> None:
-        """Keep what made a record too large. Of very many the oldest go."""
+    def quarantine_pruned(self, key: str, reason: str, value: bytes) -> None:
+        """Quarantine the values that were pruned from an oversized record.
+
+        If there are too many such entries, the oldest are deleted.
+        """
 
 
 class LocalState(Protocol):
-    """Small documents that a site keeps for itself, beside its records; all
-    its nodes have them."""
+    """Small documents that the nodes of one site share and that are not
+    replicated to other sites.
+    """
 
     def get(self, name: str) -> dict[str, Any]:
-        """Return a document; an empty one if there is none, or it was
-        damaged."""
+        """Return the named document, or an empty dictionary if it is missing
+        or corrupt.
+        """
 
     def change(
         self, name: str, change: Callable[[dict[str, Any]], dict[str, Any]]
     ) -> dict[str, Any]:
-        """Change a document in one atomic step; return it as it is then.
+        """Change the named document atomically and return its new content.
 
-        :param change: gets it, and returns it as it is to be; called again
-            when somebody else wrote in between
+        :param change: receives the current content and returns the new
+            content; it is called again after a concurrent write
         """
 
 
@@ -361,25 +479,33 @@ class SiteRecords(
     RecordQuarantine,
     Protocol,
 ):
-    """All that an agent does with the records of its site."""
+    """All operations that the agent performs on the metadata records of its
+    site.
+    """
 
     @property
     def local_state(self) -> LocalState:
-        """What the site keeps for itself."""
+        """The site's own state documents, which are not replicated to other
+        sites.
+        """
 
     @property
     def has_change_feed(self) -> bool:
-        """Whether other nodes write here too, and ``wait`` tells of it."""
+        """Whether other nodes write to the same metadata backend and ``wait``
+        reports their writes.
+        """
 
     def wait(self, number: int, timeout: float) -> int:
-        """Wait until a write after this one is visible.
+        """Block until a write with a sequence number above ``number`` is
+        visible.
 
-        :param timeout: in seconds
-        :returns: the number of the latest write, which may be the same when
-            the time is over
+        :param timeout: maximum wait in seconds
+        :returns: the latest sequence number, which may equal ``number`` after
+            a timeout
         """
 
     @property
     def free_bytes(self) -> int | None:
-        """Free bytes on the disk of the records; None where they are not in a
-        file."""
+        """Free bytes on the disk that holds the metadata, or None if the
+        metadata is not in a local file.
+        """

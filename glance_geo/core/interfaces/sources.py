@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sources of the chunks that a node lacks."""
+"""Interfaces for downloading the chunks of image data that a node lacks."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from glance_geo.core.transfer.provider import SourceRank
 
 
 class ChunkProvider(Protocol):
-    """Somebody who may have the chunks that are missing here."""
+    """A remote source of image chunks, such as another node or IPFS."""
 
     @property
     def label(self) -> str:
-        """Name of the provider, for errors: ``site paris``, ``the swarm``."""
+        """The name of the provider in error messages, such as ``site paris``."""
 
     def chunks(
         self,
@@ -25,22 +25,27 @@ class ChunkProvider(Protocol):
         names: Sequence[bytes],
         purpose: Priority = ...,
     ) -> AbstractContextManager[Iterable[bytes]]:
-        """Return, in order, each chunk's bytes; b'' for one it does not give.
+        """Request chunks of an image, and return a context manager that yields
+        their contents in the order of ``names``.
 
-        :param names: of the chunks; may be ``core.transfer.asked.PlacedNames``
+        A chunk that the provider does not send is represented by b''. The
+        iterable may have an attribute ``received``, the number of bytes
+        received over the network so far.
 
-        An answer may say, as ``received``, how many bytes came for it on the
-        link by now.
-
-        :raises Unreachable, PeerRefused, PeerMisbehaved: it gives none
+        :param names: content hashes of the chunks; may be a
+            ``core.transfer.requests.PositionedNames``
+        :param purpose: priority of the request
+        :raises Unreachable, PeerRefused, PeerMisbehaved: the request failed
         """
 
 
 class Candidate(NamedTuple):
-    """Somebody who may have an image's bits.
+    """A source that may have an image's data.
 
-    :ivar node: its name, or of what is no node, its label
-    :ivar rank: how much it has; None: nothing is known
+    :ivar node: name of the node, or the provider's label if the source is not
+        a node
+    :ivar rank: how much of the image the source has, or None if that is
+        unknown
     """
 
     node: str
@@ -49,14 +54,16 @@ class Candidate(NamedTuple):
 
 
 class ReadPosition(NamedTuple):
-    """Where somebody reads an image.
+    """The position of a client that is reading an image, used to prioritize
+    downloads.
 
-    :ivar reader: names the read
-    :ivar start: place in the image that is needed now, in bytes
-    :ivar stop: where the read ends
-    :ivar needed: how many of the names that are asked for are waited for; what
-        comes after is fetched ahead
-    :ivar has_begun: what comes before this was read: the rest is waited for
+    :ivar reader: identifies the read
+    :ivar start: byte offset in the image that the client needs now
+    :ivar stop: byte offset at which the read ends
+    :ivar needed: number of requested chunks that the client is waiting for;
+        the remaining chunks are read-ahead
+    :ivar has_begun: the client has already received data, so the read waits
+        for an unavailable source instead of failing immediately
     """
 
     reader: str
@@ -67,8 +74,7 @@ class ReadPosition(NamedTuple):
 
 
 class ChunkSource(Protocol):
-    """Something that can bring missing chunks, to be kept here if that can
-    be."""
+    """Downloads missing chunks on demand, and stores them locally if possible."""
 
     def ensure(
         self,
@@ -79,13 +85,18 @@ class ChunkSource(Protocol):
         purpose: Priority = ...,
         reading: ReadPosition | None = ...,
     ) -> Mapping[bytes, bytes]:
-        """Return when every named chunk is in the local chunk store, or else
-        name -> bytes of those that can't be kept there.
+        """Block until the named chunks of an image are available locally.
 
-        May be repeated; concurrent calls for one chunk cause one transfer.
+        The call is safe to retry. Concurrent calls for the same chunk cause
+        one transfer.
 
-        :param kept: False: all are given, whatever the store has
-        :param reading: for whom
-        :raises BitsElsewhere: placement refuses these bits to this site
-        :raises BitsUnavailable: no reachable node has them
+        :param kept: if False, return all chunks, regardless of what the local
+            store contains
+        :param purpose: priority of the download
+        :param reading: position of the client that needs the chunks
+        :returns: a mapping from name to content of the chunks that could not
+            be stored; all others are in the local chunk store
+        :raises PlacementForbidden: the image's placement does not allow its
+            data at this site
+        :raises ImageDataUnavailable: no reachable node has the chunks
         """

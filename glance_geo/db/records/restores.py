@@ -176,7 +176,7 @@ class Restores(RecordVectors):
         return True
 
     def detect_rollback(
-        self, seen: Mapping[str, int], teller: str, passed_on: bool = False
+        self, seen: Mapping[str, int], teller: str, relayed: bool = False
     ) -> bool:
         """Compare what another site has seen of this one with what is here.
 
@@ -185,7 +185,7 @@ class Restores(RecordVectors):
         what has such a number, and takes in what others have before it
         writes anything else.
 
-        :param passed_on: the other site tells it as it heard it, unchecked
+        :param relayed: the other site tells it as it heard it, unchecked
         :returns: whether this was found now and took numbers back, so that
             what this site's vector said before no longer holds
         :raises PeerMisbehaved: the other site says so again and again
@@ -211,7 +211,7 @@ class Restores(RecordVectors):
         # Nobody honest believes in writes under the present name before this
         # site was asked. Of a former one it can't be asked: others pass on
         # what they were told, and must not be refused for it.
-        is_own_word = known.incarnation in more and not passed_on
+        is_own_word = known.incarnation in more and not relayed
         is_heeded = self._is_heeded(teller if is_own_word else _PASSED_ON)
         if is_own_word and not is_heeded:
             raise errors.PeerMisbehaved(

@@ -59,7 +59,7 @@ class Rounds(Restores):
             return None
         if theirs is not None:
             stability_rounds.check_number(theirs, wall_ms() / 1000)
-            self.detect_rollback(theirs.wrote, teller, passed_on=True)
+            self.detect_rollback(theirs.wrote, teller, relayed=True)
         mine, beyond = self.vector(), self._beyond()
         entry = RoundEntry(
             self.site,

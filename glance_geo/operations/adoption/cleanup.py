@@ -18,7 +18,10 @@ from glance_geo.core import errors
 from glance_geo.core.images import site_local_stores
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.location import GeoLocation
-from glance_geo.core.interfaces.progress import ProgressReporter, silent
+from glance_geo.core.interfaces.progress import (
+    ProgressReporter,
+    ignore_progress,
+)
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import acknowledged, shown
@@ -80,7 +83,7 @@ class Deleter:
         self,
         images: Collection[str] = (),
         dry_run: bool = False,
-        progress: ProgressReporter = silent,
+        progress: ProgressReporter = ignore_progress,
     ) -> Iterator[Outcome]:
         """Delete old copies, and yield what became of each.
 

@@ -12,8 +12,8 @@ from glance_geo.core.images import location
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.progress import (
     ProgressReporter,
-    silent,
-    stepping,
+    ignore_progress,
+    make_step_counter,
 )
 from glance_geo.core.placement import defaults
 from glance_geo.core.records.families import LOCATIONS
@@ -49,7 +49,9 @@ class Migrated:
 
 
 def migrate(
-    source: Source, records: RecordStore, progress: ProgressReporter = silent
+    source: Source,
+    records: RecordStore,
+    progress: ProgressReporter = ignore_progress,
 ) -> Migrated:
     """Create the records that are not here yet; may be repeated.
 
@@ -57,9 +59,13 @@ def migrate(
     that this is repeated, users may have changed their images here.
     """
     total = source.count()
-    created = source.copy_to(records, stepping('metadata', total, progress))
+    created = source.copy_to(
+        records, make_step_counter('metadata', total, progress)
+    )
     keys = list(
-        source.differing(records, stepping('compare', total, progress))
+        source.differing(
+            records, make_step_counter('compare', total, progress)
+        )
     )
     refused = dict(source.unreadable)
     for record in records.states([k for k in keys if k.startswith('image/')]):
@@ -127,7 +133,7 @@ class Copier:
         images: Collection[str] = (),
         deactivated: bool = False,
         dry_run: bool = False,
-        progress: ProgressReporter = silent,
+        progress: ProgressReporter = ignore_progress,
     ) -> Iterator[Outcome]:
         """Copy images, and yield what became of each.
 

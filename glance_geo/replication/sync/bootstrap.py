@@ -15,7 +15,10 @@ from collections.abc import Callable, Iterator
 from typing import IO, Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.progress import ProgressReporter, silent
+from glance_geo.core.interfaces.progress import (
+    ProgressReporter,
+    ignore_progress,
+)
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import codec, vectors
 from glance_geo.core.records.record import (
@@ -83,7 +86,9 @@ class Fetched:
 
 
 def fetch(
-    peer: PeerClient, file: IO[bytes], progress: ProgressReporter = silent
+    peer: PeerClient,
+    file: IO[bytes],
+    progress: ProgressReporter = ignore_progress,
 ) -> Fetched:
     """Bring all that a peer has into a file, page by page. The peer does not
     take this site back yet.
@@ -167,7 +172,7 @@ def run(
     log: SiteRecords,
     peer: PeerClient,
     begin: Callable[[Context], Any] = lambda seen: None,
-    progress: ProgressReporter = silent,
+    progress: ProgressReporter = ignore_progress,
     folder: str | None = None,
     check_room: Callable[[int, int], Any] = lambda count, size: None,
 ) -> anti_entropy.Audited:

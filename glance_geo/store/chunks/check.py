@@ -15,7 +15,10 @@ from typing import TYPE_CHECKING
 
 from glance_geo.core import errors
 from glance_geo.core.images.unreferenced import COPY
-from glance_geo.core.interfaces.progress import ProgressReporter, silent
+from glance_geo.core.interfaces.progress import (
+    ProgressReporter,
+    ignore_progress,
+)
 from glance_geo.store.chunks import consistency, packs, scrub
 from glance_geo.store.chunks.packs import PackReader, Place
 
@@ -61,7 +64,7 @@ def check(
     store: ChunkStore,
     share: float = 0.0,
     seed: int | None = None,
-    progress: ProgressReporter = silent,
+    progress: ProgressReporter = ignore_progress,
     expected: Iterable[Expected] = (),
 ) -> Iterator[Problem]:
     """Yield what is wrong with a store. May run beside everything else.

@@ -21,7 +21,10 @@ import blake3
 
 from glance_geo.core import backups, errors, units
 from glance_geo.core.backups import BackupFile
-from glance_geo.core.interfaces.progress import ProgressReporter, silent
+from glance_geo.core.interfaces.progress import (
+    ProgressReporter,
+    ignore_progress,
+)
 from glance_geo.disk import free_space, ownership
 from glance_geo.store.chunks import consistency, packs
 from glance_geo.store.chunks.directory import StoreFolder, sync_folder
@@ -177,7 +180,7 @@ def save(
     store: OpenStore,
     folder: Path,
     known: Mapping[str, str],
-    progress: ProgressReporter = silent,
+    progress: ProgressReporter = ignore_progress,
 ) -> Saved:
     """Copy a store's packs, but for those that the folder has.
 
@@ -245,7 +248,7 @@ def put_back(
     saved: Iterable[BackupFile],
     path: str | os.PathLike[str],
     owner: str,
-    progress: ProgressReporter = silent,
+    progress: ProgressReporter = ignore_progress,
 ) -> int:
     """Copy packs of a backup into a store; its index is to be made anew then.
 

@@ -19,7 +19,10 @@ from pathlib import Path
 
 from glance_geo.core import errors
 from glance_geo.core.images.unreferenced import COPY
-from glance_geo.core.interfaces.progress import ProgressReporter, silent
+from glance_geo.core.interfaces.progress import (
+    ProgressReporter,
+    ignore_progress,
+)
 from glance_geo.store.chunks import compression, inventory, packs, references
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.directory import sync_folder
@@ -63,7 +66,7 @@ def rebuild(
     path: str | os.PathLike[str],
     owner: str,
     listed: Iterable[Listed],
-    progress: ProgressReporter = silent,
+    progress: ProgressReporter = ignore_progress,
     knows: Callable[[str], bool] = lambda image: False,
 ) -> Rebuilt:
     """Replace a store's index by one made from its packs.
