@@ -88,7 +88,7 @@ def check(conf: cfg.ConfigOpts) -> None:
     """
     says = {
         'default_placement': bool(default_placement(conf)),
-        'project_replica_quota': allowances(conf).bind,
+        'project_replica_quota': allowances(conf).is_enabled,
     }
     for name, is_set in says.items():
         if is_set and conf[GROUP].metadata_backend == SQL:

@@ -22,12 +22,12 @@ def unmatched(conf: cfg.ConfigOpts, zones: Mapping[str, str]) -> Iterator[str]:
     for site in sorted(rates_by_site.keys() - zones.keys()):
         yield f'site_transfer_rate names the unknown site {site}'
     for rule in placement_options.default_placement(conf):
-        for site in policy.parse_list(rule.sets.get('geo_sites')):
+        for site in policy.parse_list(rule.properties.get('geo_sites')):
             if site not in zones:
                 yield f'default_placement names the unknown site {site}'
-        for pattern in policy.parse_list(rule.sets.get('geo_zones')):
+        for pattern in policy.parse_list(rule.properties.get('geo_zones')):
             if not any(
-                policy.is_within([pattern], site, zone)
+                policy.is_in_zones([pattern], site, zone)
                 for site, zone in zones.items()
             ):
                 yield (

@@ -11,7 +11,7 @@ from oslo_config import cfg
 from glance_geo.conf.options import node_name
 from glance_geo.conf.registration import register
 from glance_geo.core import errors
-from glance_geo.core.placement.capacity import UPLOAD_SHARE
+from glance_geo.core.placement.capacity import UPLOAD_RESERVE_FRACTION
 
 _chunk_opts = [
     cfg.StrOpt(
@@ -44,7 +44,7 @@ _chunk_opts = [
     ),
     cfg.IntOpt(
         'geo_upload_reserve',
-        default=round(100 * UPLOAD_SHARE),
+        default=round(100 * UPLOAD_RESERVE_FRACTION),
         min=0,
         max=90,
         help='Percent of what the store may take (by its limit, or by the end '

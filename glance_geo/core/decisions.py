@@ -40,7 +40,7 @@ def zone_of(record: Record | None) -> str:
 
 def chosen_by(record: Record | None) -> ReplicaSet | None:
     """Return the decision that a placement's record tells."""
-    return replica_set.of_document(
+    return replica_set.from_document(
         None if record is None else shown(record).get(replica_set.FIELD)
     )
 
@@ -54,8 +54,8 @@ def asked(values: Mapping[str, Any]) -> ReplicaDemand | None:
         return None  # so it is for nearly all images
     if values.get(quota.FIELD) or (values.get('deletion') or {}).get('status'):
         return None
-    return quota.asked(
-        defaults.applied(default, present_properties(values)),
+    return quota.replica_demand(
+        defaults.apply_default(default, present_properties(values)),
         values.get('home'),
         (values.get('data') or {}).get('size'),
     )
@@ -65,7 +65,9 @@ def requests_in(record: Record | None) -> dict[str, PrefetchRequest]:
     """Return site -> the request that it has an image early, which a
     placement's record tells."""
     values = {} if record is None else shown(record)
-    return {site: prefetch.of_document(its) for site, its in STAGED.of(values)}
+    return {
+        site: prefetch.from_document(its) for site, its in STAGED.of(values)
+    }
 
 
 def zones(found: Iterable[Record]) -> dict[str, str]:
@@ -93,7 +95,7 @@ class Placement:
         self._log = log
         self._bits = bits
         self._staged = staged
-        self._zones = policy.zones_of(bits.properties)
+        self._zones = policy.zone_patterns(bits.properties)
 
     def at(self, site: str, sites: Iterable[str] = ()) -> Decision:
         """Return what holds for a site.
@@ -119,7 +121,7 @@ class Placement:
             )
         if found.wanted and not found.share or not found.allowed:
             return found
-        return prefetch.applied(found, self.requests.get(site))
+        return prefetch.apply_request(found, self.requests.get(site))
 
     @functools.cached_property
     def chosen(self) -> ReplicaSet | None:
@@ -163,12 +165,14 @@ class Placement:
         if not self._bits.asks_for_copies or not self.is_in_zones(site):
             return 1  # it stands in for none of those that should be
         if self.chosen is None:
-            return policy.copies_of(properties.get('geo_replicas')) or 1
+            return (
+                policy.parse_replica_count(properties.get('geo_replicas')) or 1
+            )
         return max(1, len({*self.chosen.sites}.intersection(sites)))
 
     def is_in_zones(self, site: str) -> bool:
         """Return True if ``geo_zones`` allows the image's data at a site."""
-        return policy.is_within(self._zones, site, self._zone(site))
+        return policy.is_in_zones(self._zones, site, self._zone(site))
 
     def check_upload(self, site: str) -> None:
         """Check that a site may accept new data for the image.
@@ -185,7 +189,7 @@ class Placement:
 
     def _zone(self, site: str) -> str:
         """Return a site's zone, if that matters."""
-        if policy.is_within(self._zones, site):
+        if policy.is_in_zones(self._zones, site):
             return ''
         try:
             return zone_of(self._log.get('site', site))

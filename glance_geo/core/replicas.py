@@ -71,7 +71,7 @@ def have_parts(
     if found is None or not bits.manifests:
         return False
     # What was told of another decision says nothing.
-    name, held = shards.mark(found.sites, found.each), list(held)
+    name, held = shards.layout_id(found.sites, found.each), list(held)
     return all(
         len(
             {*found.sites}

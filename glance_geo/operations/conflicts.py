@@ -163,7 +163,7 @@ def _checked(
     why = None
     if PROPERTIES.has(field):
         text = None if value is None else str(value)
-        why = policy.misspelt({name: text} if text else {}, zones)
+        why = policy.validate_properties({name: text} if text else {}, zones)
         stored = {'value': text, 'removed': text is None}
     else:
         stored = value

@@ -308,7 +308,7 @@ def _safe_copies(bits: ImageInfo) -> int:
     asked = (
         bits.properties.get('geo_replicas') if bits.asks_for_copies else None
     )
-    return max(policy.DEFAULT_COPIES, policy.copies_of(asked) or 0)
+    return max(policy.DEFAULT_REPLICAS, policy.parse_replica_count(asked) or 0)
 
 
 _ALL = Selection()

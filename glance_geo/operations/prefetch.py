@@ -88,7 +88,7 @@ def find_sites(
             else {
                 each
                 for each, zone in zones.items()
-                if policy.is_within([name], each, zone)
+                if policy.is_in_zones([name], each, zone)
             }
         )
         if not its:
@@ -168,7 +168,7 @@ def _ask(
     def change(present: Record | None) -> dict[str, Any] | None:
         before = decisions.requests_in(present)
         return {
-            STAGED.field(site): prefetch.document(request)
+            STAGED.field(site): prefetch.to_document(request)
             for site in sites
             if request.replaces(before.get(site))
         } or None

@@ -206,7 +206,9 @@ def _expected(found: Iterable[Staged]) -> list[Staged]:
             (each.progress.wanted or 0) - each.progress.held for each in its
         ]
         for each, at in zip(
-            its, prefetch.arrivals(missing, speed, _now()), strict=True
+            its,
+            prefetch.estimate_completion_times(missing, speed, _now()),
+            strict=True,
         ):
             expected[each.image, site] = at
     return [

@@ -83,7 +83,7 @@ def figures(store: ChunkStore) -> StoreFigures:
             if not path.name.endswith('-shm')
         ),
         store.limit or None,
-        room.uploads,
+        room.free_for_uploads,
         room.reserve,
         len(store.refs.leases()),
         damaged,

@@ -235,7 +235,9 @@ def _properties(records: RecordStore, record: Record) -> dict[str, str]:
         ):
             found[name] = last.data['value']
     # Another site may have other defaults, or none.
-    found = {**defaults.applied(shown(record).get(defaults.FIELD), found)}
+    found = {
+        **defaults.apply_default(shown(record).get(defaults.FIELD), found)
+    }
     if found.get('geo_sites'):
         # Sites that have left since are dropped: Glance refuses users their
         # names.

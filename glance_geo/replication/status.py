@@ -68,7 +68,7 @@ def of_chunks(store: LocalChunks) -> dict[str, Any]:
     return {
         'used_bytes': room.used,
         'limit_bytes': store.limit,
-        'free_bytes': room.uploads,
+        'free_bytes': room.free_for_uploads,
         'reserve_bytes': room.reserve,
         **store.statistics(),
     }

@@ -37,7 +37,7 @@ _FIELDS = {
     ),
     'sites': or_null(array('Sites that must hold a replica.', _ITEM)),
     'replicas': or_null(
-        integer('Number of replicas.', minimum=1, maximum=policy.MOST_COPIES)
+        integer('Number of replicas.', minimum=1, maximum=policy.MAX_REPLICAS)
     ),
     'zones': or_null(
         array(
@@ -95,7 +95,8 @@ def _typed(properties: Mapping[str, Any]) -> Document:
         **found,
         'sites': policy.parse_list(found['sites']) or None,
         'zones': policy.parse_list(found['zones']) or None,
-        'replicas': found['replicas'] and policy.copies_of(found['replicas']),
+        'replicas': found['replicas']
+        and policy.parse_replica_count(found['replicas']),
     }
 
 

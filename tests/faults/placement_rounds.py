@@ -343,11 +343,15 @@ class Round:
             yield f'{where}: placed by {bits.properties}'  # P4
             return
         placement = decisions.Placement(node.records, bits)
-        if image.placement.get('geo_policy') == policy.COPIES:
-            wanted = policy.copies_of(image.placement.get('geo_replicas'))
+        if image.placement.get('geo_policy') == policy.REPLICAS:
+            wanted = policy.parse_replica_count(
+                image.placement.get('geo_replicas')
+            )
             possible = sum(
-                policy.is_within(
-                    policy.zones_of(image.placement), its.site, ZONES[its.site]
+                policy.is_in_zones(
+                    policy.zone_patterns(image.placement),
+                    its.site,
+                    ZONES[its.site],
                 )
                 for its in self.nodes
             )

@@ -10,7 +10,7 @@ from oslo_policy import policy as oslo_policy
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import defaults
 from glance_geo.core.placement.policy import PROPERTIES, decide
-from glance_geo.core.placement.rules import rule_of
+from glance_geo.core.placement.rules import parse_rule
 from glance_geo.db import api, policies
 from glance_geo.db.calls.placement import Placing
 from tests.histories.world import ADMIN
@@ -240,7 +240,7 @@ def test_p7_zones_that_nobody_can_mean_let_no_site_have_the_bits(
     # Peers, and users of Glance's own SQL API, can write them all the same.
     found = decide({'geo_zones': zones}, 'paris', 'x1')
     assert not found.allowed and len(found.why) < 255
-    assert not rule_of({'geo_zones': zones}).allows('x1', 'x1')
+    assert not parse_rule({'geo_zones': zones}).allows('x1', 'x1')
 
 
 def test_a_site_that_knows_no_other_takes_any_name(data_api, ruled):

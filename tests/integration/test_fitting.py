@@ -146,9 +146,9 @@ def test_what_takes_the_room_meanwhile_stops_a_pull(sites, rng, monkeypatch):
     monkeypatch.setattr(rennes.agent.chunks.puller.fitting, 'check', late)
     create(paris, BIG, rng.randbytes(11 * MB), geo_policy='everywhere')
     wait(lambda: state(rennes, BIG) is State.DOES_NOT_FIT)
-    assert rennes.store.capacity().uploads > 2 * MB
+    assert rennes.store.capacity().free_for_uploads > 2 * MB
     # What came of it is of no use here, and goes since uploads need the room.
-    wait(lambda: rennes.store.capacity().uploads > 7 * MB)
+    wait(lambda: rennes.store.capacity().free_for_uploads > 7 * MB)
     assert is_whole(rennes, OTHER, took[0])
 
 

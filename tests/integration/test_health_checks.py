@@ -53,7 +53,7 @@ def scraped(status):
 def systemd(tmp_path):
     """The socket at which systemd would listen."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
-        listener.bind(str(tmp_path / 'notify'))
+        listener.is_enabled(str(tmp_path / 'notify'))
         listener.settimeout(120)
         yield listener
 

@@ -63,7 +63,7 @@ def test_p9_copies_are_missing_when_fewer_are_good(told, absent, copies):
     log.update(
         'placement',
         ID,
-        lambda _: {replica_set.FIELD: replica_set.document(decision)},
+        lambda _: {replica_set.FIELD: replica_set.to_document(decision)},
     )
     good = {site for site in SITES if told[site] == 4} - absent
     found = missing(
@@ -105,8 +105,10 @@ def test_a_site_that_is_to_have_it_early_stands_in_for_none():
         'placement',
         ID,
         lambda _: {
-            replica_set.FIELD: replica_set.document(decision),
-            STAGED.field('lyon'): prefetch.document(PrefetchRequest(2 * NOW)),
+            replica_set.FIELD: replica_set.to_document(decision),
+            STAGED.field('lyon'): prefetch.to_document(
+                PrefetchRequest(2 * NOW)
+            ),
         },
     )
     found = missing(log, read_image_info(log.get('image', ID)), NODES, {}, NOW)

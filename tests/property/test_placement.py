@@ -56,7 +56,7 @@ images = st.builds(
     st.none() | st.sampled_from(NAMES),
 ).map(
     lambda image: dataclasses.replace(
-        image, held=image.held | {image.keeper} - {None}
+        image, held=image.held | {image.pinned_site} - {None}
     )
 )
 
@@ -120,7 +120,10 @@ def test_p9_no_plan_breaks_a_rule(found, on_map, image):
     elif rule.policy == 'sites':
         assert able & {*rule.sites, image.home} == {*plan.sites}
     elif rule.policy == 'replicas':
-        assert image.keeper in {*plan.sites, None} or image.keeper not in may
+        assert (
+            image.pinned_site in {*plan.sites, None}
+            or image.pinned_site not in may
+        )
         assert len(plan.sites) == min(rule.copies, len(able))
         assert plan.lacking == rule.copies - len(plan.sites)
         zones = {known[name].zone for name in able}
@@ -128,7 +131,7 @@ def test_p9_no_plan_breaks_a_rule(found, on_map, image):
             len(plan.sites), len(zones)
         )
     else:
-        assert plan.prime is None or plan.prime in plan.sites
+        assert plan.primary is None or plan.primary in plan.sites
         # Every byte has its place.
         assert not plan.sites or (
             plan.copies * image.size <= len(plan.sites) * plan.each
@@ -184,7 +187,7 @@ def test_p9_small_errors_of_measurements_move_nothing(on_map, count, chance):
 
 @given(maps, st.integers(1, 4), st.sampled_from(NAMES))
 def test_p9_other_copies_make_up_for_a_home_that_is_far(on_map, count, home):
-    image = dataclasses.replace(copies(count, [home]), keeper=home)
+    image = dataclasses.replace(copies(count, [home]), pinned_site=home)
     plan = planner(roomy(NAMES), on_map).plan(image)
     assert home in plan.sites
     assert farthest(on_map, NAMES, plan.sites) <= 1.15 * min(
@@ -223,10 +226,10 @@ def test_p9_who_comes_or_goes_moves_little(on_map, count, one):
 
 @given(st.binary(min_size=32, max_size=32), some, st.integers(1, 4))
 def test_p9_a_chunk_moves_only_with_its_sites(chunk, names, count):
-    keepers = shards.keepers(chunk, names, count)
+    keepers = shards.sites_for_chunk(chunk, names, count)
     assert len(keepers) == min(count, len(names))
     for gone in names:
-        left = shards.keepers(chunk, names - {gone}, count)
+        left = shards.sites_for_chunk(chunk, names - {gone}, count)
         assert {*keepers} - {gone} <= {*left}
 
 

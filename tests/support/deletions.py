@@ -159,7 +159,9 @@ def _delete_image_held(calls):
 
 
 def decide(store, *sites):
-    found = replica_set.document(ReplicaSet(sites, 'near')) if sites else None
+    found = (
+        replica_set.to_document(ReplicaSet(sites, 'near')) if sites else None
+    )
     store.update('placement', ID, lambda present: {replica_set.FIELD: found})
 
 

@@ -17,14 +17,14 @@ names = st.sets(st.sampled_from(NAMES))
 
 
 def decide(log, *sites):
-    found = replica_set.document(ReplicaSet(sites, 'geo_replicas=2', 2))
+    found = replica_set.to_document(ReplicaSet(sites, 'geo_replicas=2', 2))
     return log.update(
         'placement', ID, lambda present: {replica_set.FIELD: found}
     )
 
 
 def decided(log):
-    return replica_set.of_document(
+    return replica_set.from_document(
         shown(log.get('placement', ID)).get(replica_set.FIELD)
     )
 
@@ -84,7 +84,7 @@ def test_one_site_decides_and_it_is_the_home_if_it_can(
     sites, silent, home, image
 ):
     silent &= sites
-    found = replica_set.deciding(image, home, sites, silent)
+    found = replica_set.coordinator_site(image, home, sites, silent)
     # Who reaches only half of them is cut off himself.
     able = sites - silent if 2 * len(silent) < len(sites) else sites
     assert found in able if able else found is None
@@ -92,19 +92,22 @@ def test_one_site_decides_and_it_is_the_home_if_it_can(
         assert found == home
     # Who goes changes nothing unless he decided.
     for gone in able - {found}:
-        assert replica_set.deciding(image, home, able - {gone}, ()) == found
+        assert (
+            replica_set.coordinator_site(image, home, able - {gone}, ())
+            == found
+        )
 
 
 def test_homes_are_found_without_a_look_at_all_sites(monkeypatch):
     # Each site asks for thousands of images whenever a site changes.
     monkeypatch.setattr(replica_set, 'hashlib', None)
-    assert replica_set.deciding(ID, 's1', NAMES, {'s2'}) == 's1'
+    assert replica_set.coordinator_site(ID, 's1', NAMES, {'s2'}) == 's1'
 
 
 @given(names, st.text(max_size=20), st.integers(0, 9), st.integers(0, 9))
 def test_decisions_are_told_as_they_are(sites, why, copies, lacking):
     found = ReplicaSet(tuple(sorted(sites)), why, copies, lacking)
-    assert replica_set.of_document(replica_set.document(found)) == found
+    assert replica_set.from_document(replica_set.to_document(found)) == found
     assert not found.replaces(
         ReplicaSet(found.sites, 'nearer', copies, lacking)
     )
@@ -115,9 +118,12 @@ sizes = st.integers(0, 1 << 50)
 
 @given(sizes, st.none() | sizes)
 def test_room_is_told_about_right_and_seldom(free, before):
-    told = capacity.told(free, before)
+    told = capacity.advertised_free_space(free, before)
     assert told <= free * 4 / 3
     assert told >= free / 2 - (1 << 26)
-    assert capacity.told(free, told) == told
+    assert capacity.advertised_free_space(free, told) == told
     # A little more or less is no news.
-    assert capacity.told(free * 9 // 10, told) in (told, 0) or told != free
+    assert (
+        capacity.advertised_free_space(free * 9 // 10, told) in (told, 0)
+        or told != free
+    )

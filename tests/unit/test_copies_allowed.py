@@ -151,7 +151,7 @@ def test_p8_what_gets_no_copies_lacks_none_and_need_not_stay_elsewhere(cloud):
     request = PrefetchRequest(1 << 52)
     field = STAGED.field('lyon')
     records.update(
-        'placement', image, lambda _: {field: prefetch.document(request)}
+        'placement', image, lambda _: {field: prefetch.to_document(request)}
     )
     assert cloud.decision(image, 'lyon').why == request.why
     assert not cloud.decision(image, 'rennes').wanted
@@ -244,10 +244,10 @@ def test_p9_they_get_their_copies_once_the_operator_allows_more(cloud):
     ],
 )
 def test_copies_count_where_the_image_is_not_at_home(properties, copies):
-    found = quota.asked(properties, 'paris', GIB)
+    found = quota.replica_demand(properties, 'paris', GIB)
     assert DemandCounter(SITES).bytes(found) == copies * GIB
     if found is not None:
-        assert quota.of_term(quota.to_term(found, id_of(1))) == found
+        assert quota.from_term(quota.to_term(found, id_of(1))) == found
 
 
 def test_p7_lists_of_zones_that_are_all_different_are_soon_counted():
@@ -266,5 +266,5 @@ def test_projects_have_limits_of_their_own():
         5,
         0,
     ]
-    assert ReplicaQuotas(0, {'one': 1}).bind
-    assert not ReplicaQuotas(0, {'one': 0}).bind
+    assert ReplicaQuotas(0, {'one': 1}).is_enabled
+    assert not ReplicaQuotas(0, {'one': 0}).is_enabled

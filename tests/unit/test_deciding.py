@@ -103,7 +103,8 @@ def test_p9_who_stands_in_for_the_home_does_not_move_copies_back_and_forth():
     image = next(
         image
         for image in (world.create(n, GIB) for n in range(99))
-        if replica_set.deciding(image, 'paris', names, {'paris'}) == 'rennes'
+        if replica_set.coordinator_site(image, 'paris', names, {'paris'})
+        == 'rennes'
     )
     # Only the link between these two is down. No position is told yet, so
     # each takes all others to be as far from each other as by way of itself.
@@ -126,7 +127,7 @@ def test_p9_who_is_next_finds_out_that_the_home_is_silent():
     names = ('paris', 'rennes', 'nantes', 'lyon')
     world = World(**dict.fromkeys(names, 100 * GIB))
     image = world.create(1, GIB)
-    heir = replica_set.deciding(image, 'paris', names, {'paris'})
+    heir = replica_set.coordinator_site(image, 'paris', names, {'paris'})
     asked = []
     for site in names[1:]:
         decider = world.decider(site)
@@ -153,7 +154,7 @@ def test_p9_a_site_that_is_named_twice_is_one_copy():
     world.log.update(
         'placement',
         image,
-        lambda _: {replica_set.FIELD: replica_set.document(lie)},
+        lambda _: {replica_set.FIELD: replica_set.to_document(lie)},
     )
     world.follow(world.decider('paris'))
     assert len({*world.chosen(image).sites}) == 3

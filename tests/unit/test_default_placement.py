@@ -260,8 +260,8 @@ def test_limits_are_read_in_gib():
 )
 def test_what_no_site_writes_there_is_no_default(planted):
     """A malformed default in a stored record is ignored."""
-    assert defaults.applied(planted, {'os': 'linux'}) == {'os': 'linux'}
-    assert defaults.origin(planted, {}) is None
+    assert defaults.apply_default(planted, {'os': 'linux'}) == {'os': 'linux'}
+    assert defaults.describe_origin(planted, {}) is None
 
 
 @pytest.mark.parametrize('name', ['protected', 'os_hidden'])

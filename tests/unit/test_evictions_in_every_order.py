@@ -214,7 +214,7 @@ def test_p8_as_many_copies_stay_as_placement_asks_for(log, having, least):
     log.update(
         'placement',
         IMAGE,
-        lambda _: {replica_set.FIELD: replica_set.document(decision)},
+        lambda _: {replica_set.FIELD: replica_set.to_document(decision)},
     )
     assert min(evicting(log, having, least, ('rennes', 'nantes'))) == least
 

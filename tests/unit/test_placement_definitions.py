@@ -22,7 +22,7 @@ def document():
 
 
 def accepts(**properties):
-    return policy.misspelt(properties, SITES) is None
+    return policy.validate_properties(properties, SITES) is None
 
 
 def test_the_definitions_say_what_is_accepted(document):
@@ -40,10 +40,12 @@ def test_the_definitions_say_what_is_accepted(document):
             copies['maximum'] + 1,
         )
     ] == [False, True, True, False]
-    assert its['geo_zones']['maxLength'] == policy.ZONES_LENGTH
+    assert its['geo_zones']['maxLength'] == policy.MAX_ZONES_LENGTH
     for name in policy.POLICIES:
         assert f'{name}: ' in its['geo_policy']['description']
-    assert f'The default is {policy.DEFAULT_COPIES}.' in copies['description']
+    assert (
+        f'The default is {policy.DEFAULT_REPLICAS}.' in copies['description']
+    )
 
 
 def test_they_load_and_are_those_of_images(document):

@@ -8,7 +8,7 @@ from glance_geo.core.placement.planner import (
     PlannerImage,
     PlannerSite,
 )
-from glance_geo.core.placement.rules import rule_of
+from glance_geo.core.placement.rules import parse_rule
 
 GIB = 1 << 30
 # Milliseconds on a line: a town, a village, another town.
@@ -26,7 +26,7 @@ def plan(image=None, full=(), leaving=(), in_zones=None, **properties):
         )
         for name in PLACES
     ]
-    rule = rule_of({f'geo_{name}': its for name, its in properties.items()})
+    rule = parse_rule({f'geo_{name}': its for name, its in properties.items()})
     return Planner(
         sites, lambda one, other: abs(PLACES[one] - PLACES[other]) / 1000
     ).plan(
@@ -45,7 +45,7 @@ def test_p9_copies_are_near_to_all():
 
 
 def test_p9_what_fits_nowhere_is_refused_with_the_reason():
-    rule = rule_of({'geo_policy': 'replicas'})
+    rule = parse_rule({'geo_policy': 'replicas'})
     found = plan(PlannerImage('i', 3 * GIB, 'paris', rule))
     assert (found.sites, found.lacking) == ((), 2)
     assert 'refused' in found.why and '3.0 GiB' in found.why
@@ -100,10 +100,10 @@ def test_p8_when_its_home_leaves_another_site_has_it():
 
 def test_p9_a_spread_image_is_whole_nowhere():
     found = plan(policy='spread', sites='nice,lyon')
-    assert (found.sites, found.prime) == (('lyon', 'nice'), 'nice')
+    assert (found.sites, found.primary) == (('lyon', 'nice'), 'nice')
     assert found.each == GIB // 2
     found = plan(policy='spread')
-    assert len(found.sites) == 4 and found.prime == 'paris'
+    assert len(found.sites) == 4 and found.primary == 'paris'
     assert found.each == GIB // 2
 
 
@@ -116,6 +116,6 @@ def test_p9_sites_behind_satellites_do_not_decide_for_all():
         lambda one, other: (
             abs(places[one] - places[other]) / 1000 + up[one] + up[other]
         ),
-    ).plan(PlannerImage('i', 1, None, rule_of({'geo_policy': 'replicas'})))
+    ).plan(PlannerImage('i', 1, None, parse_rule({'geo_policy': 'replicas'})))
     near = [places[name] for name in found.sites if not up[name]]
     assert all(min(abs(n - its) for its in near) <= 9 for n in range(3, 30))

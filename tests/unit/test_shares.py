@@ -11,7 +11,7 @@ from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.placement.replica_set import ReplicaSet
-from glance_geo.core.placement.shards import Shard, mark
+from glance_geo.core.placement.shards import Shard, layout_id
 from glance_geo.core.records import fields
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
@@ -123,7 +123,10 @@ def test_no_image_is_spread_over_fewer_sites_than_keep_each_part(each):
 
 @pytest.mark.parametrize('each', ['2', -1, [1]])
 def test_p7_a_decision_says_in_numbers_how_many_keep_each_part(each):
-    value = {**replica_set.document(ReplicaSet(TWO, 'so it is')), 'each': each}
+    value = {
+        **replica_set.to_document(ReplicaSet(TWO, 'so it is')),
+        'each': each,
+    }
     assert not fields.is_value('placement', replica_set.FIELD, value)
 
 
@@ -135,7 +138,7 @@ def test_p8_a_spread_image_is_lost_with_a_site_only_if_others_lack_parts():
         its = {'site': site, 'manifest': MANIFEST.hex(), 'kept': kept}
         return {**its, 'here': here, 'total': 3}
 
-    now, before = mark(orders.AFTER, 1), mark(TWO, 1)
+    now, before = layout_id(orders.AFTER, 1), layout_id(TWO, 1)
     paris = told('paris', now)
     assert replicas.have_parts(log, bits, [paris, told('nantes', now)])
     assert replicas.have_parts(log, bits, [paris, told('nantes', None, 3)])
@@ -143,7 +146,7 @@ def test_p8_a_spread_image_is_lost_with_a_site_only_if_others_lack_parts():
     assert not replicas.have_parts(log, bits, [paris])
     # One more site keeps each part than can be away.
     (log,) = orders.decided(2, orders.SITES)
-    now = mark(orders.SITES, 2)
+    now = layout_id(orders.SITES, 2)
     held = [told('paris', now), told('nantes', now)]
     assert replicas.have_parts(log, bits, held)
     assert not replicas.have_parts(log, bits, held[:1])
@@ -153,7 +156,9 @@ def test_who_keeps_a_share_gets_all_of_it_where_that_is_asked_for():
     log = RecordStore(MemoryEngine(), 'paris')
     its = {'geo_policy': 'spread'}
     uploads.record(log, 'paris', IMAGE, MANIFEST, 10, **its)
-    found = replica_set.document(ReplicaSet(orders.SITES, 'so it is', 2, 0, 2))
+    found = replica_set.to_document(
+        ReplicaSet(orders.SITES, 'so it is', 2, 0, 2)
+    )
     log.update('placement', IMAGE, lambda _: {replica_set.FIELD: found})
     bits = read_image_info(log.get('image', IMAGE))
     assert decisions.decide(log, bits, 'nantes').share

@@ -14,7 +14,7 @@ from glance_geo.core.images.manifest import all_of
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
-from glance_geo.core.placement.shards import Shard, keepers
+from glance_geo.core.placement.shards import Shard, sites_for_chunk
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import shards
@@ -35,7 +35,7 @@ def _some_chunks():
     for first in range(256):
         name = bytes([first])
         ways = [
-            tuple(keepers(name, sites, copies))
+            tuple(sites_for_chunk(name, sites, copies))
             for sites, copies in ((SITES, 2), (BEFORE, 1), (AFTER, 1))
         ]
         found.setdefault(tuple(ways), name)
@@ -206,7 +206,7 @@ def decided(each, *decisions):
         log = RecordStore(MemoryEngine(), 'paris')
         its = {'geo_policy': 'spread', 'geo_replicas': str(each)}
         uploads.record(log, 'paris', IMAGE, MANIFEST, 10, **its)
-        found = replica_set.document(
+        found = replica_set.to_document(
             ReplicaSet(sites, 'so it is', each, 0, each)
         )
         log.update('placement', IMAGE, lambda _, its=found: {'decision': its})

@@ -112,7 +112,7 @@ def test_a_command_that_waits_for_the_agent_shows_it(tmp_path_factory):
     conf.write_text(f'[glance_geo]\nagent_socket = {folder}/agent.sock\n')
     argv = ['glance-geo', '--config-file', str(conf), 'audit']
     with socket.socket(socket.AF_UNIX) as silent:
-        silent.bind(f'{folder}/agent.sock')
+        silent.is_enabled(f'{folder}/agent.sock')
         silent.listen()
         with Terminal(argv, os.environ) as terminal:
             terminal.expect(r'audit: working, \d\d:\d\d')

@@ -15,7 +15,7 @@ def test_decisions_are_shown_once_each(monkeypatch):
     log = SQLRecords(MemoryEngine(), 'paris', mock.Mock(rows=lambda _: []))
 
     def decide(*sites):
-        found = replica_set.document(ReplicaSet(sites, 'near'))
+        found = replica_set.to_document(ReplicaSet(sites, 'near'))
         log.update(
             'placement', 'i', lambda present: {replica_set.FIELD: found}
         )

@@ -104,7 +104,7 @@ def test_what_properties_forbid_is_refused_and_stays_forbidden(
     log.update(
         'placement',
         ID,
-        lambda _: {STAGED.field('rennes'): prefetch.document(LATER)},
+        lambda _: {STAGED.field('rennes'): prefetch.to_document(LATER)},
     )
     found = decisions.decide(log, read_image_info(image), 'rennes')
     assert not found.allowed and not found.wanted and why in found.why
@@ -168,7 +168,7 @@ def test_decisions_and_requests_do_not_touch_each_other():
     log.update(
         'placement',
         ID,
-        lambda _: {replica_set.FIELD: replica_set.document(found)},
+        lambda _: {replica_set.FIELD: replica_set.to_document(found)},
     )
     ask(log, 'rennes')
     assert decisions.chosen_by(log.get('placement', ID)) == found
@@ -182,7 +182,7 @@ def test_decisions_and_requests_do_not_touch_each_other():
 @given(st.integers(0, 1 << 50), st.none() | st.integers(0, 1 << 50))
 def test_requests_are_told_as_they_are(until, by):
     found = PrefetchRequest(until, by)
-    assert prefetch.of_document(prefetch.document(found)) == found
+    assert prefetch.from_document(prefetch.to_document(found)) == found
     assert found.why
 
 
@@ -298,7 +298,9 @@ def test_thousands_of_requests_are_followed_in_no_time():
     field = STAGED.field('rennes')
     images = [f'00000000-0000-4000-8000-{n:012}' for n in range(3000)]
     for number, image in enumerate(images):
-        value = prefetch.document(PrefetchRequest(LATER.until, NOW + number))
+        value = prefetch.to_document(
+            PrefetchRequest(LATER.until, NOW + number)
+        )
         log.update('placement', image, lambda _, its=value: {field: its})
     began = time.process_time()
     for each in log.newer({}):

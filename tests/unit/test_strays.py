@@ -39,7 +39,7 @@ def end(sites):
 
 def ask(log):
     """Ask for it until the end of time."""
-    request = prefetch.document(PrefetchRequest(1 << 52))
+    request = prefetch.to_document(PrefetchRequest(1 << 52))
     log.update('placement', ID, lambda _: {STAGED.field('rennes'): request})
 
 

@@ -60,7 +60,7 @@ class ImageInfo:
         """Whether sites are chosen for it: some copies, wherever they are, of
         all of it or of each chunk."""
         return (
-            self.properties.get('geo_policy') in policy.CHOSEN
+            self.properties.get('geo_policy') in policy.PLANNED_POLICIES
             and not self.refused
         )
 
@@ -159,7 +159,7 @@ def read_image_info(
         frozenset(
             each for each in kept if isinstance(each, location.GeoLocation)
         ),
-        defaults.applied(default, given),
+        defaults.apply_default(default, given),
         _files(kept),
         _files(removed),
         () if deleted else tuple(own_locations(values)),
@@ -168,7 +168,7 @@ def read_image_info(
             and data['url'].startswith(('http://', 'https://'))
             for _, data in LOCATIONS.of(values)
         ),
-        defaults.origin(default, given),
+        defaults.describe_origin(default, given),
         values.get(quota.FIELD),
     )
 

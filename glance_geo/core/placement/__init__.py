@@ -1,19 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""At which sites an image's bits should be: pure functions.
+"""Placement: pure functions that decide which sites should store an image.
 
-- ``policy``: which sites, and why
-- ``defaults``: where images are to be that do not say it
-- ``allowance``: how much a project's images may ask of other sites
-- ``room``: how much room a chunk store has, and for what
-- ``chosen``: which sites were chosen to hold an image, and by whom
-- ``staged``: which are to have it before somebody asks for it there
-- ``rules``: what an image's properties ask of the planner
-- ``planner``: which sites should hold an image, by all that is known of them
-- ``choice``: the sites of its copies, beside those that have it
-- ``centres``: sites that are near to all others
-- ``zones``: copies in as many zones as they can be in
-- ``bitsets``: sets of sites, for the two above
-- ``spread``: which chunks each site keeps of an image that none has whole
-
-Images that are spread can be planned, and nobody does so yet.
+- ``policy``: the placement properties, and the decision for a single site
+- ``defaults``: operator-defined placement for images that specify none
+- ``quota``: limits on the replicas that a project may request at other sites
+- ``capacity``: the division of a chunk store's space
+- ``replica_set``: the stored list of sites that were selected for an image
+- ``prefetch``: requests to replicate an image to a site before it is read
+- ``rules``: the placement properties, parsed for the planner
+- ``planner``: computes replica sets from distances, zones and free space
+- ``site_selection``: selects the sites for one image, avoiding needless moves
+- ``centres``: finds sites that are close to all others (k-centre problem)
+- ``zones``: distributes replicas over as many zones as possible
+- ``bitsets``: sets of sites as integers
+- ``shards``: divides the chunks of one image among several sites
 """

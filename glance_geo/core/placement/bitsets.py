@@ -1,36 +1,43 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sets of numbered sites as integers with a bit for each: pure functions.
+"""Sets of sites, represented as integers in which bit N stands for site N.
 
-Whether some sites are near to all of 500 others takes two operations so.
+With this representation, two integer operations check whether a few sites are
+close to all of 500 others.
 """
 
 import functools
 import itertools
 from collections.abc import Iterable, Iterator
 
-_TRUTH = bytes(digit == ord('1') for digit in range(256))
+_DIGIT_TO_FLAG = bytes(digit == ord('1') for digit in range(256))
 
 
 def union(sites: Iterable[int]) -> int:
-    """Return the set of some sites."""
-    return functools.reduce(lambda found, site: found | 1 << site, sites, 0)
+    """Return the bitset in which the bit of each given site number is set."""
+    return functools.reduce(lambda bitset, site: bitset | 1 << site, sites, 0)
 
 
-def of_digits(digits: bytes) -> int:
-    """Return the set of the sites for which there is a ``1``, and no ``0``."""
+def from_digits(digits: bytes) -> int:
+    """Return the bitset for a string of ASCII ``0`` and ``1`` digits.
+
+    Site N is in the set if the digit at index N is ``1``.
+    """
     return int(digits[::-1] or b'0', 2)
 
 
-def truths(sites: int) -> bytes:
-    """Return for each site whether a set has it, as far as it has any."""
-    return f'{sites:b}'[::-1].encode().translate(_TRUTH)
+def to_flags(sites: int) -> bytes:
+    """Expand a bitset to one byte per site: 1 for a member, 0 otherwise.
+
+    The result ends at the highest site number in the set.
+    """
+    return f'{sites:b}'[::-1].encode().translate(_DIGIT_TO_FLAG)
 
 
-def numbers(sites: int) -> Iterator[int]:
-    """Yield the numbers of the sites of a set, in their order."""
-    return itertools.compress(itertools.count(), truths(sites))
+def iter_sites(sites: int) -> Iterator[int]:
+    """Return an iterator over the site numbers in a bitset, lowest first."""
+    return itertools.compress(itertools.count(), to_flags(sites))
 
 
 def first(sites: int) -> int:
-    """Return the first site of a set that is not empty."""
+    """Return the lowest site number in a bitset, which must not be empty."""
     return (sites & -sites).bit_length() - 1

@@ -1,29 +1,31 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Room in a chunk store, and how it is shared out: pure functions.
+"""Divides the space of a chunk store between uploads and replicas.
 
-The end of the disk is a limit like the one that an operator sets. The last
-part of what the store may take is kept for uploads: copies from other sites
-stop before it, and those that nobody wants here make room earlier still.
+The capacity of a store is limited by its configured size and by the size of
+the disk. The last part of the capacity is reserved for uploads. Replication
+from other sites stops before it reaches the reserve, and the eviction of
+cached replicas starts earlier still.
 """
 
 import dataclasses
 
-UPLOAD_SHARE = 0.05
-"""Share of a store that is kept for uploads by default."""
+UPLOAD_RESERVE_FRACTION = 0.05
+"Default fraction of a store's capacity that is reserved for uploads."
 
-# Copies that nobody wants here are removed once copies fill this share of
-# their room.
-_FULL = 0.95
+# Cached replicas are evicted once this fraction of the unreserved capacity is
+# in use.
+_EVICTION_THRESHOLD = 0.95
 
 
 @dataclasses.dataclass(frozen=True)
 class Capacity:
-    """Bytes that the packs of a store take and may take.
+    """The used and available space of a chunk store, in bytes.
 
-    :ivar used: they take now
-    :ivar most: they may take, by the store's limit or by the end of the disk
-    :ivar reserve: what of that is kept for uploads
-    :ivar awaited: what is to come, and has no room yet
+    :ivar used: current size of the store's pack files
+    :ivar limit: maximum size, set by the configuration or by the size of the
+        disk
+    :ivar reserve: part of ``limit`` that only uploads may use
+    :ivar pending: size of the replicas that are waiting for free space
     """
 
     used: int
@@ -32,60 +34,81 @@ class Capacity:
     awaited: int = 0
 
     @property
-    def uploads(self) -> int:
-        """Bytes that uploads may still take."""
+    def free_for_uploads(self) -> int:
+        """Bytes that are still available for uploads, including the reserve."""
         return self.most - self.used
 
     @property
     def copies(self) -> int:
-        """Bytes that copies from other sites may still take."""
-        return self.uploads - self.reserve
+        """Bytes that are still available for replicas from other sites.
+
+        The value is negative if uploads have used part of the reserve.
+        """
+        return self.free_for_uploads - self.reserve
 
     @property
     def wanted(self) -> int:
-        """Bytes that the packs should take at most, so that awaited copies
-        fit."""
-        ours = self.most - self.reserve
-        return max(0, min(int(ours * _FULL), ours - self.awaited))
+        """Store size in bytes above which cached replicas are evicted.
+
+        The target is low enough for the pending replicas to fit.
+        """
+        unreserved = self.most - self.reserve
+        return max(
+            0,
+            min(
+                int(unreserved * _EVICTION_THRESHOLD),
+                unreserved - self.awaited,
+            ),
+        )
 
     @property
     def free(self) -> int:
-        """Bytes that may come before other copies have to go."""
+        """Bytes of new replicas that can be stored before eviction starts."""
         return min(self.copies, self.wanted - self.used)
 
     @property
-    def is_tight(self) -> bool:
-        """Whether copies should go that could, and packs be rewritten."""
+    def is_under_pressure(self) -> bool:
+        """Whether the store exceeds its target size.
+
+        If so, cached replicas should be evicted and pack files compacted.
+        """
         return self.used > self.wanted
 
 
-# Sites are told of room in steps, and not at all of less than 64 MiB.
-_LEAST = 1 << 26
+# Less than 64 MiB of free space is advertised as 0.
+_MIN_ADVERTISED_BYTES = 1 << 26
 
 
-def told(free: int, before: int | None) -> int:
-    """Return the room for copies that a site tells all others, in bytes: what
-    it told before as long as that is about right, since each change goes to
-    all sites.
+def advertised_free_space(free: int, previous: int | None) -> int:
+    """Round a site's free space to the value that it advertises to other
+    sites.
 
-    :param before: None: it told nothing yet
+    Every change is replicated to all sites. The previous value is therefore
+    kept while the free space stays between 75% and 150% of it. Less than 64
+    MiB is advertised as 0.
+
+    :param free: bytes that are available for replicas
+    :param previous: value that was advertised last, or None
+    :returns: the value to advertise, in bytes
     """
-    if free < _LEAST:
+    if free < _MIN_ADVERTISED_BYTES:
         return 0
-    if before and 3 * before <= 4 * free <= 6 * before:
-        return before
+    if previous and 3 * previous <= 4 * free <= 6 * previous:
+        return previous
     step = 1 << (free.bit_length() - 2)
     return free // step * step
 
 
 def stored_size(missing: int, data: int, stored: int | None) -> int:
-    """Return the estimated size in the store of chunks that are not here yet,
-    in bytes.
+    """Estimate the disk space, in bytes, that an image's missing chunks will
+    use.
 
-    :param missing: bytes of those chunks
-    :param data: bytes of all the image's chunks
-    :param stored: what all of them take where the image is whole; None:
-        nobody tells, and they count as they are
+    The estimate applies the compression ratio of a complete replica.
+
+    :param missing: uncompressed size of the missing chunks
+    :param data: uncompressed size of all chunks of the image
+    :param stored: disk space that a complete replica uses, or None if unknown,
+        in which case no compression is assumed
     """
     if stored is None or not data:
         return missing

@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""At which sites copies are near to all others: pure functions.
+"""Finds replica sites that are close to all other sites.
 
-That is the k-centre problem: choose k sites so that the farthest site is as
-near as can be to the next copy. For a given distance it asks for k sites that
-cover all: whoever covers the most remote site has to be near it, so only few
-have to be tried. That finds the best choice among some dozens of sites, and a
-good one among hundreds, where it ends before it has tried all.
+This is the k-centre problem: choose k sites so that the largest distance from
+any site to its nearest replica is minimal. A binary search over the distance
+reduces it to finding k sites that cover all others. One of the k sites must be
+close to the most remote uncovered site, so few candidates have to be tried.
+The result is optimal for some dozens of sites. For hundreds of sites the
+search is cut short, and the result is an approximation.
 
-What is the same for all images is worked out once: how far sites are, and
-which ones each of them covers.
+Distances and coverage are the same for all images, so they are cached.
 """
 
 from __future__ import annotations
@@ -22,99 +22,112 @@ from typing import NamedTuple
 from glance_geo.core.placement import bitsets
 from glance_geo.core.placement.zones import EligibleSites, Zones
 
-# Distances count in steps of 3.5 %, from half a millisecond to three seconds:
-# no measurement is better, and a step fits into a byte.
+# Distances are quantized in steps of 3.5%, from 0.5 ms to 3 s. Measurements
+# are no more precise than that, and a step fits into one byte.
 _RATIO = 1.035
 _STEPS = tuple(0.0005 * _RATIO**step for step in range(255))
 _FARTHEST = len(_STEPS)
 
 GAIN = 7
-"""Steps by which another choice has to be nearer before copies move: at least
-20 %."""
+(
+    'Minimum improvement, in distance steps, that justifies moving a '
+    'replica. It corresponds to at least 20%.'
+)
 
-# So many steps farther than the best choice, a site may stand in for another.
+# A site may replace a centre if the result is at most this many steps worse.
 _SLACK = 2
-# Sites that are tried as centres for one distance, each time that many all are
-# gone through.
+# Search limit for one distance: candidates tried, times the number of sites.
 _EFFORT = 60_000
-# Choices whose farthest site is remembered: many images have the same.
-_CHOICES = 10_000
-# Kinds of links, such as those of satellites, that may be far from all others.
-_GROUPS = 3
+# Size of the cache of Region.farthest. Many images have the same replica set.
+_CACHE_SIZE = 10_000
+# Maximum number of groups of outlying sites, such as those on satellite links.
+_MAX_OUTLIER_GROUPS = 3
 
 Sites = tuple[int, ...]
 
 
-def seconds(step: int) -> float:
-    """Return the longest distance of a step."""
+def step_to_seconds(step: int) -> float:
+    """Convert a quantized distance step to its round-trip time in seconds.
+
+    The result is the upper bound of the step.
+    """
     return _STEPS[min(step, _FARTHEST - 1)]
 
 
-class _Reach(NamedTuple):
-    """Which sites are near to which ones.
+class _Coverage(NamedTuple):
+    """The pairs of sites that are within a given distance of each other.
 
-    :ivar covered: for each site, the set of those to which a copy there is
-        near
-    :ivar covering: for each site, the set of those where a copy is near to it
+    :ivar covered: for each site, the bitset of sites that a replica there
+        covers
+    :ivar covering: for each site, the bitset of sites whose replica would
+        cover it
     """
 
     covered: list[int]
     covering: list[int]
 
-    def common(self, missing: int, able: int) -> int:
-        """Return the set of those of some sites that cover all missing
-        ones."""
-        for near in itertools.compress(self.covering, bitsets.truths(missing)):
-            able &= near
-            if not able:
+    def common(self, missing: int, eligible: int) -> int:
+        """Return the bitset of eligible sites that each cover all missing
+        sites.
+        """
+        for near in itertools.compress(
+            self.covering, bitsets.to_flags(missing)
+        ):
+            eligible &= near
+            if not eligible:
                 break
-        return able
+        return eligible
 
 
-def _turned(rows: Sequence[bytes]) -> list[bytes]:
-    """Return the columns of some rows."""
+def _transpose(rows: Sequence[bytes]) -> list[bytes]:
+    """Return the columns of a matrix of bytes."""
     return list(map(bytes, zip(*rows, strict=True)))
 
 
 class Region:
-    """Sites that may all hold and read the same images.
+    """A group of sites and their distances, in which replica sites are
+    selected.
 
-    They are numbers here, the most remote one first.
+    All sites of a region may store and read the same images. Sites are
+    identified by numbers, starting with 0 for the most remote site. Sets of
+    sites are bitsets, and distances are quantized round-trip times (steps of
+    3.5%).
 
-    :param zones: site -> its zone, in the order of their numbers
-    :param rows: of each site, the steps from a copy there to each site
-    :ivar names: by number
-    :ivar number: by name
-    :ivar everyone: the set of all
+    :param zones: zone of each site name, in the order of the site numbers
+    :param rows: for each site, the distance from a replica there to every site
+    :ivar names: site names, indexed by site number
+    :ivar number: site number of each site name
+    :ivar all_sites: bitset of all sites
     """
 
     def __init__(self, zones: Mapping[str, str], rows: Sequence[bytes]):
         self.names = list(zones)
         self.number = {name: site for site, name in enumerate(self.names)}
-        self.everyone = (1 << len(self.names)) - 1
+        self.all_sites = (1 << len(self.names)) - 1
         self.zones = Zones(zones.values())
         self._zones, self._rows = zones, rows
-        self._reaches: dict[int, _Reach] = {}
+        self._coverages: dict[int, _Coverage] = {}
         self._farthest: dict[tuple[Sites, int], int] = {}
         self._best: dict[tuple[int, Sites], Sites] = {}
-        self._evened: dict[tuple[int, Sites], Region] = {}
+        self._unbiased: dict[tuple[int, Sites], Region] = {}
 
     @classmethod
     def measured(
         cls, zones: Mapping[str, str], distance: Callable[[str, str], float]
     ) -> Region:
-        """Return the region of some sites.
+        """Build a region from the round-trip times between its sites.
 
-        :param distance: seconds of a round trip between two of them, the same
-            in both directions
+        :param zones: zone of each site name
+        :param distance: returns the round-trip time in seconds between two
+            sites; must be symmetric
         """
         names = sorted(zones)
         rows = [bytearray(len(names)) for _ in names]
-        for one, name in enumerate(names):
-            for other in range(one):
-                far = distance(names[other], name)
-                steps = bisect.bisect_left(_STEPS, far)
-                rows[one][other] = rows[other][one] = steps
+        for site, name in enumerate(names):
+            for other in range(site):
+                rtt = distance(names[other], name)
+                steps = bisect.bisect_left(_STEPS, rtt)
+                rows[site][other] = rows[other][site] = steps
         order = sorted(range(len(names)), key=lambda site: -sum(rows[site]))
         return cls(
             {names[site]: zones[names[site]] for site in order},
@@ -122,228 +135,273 @@ class Region:
         )
 
     def part(self, names: Collection[str]) -> Region:
-        """Return the region of some of its sites."""
-        kept = [n for n, name in enumerate(self.names) if name in names]
+        """Return a new region that contains only the named sites of this
+        region.
+        """
+        selected = [n for n, name in enumerate(self.names) if name in names]
         return Region(
-            {self.names[n]: self._zones[self.names[n]] for n in kept},
-            [bytes(map(self._rows[n].__getitem__, kept)) for n in kept],
+            {self.names[n]: self._zones[self.names[n]] for n in selected},
+            [
+                bytes(map(self._rows[n].__getitem__, selected))
+                for n in selected
+            ],
         )
 
     # -- distances --------------------------------------------------------
-    def farthest(self, chosen: Sites, apart: int = 0) -> int:
-        """Return the steps from the farthest site to the next chosen one.
+    def farthest(self, chosen: Sites, outliers: int = 0) -> int:
+        """Return the largest distance from any site to its nearest replica.
 
-        :param apart: the set of sites that don't count
+        :param chosen: numbers of the sites that have a replica
+        :param outliers: bitset of sites whose distance is ignored
+        :returns: the distance in quantized steps; see :func:`step_to_seconds`
         """
-        if (chosen, apart) not in self._farthest:
-            if len(self._farthest) >= _CHOICES:
+        if (chosen, outliers) not in self._farthest:
+            if len(self._farthest) >= _CACHE_SIZE:
                 self._farthest.clear()
             rows = [self._rows[site] for site in chosen]
             steps = map(min, *rows) if len(rows) > 1 else iter(rows[0])
-            if apart:
-                counted = bitsets.truths(self.everyone & ~apart)
+            if outliers:
+                counted = bitsets.to_flags(self.all_sites & ~outliers)
                 steps = itertools.compress(steps, counted)
-            self._farthest[chosen, apart] = max(steps, default=0)
-        return self._farthest[chosen, apart]
+            self._farthest[chosen, outliers] = max(steps, default=0)
+        return self._farthest[chosen, outliers]
 
-    def _within(self, step: int, apart: int = 0, limit: int = 0) -> _Reach:
-        """Return who is within so many steps of whom.
+    def _within(
+        self, step: int, outliers: int = 0, limit: int = 0
+    ) -> _Coverage:
+        """Return the pairs of sites that are at most ``step`` steps apart.
 
-        :param apart: the set of sites to which a copy is near within a limit
-            of their own
+        :param outliers: bitset of sites to which ``limit`` applies instead of
+            ``step``
         """
-        if step not in self._reaches:
+        if step not in self._coverages:
             digits = b'1' * (step + 1) + b'0' * (255 - step)
-            self._reaches[step] = _Reach(
+            self._coverages[step] = _Coverage(
                 *(
-                    [bitsets.of_digits(row.translate(digits)) for row in rows]
-                    for rows in (self._rows, _turned(self._rows))
+                    [
+                        bitsets.from_digits(row.translate(digits))
+                        for row in rows
+                    ]
+                    for rows in (self._rows, _transpose(self._rows))
                 )
             )
-        near = self._reaches[step]
-        if not apart:
+        near = self._coverages[step]
+        if not outliers:
             return near
         far, all_sites = self._within(limit), range(len(self.names))
-        return _Reach(
+        return _Coverage(
             [
-                near.covered[site] & ~apart | far.covered[site] & apart
+                near.covered[site] & ~outliers | far.covered[site] & outliers
                 for site in all_sites
             ],
             [
-                (far if apart >> site & 1 else near).covering[site]
+                (far if outliers >> site & 1 else near).covering[site]
                 for site in all_sites
             ],
         )
 
-    # -- the best choice --------------------------------------------------
-    def best(self, count: int, kept: Sites = ()) -> Sites:
-        """Return the best sites for so many copies, if all had room.
+    # -- optimal selection ------------------------------------------------
+    def best(self, count: int, fixed: Sites = ()) -> Sites:
+        """Return the best sites for ``count`` replicas, ignoring free space.
 
-        :param kept: those that are among them in any case
+        The sites minimize the largest distance from any site to a replica. The
+        result is cached.
+
+        :param fixed: numbers of the sites that must be part of the result
         """
-        if (count, kept) not in self._best:
-            self._best[count, kept] = self.centres(count, self.everyone, kept)
-        return self._best[count, kept]
+        if (count, fixed) not in self._best:
+            self._best[count, fixed] = self.centres(
+                count, self.all_sites, fixed
+            )
+        return self._best[count, fixed]
 
     def centres(
         self,
         count: int,
-        able: int,
-        kept: Sites = (),
-        apart: int = 0,
+        eligible: int,
+        fixed: Sites = (),
+        outliers: int = 0,
         limit: int = _FARTHEST,
     ) -> Sites:
-        """Return sites to which the farthest one is as near as can be.
+        """Select sites that minimize the largest distance to the nearest
+        replica.
 
-        :param count: how many, with those that are kept; at most as many as
-            are able
-        :param able: the set of those that may be chosen
-        :param kept: able ones that are among them in any case
-        :param apart: the set of sites that only have to be within the limit
-        :param limit: steps within which there is a choice
+        The selected sites are in as many different zones as possible.
+
+        :param count: number of sites to select, including the fixed sites; at
+            most the number of eligible sites
+        :param eligible: bitset of the sites that may be selected
+        :param fixed: eligible sites that must be part of the result
+        :param outliers: bitset of sites that only need a replica within
+            ``limit``
+        :param limit: distance in steps within which a solution is known to
+            exist
+        :returns: the numbers of the selected sites
         """
-        free = self.zones.open(count, able, kept)
+        candidates = self.zones.eligible_sites(count, eligible, fixed)
         effort = max(1, _EFFORT // len(self.names))
-        low, high, best = 0, limit, kept
+        low, high, best = 0, limit, fixed
         while low <= high:
             step = (low + high) // 2
-            reach, missing = self._within(step, apart, limit), self.everyone
-            for site in kept:
-                missing &= ~reach.covered[site]
-            found = self._cover(
-                reach, missing, free, count - len(kept), effort
+            coverage, missing = (
+                self._within(step, outliers, limit),
+                self.all_sites,
             )
-            if found is None:
+            for site in fixed:
+                missing &= ~coverage.covered[site]
+            cover = self._cover(
+                coverage, missing, candidates, count - len(fixed), effort
+            )
+            if cover is None:
                 low = step + 1
             else:
-                best = self._filled((*kept, *found), count, able)
-                high = min(step, self.farthest(best, apart)) - 1
+                best = self._filled((*fixed, *cover), count, eligible)
+                high = min(step, self.farthest(best, outliers)) - 1
         return best
 
     def _cover(
         self,
-        reach: _Reach,
+        coverage: _Coverage,
         missing: int,
-        free: EligibleSites,
-        places: int,
+        candidates: EligibleSites,
+        max_sites: int,
         effort: int,
     ) -> Sites | None:
-        """Return sites that cover all that are missing; None: none were found.
+        """Return sites that cover all missing sites, or None if the search
+        fails.
 
-        :param places: how many at most
-        :param effort: how many may be tried
+        :param max_sites: maximum number of sites in the result
+        :param effort: maximum number of candidates to try
         """
         if not missing:
             return ()
-        if places < 2:
-            last = places and reach.common(missing, free.sites)
+        if max_sites < 2:
+            last = max_sites and coverage.common(missing, candidates.sites)
             return (bitsets.first(last),) if last else None
-        near = reach.covering[bitsets.first(missing)] & free.sites
+        near = coverage.covering[bitsets.first(missing)] & candidates.sites
         ranked = sorted(
-            (-(missing & reach.covered[site]).bit_count(), site)
-            for site in bitsets.numbers(near)
+            (-(missing & coverage.covered[site]).bit_count(), site)
+            for site in bitsets.iter_sites(near)
         )[:effort]
         for _, site in ranked:
-            found = self._cover(
-                reach,
-                missing & ~reach.covered[site],
-                self.zones.after(free, site),
-                places - 1,
+            rest = self._cover(
+                coverage,
+                missing & ~coverage.covered[site],
+                self.zones.after(candidates, site),
+                max_sites - 1,
                 effort // len(ranked),
             )
-            if found is not None:
-                return (site, *found)
+            if rest is not None:
+                return (site, *rest)
         return None
 
-    def _filled(self, chosen: Sites, count: int, able: int) -> Sites:
-        """Return some sites and so many more that they are enough, each the
-        farthest from the others."""
+    def _filled(self, chosen: Sites, count: int, eligible: int) -> Sites:
+        """Extend a selection to ``count`` sites, always adding the site that
+        is farthest from those already selected.
+        """
         while len(chosen) < count:
-            free = self.zones.open(count, able, chosen).sites
+            free = self.zones.eligible_sites(count, eligible, chosen).sites
             rows = [self._rows[site] for site in chosen]
             far = bytes(map(min, *rows)) if len(rows) > 1 else rows[0]
-            chosen = (*chosen, max(bitsets.numbers(free), key=far.__getitem__))
+            chosen = (
+                *chosen,
+                max(bitsets.iter_sites(free), key=far.__getitem__),
+            )
         return chosen
 
-    # -- sites that are far from all --------------------------------------
-    def evened(self, count: int, kept: Sites = ()) -> Region:
-        """Return the same sites, but so that those that are far from all
-        others don't decide alone where so many copies are.
+    # -- outlying sites ---------------------------------------------------
+    def without_outlier_bias(self, count: int, fixed: Sites = ()) -> Region:
+        """Return a copy of the region in which outlying sites do not dominate.
 
-        Wherever copies are, the farthest site is one behind a satellite, and
-        to all others they could be near or not. So its distances are made
-        shorter: by as much as the others can be nearer while it is not
-        farther.
+        A site on a satellite link is the farthest site wherever the replicas
+        are, so the distances of all other sites would not influence the
+        selection. The copy shortens the distances to such outliers by the
+        amount that the other sites can gain without making the outliers worse
+        off.
 
-        :param kept: sites that have a copy in any case
+        :param count: number of replicas to be placed
+        :param fixed: numbers of the sites that must have a replica
         """
-        if (count, kept) not in self._evened:
-            self._evened[count, kept] = self._even(count, kept)
-        return self._evened[count, kept]
+        if (count, fixed) not in self._unbiased:
+            self._unbiased[count, fixed] = self._remove_outlier_bias(
+                count, fixed
+            )
+        return self._unbiased[count, fixed]
 
-    def _even(self, count: int, kept: Sites) -> Region:
+    def _remove_outlier_bias(self, count: int, fixed: Sites) -> Region:
         region, done = self, 0
-        for _ in range(_GROUPS):
-            far = region.farthest(region.best(count, kept))
-            apart = bitsets.union(
+        for _ in range(_MAX_OUTLIER_GROUPS):
+            far = region.farthest(region.best(count, fixed))
+            outliers = bitsets.union(
                 site
-                for site, column in enumerate(_turned(region._rows))
-                # The first one is the site itself.
+                for site, column in enumerate(_transpose(region._rows))
+                # The smallest distance is that of the site to itself.
                 if sorted(column)[1:2] > [far - GAIN]
             )
-            if not apart & ~done:
+            if not outliers & ~done:
                 break
-            done |= apart
-            centres = region.centres(count, self.everyone, kept, apart, far)
-            gain = far - region.farthest(centres, apart)
+            done |= outliers
+            centres = region.centres(
+                count, self.all_sites, fixed, outliers, far
+            )
+            gain = far - region.farthest(centres, outliers)
             columns = [
                 bytes(max(0, steps - gain) for steps in column)
-                if apart >> site & 1
+                if outliers >> site & 1
                 else column
-                for site, column in enumerate(_turned(region._rows))
+                for site, column in enumerate(_transpose(region._rows))
             ]
-            region = Region(self._zones, _turned(columns))
+            region = Region(self._zones, _transpose(columns))
         return region
 
-    # -- other choices that are nearly as good ----------------------------
-    def stand_ins(
+    # -- alternatives that are nearly optimal -----------------------------
+    def diversify(
         self,
         centres: Sites,
-        able: int,
-        kept: Sites,
-        there: int,
-        room: Sequence[int],
-        chance: Random,
+        eligible: int,
+        fixed: Sites,
+        present: int,
+        free_space: Sequence[int],
+        rng: Random,
     ) -> Sites:
-        """Return sites that are nearly as near to all as some centres.
+        """Replace optimal replica sites with nearly as good ones, to spread
+        load.
 
-        Those where the image is already go first. Others are drawn, in
-        proportion to their room: or all images would be at the same few sites.
+        Otherwise all images would be stored at the same few sites. Sites that
+        already have the image are preferred. Other sites are drawn at random,
+        weighted by their free space.
 
-        :param centres: able ones
-        :param able: the set of those that may be chosen
-        :param kept: centres that no other stands in for
-        :param there: the set of sites that have the image
-        :param room: bytes that each site may take
+        :param centres: numbers of the optimal sites, which must all be
+            eligible
+        :param eligible: bitset of the sites that may be selected
+        :param fixed: centres that must not be replaced
+        :param present: bitset of the sites that already have the image
+        :param free_space: available bytes, indexed by site number
+        :param rng: random number generator for the draw
+        :returns: as many site numbers as there are centres
         """
-        need = min(len(centres), self.zones.count(able))
-        reach = self._within(min(self.farthest(centres) + _SLACK, _FARTHEST))
-        found = centres
-        for place, centre in enumerate(centres):
-            if centre in kept:
+        zones_needed = min(len(centres), self.zones.count(eligible))
+        coverage = self._within(
+            min(self.farthest(centres) + _SLACK, _FARTHEST)
+        )
+        selected = centres
+        for index, centre in enumerate(centres):
+            if centre in fixed:
                 continue
-            others = (*found[:place], *found[place + 1 :])
-            missing, taken = self.everyone, bitsets.union(others)
+            others = (*selected[:index], *selected[index + 1 :])
+            missing, taken = self.all_sites, bitsets.union(others)
             for other in others:
-                missing &= ~reach.covered[other]
-            if self.zones.count(taken) < need:
-                taken = self.zones.around(others)
-            # The centre itself is one of them.
-            fitting = reach.common(missing, able & ~taken)
-            if fitting & there:
-                site = bitsets.first(fitting & there)
+                missing &= ~coverage.covered[other]
+            if self.zones.count(taken) < zones_needed:
+                taken = self.zones.sites_in_same_zones(others)
+            # The result is never empty, because the centre itself qualifies.
+            suitable = coverage.common(missing, eligible & ~taken)
+            if suitable & present:
+                site = bitsets.first(suitable & present)
             else:
-                some = list(bitsets.numbers(fitting))
-                (site,) = chance.choices(some, [room[n] + 1 for n in some])
-            found = (*found[:place], site, *found[place + 1 :])
-        return found
+                candidates = list(bitsets.iter_sites(suitable))
+                (site,) = rng.choices(
+                    candidates, [free_space[n] + 1 for n in candidates]
+                )
+            selected = (*selected[:index], site, *selected[index + 1 :])
+        return selected

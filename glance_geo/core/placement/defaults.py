@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Placement of images that do not say it themselves, by lines that an operator
-wrote: pure functions.
+"""Operator-defined default placement for images that do not specify their own.
 
-What fits an image is written into its record where it is created, since other
-sites may have other lines. It is no property of the image: Nova and Cinder
-would hand that on to snapshots, and users may not be allowed to set it.
+The site that creates an image writes the matching default into the image's
+record, because other sites may be configured differently. The default is not
+stored as image properties: Nova and Cinder would copy those to snapshots, and
+users may not be allowed to set them.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from typing import Any
 from glance_geo.core.placement import policy
 
 FIELD = 'placement_default'
-"""The field of an image's record."""
-# All sites refuse a longer reason.
-_LONGEST = 128
+'Field of an image record that stores the default placement.'
+# Maximum length of the conditions. Record validation limits the stored text.
+_MAX_CONDITIONS_LENGTH = 128
 TAG = 'tag'
 """The condition that matches an image with a given tag."""
 _FLAGS = ('protected', 'os_hidden')
@@ -42,23 +42,25 @@ _UNKNOWN_AT_CREATION = (
 
 @dataclasses.dataclass(frozen=True)
 class DefaultPlacement:
-    """A line that says where some images are to be.
+    """A configured rule that gives matching new images a default placement.
 
-    :ivar asks: attributes and properties that an image must have, with their
-        values; none: it is for all
-    :ivar sets: properties of placement, with their values
+    :ivar conditions: attribute and property values that an image must have;
+        empty to match all images
+    :ivar properties: placement properties to apply, such as ``geo_policy``
     """
 
-    asks: Mapping[str, str]
-    sets: Mapping[str, str]
+    conditions: Mapping[str, str]
+    properties: Mapping[str, str]
 
     def fits(self, image: Mapping[str, Any]) -> bool:
-        """Return True if an image meets all conditions.
+        """Return True if an image meets all conditions of this rule.
 
-        :param image: its attributes and properties, and ``tags`` as a list
+        :param image: the image's attributes and properties, with ``tags`` as a
+            list
         """
         return all(
-            _matches(image, name, value) for name, value in self.asks.items()
+            _matches(image, name, value)
+            for name, value in self.conditions.items()
         )
 
 
@@ -73,116 +75,158 @@ def _matches(image: Mapping[str, Any], name: str, value: str) -> bool:
 def _check_condition(name: str, value: str) -> None:
     """Raise ValueError for a condition that no image can meet."""
     if name == 'tags':
-        raise ValueError(f'write {TAG}={value} to match a tag')
+        raise ValueError(
+            f'"tags" is not a valid condition: write {TAG}={value} to match '
+            'a tag'
+        )
     if name in _UNKNOWN_AT_CREATION:
         raise ValueError(
-            f'{name} can not be matched: the default is chosen when an image '
-            f'is created'
+            f'{name} cannot be used as a condition, because the default '
+            'placement is chosen when an image is created'
         )
     choices = _CHOICES.get(name)
     if choices and (value.lower() if name in _FLAGS else value) not in choices:
-        raise ValueError(f'{name} must be one of {", ".join(choices)}')
+        raise ValueError(
+            f'the value of the condition {name} must be one of '
+            f'{", ".join(choices)}'
+        )
     if name in ('min_disk', 'min_ram') and not value.isdecimal():
-        raise ValueError(f'{name} must be a number')
+        raise ValueError(f'the value of the condition {name} must be a number')
 
 
 def parse(line: str) -> DefaultPlacement:
-    """Return what a line says: ``image_type=snapshot geo_policy=local``.
+    """Parse one default placement rule from the configuration.
 
-    :raises ValueError: it says nothing that can be meant
+    A rule consists of ``NAME=VALUE`` pairs, for example ``image_type=snapshot
+    geo_policy=local``. Names that start with ``geo_`` are the properties to
+    apply, and the others are conditions.
+
+    :raises ValueError: the rule is malformed or sets no placement property
     """
     pairs = dict[str, str]()
     for part in line.split():
         name, equals, value = part.partition('=')
         if not (name and equals and value):
-            raise ValueError(f'{part!r} is not NAME=VALUE')
+            raise ValueError(
+                f'{part!r} in a default placement rule is not of the form '
+                'NAME=VALUE'
+            )
         if name in pairs:
-            raise ValueError(f'{name} is there twice')
+            raise ValueError(
+                f'{name} appears twice in a default placement rule'
+            )
         pairs[name] = value
-    sets = {
+    properties = {
         name: value
         for name, value in pairs.items()
         if name.startswith(policy.PREFIX)
     }
-    if not sets:
+    if not properties:
         raise ValueError(
-            f'{line!r} sets none of {", ".join(policy.PROPERTIES)}'
+            f'default placement rule {line!r} must set at least one of '
+            f'{", ".join(policy.PROPERTIES)}'
         )
-    # Which sites there are is not known yet.
-    wrong = policy.misspelt(sets, {})
-    if wrong is not None:
-        raise ValueError(wrong)
-    found = DefaultPlacement(
-        {name: value for name, value in pairs.items() if name not in sets},
-        sets,
+    # Site names cannot be checked, because the members are not known yet.
+    error = policy.validate_properties(properties, {})
+    if error is not None:
+        raise ValueError(error)
+    default = DefaultPlacement(
+        {
+            name: value
+            for name, value in pairs.items()
+            if name not in properties
+        },
+        properties,
     )
-    for name, value in found.asks.items():
+    for name, value in default.conditions.items():
         _check_condition(name, value)
-    text = _asked(found)
-    if len(text) > _LONGEST or not text.isprintable():
+    text = _format_conditions(default)
+    if len(text) > _MAX_CONDITIONS_LENGTH or not text.isprintable():
         raise ValueError(
-            f'what {line!r} asks for has more than {_LONGEST} characters, or '
-            f'some that can not be shown'
+            f'the conditions of default placement rule {line!r} must be '
+            f'printable and at most {_MAX_CONDITIONS_LENGTH} characters long'
         )
-    return found
+    return default
 
 
-def _asked(found: DefaultPlacement) -> str:
-    return ' '.join(f'{name}={value}' for name, value in found.asks.items())
+def _format_conditions(default: DefaultPlacement) -> str:
+    return ' '.join(
+        f'{name}={value}' for name, value in default.conditions.items()
+    )
 
 
-def document(
+def select_default(
     defaults: Iterable[DefaultPlacement], image: Mapping[str, Any], site: str
 ) -> dict[str, Any] | None:
-    """Return what a record tells of the first line that fits an image; None:
-    none does.
+    """Return the first default placement that matches an image, in stored
+    form.
 
-    :param image: its attributes and properties
-    :param site: whose lines they are
+    :param image: the image's attributes and properties
+    :param site: name of the site at which the defaults are configured
+    :returns: the value for the image record's ``placement_default`` field, or
+        None if no default matches
     """
-    for each in defaults:
-        if each.fits(image):
-            found = {'site': site, 'sets': {**each.sets}}
-            return {**found, 'asks': _asked(each)} if each.asks else found
+    for default in defaults:
+        if default.fits(image):
+            stored = {'site': site, 'sets': {**default.properties}}
+            return (
+                {**stored, 'asks': _format_conditions(default)}
+                if default.conditions
+                else stored
+            )
     return None
 
 
-def _missing(found: Any, properties: Mapping[str, str]) -> dict[str, str]:
-    """Return what a record's default sets that the image does not.
+def _missing(
+    stored_default: Any, properties: Mapping[str, str]
+) -> dict[str, str]:
+    """Return the properties of a stored default that the image does not set.
 
     Malformed values are ignored.
     """
-    sets = found.get('sets') if isinstance(found, Mapping) else None
-    if not isinstance(sets, Mapping):
+    defaults = (
+        stored_default.get('sets')
+        if isinstance(stored_default, Mapping)
+        else None
+    )
+    if not isinstance(defaults, Mapping):
         return {}
     return {
-        name: sets[name]
+        name: defaults[name]
         for name in policy.PROPERTIES
-        if name not in properties and isinstance(sets.get(name), str)
+        if name not in properties and isinstance(defaults.get(name), str)
     }
 
 
-def applied(
-    found: Mapping[str, Any] | None, properties: Mapping[str, str]
+def apply_default(
+    stored_default: Mapping[str, Any] | None, properties: Mapping[str, str]
 ) -> Mapping[str, str]:
-    """Return an image's properties, with those of placement that it has by
-    default.
+    """Return an image's properties, completed by its default placement.
 
-    :param found: the record's field
+    The image's own properties take precedence over the default.
+
+    :param stored_default: the ``placement_default`` field of the image's
+        record, or None
     """
-    return {**_missing(found, properties), **properties}
+    return {**_missing(stored_default, properties), **properties}
 
 
-def origin(
-    found: Mapping[str, Any] | None, properties: Mapping[str, str]
+def describe_origin(
+    stored_default: Mapping[str, Any] | None, properties: Mapping[str, str]
 ) -> str | None:
-    """Return which of an image's placement is by default, and by whose; None:
-    it says all itself."""
-    names = _missing(found, properties)
-    if not found or not names:
+    """Describe which placement properties of an image come from a default.
+
+    :param stored_default: the ``placement_default`` field of the image's
+        record, or None
+    :param properties: the image's own properties
+    :returns: a text such as ``geo_policy: default of site lyon``, or None if
+        no default takes effect
+    """
+    names = _missing(stored_default, properties)
+    if not stored_default or not names:
         return None
-    asks = found.get('asks')
+    conditions = stored_default.get('asks')
     return (
-        f'{", ".join(names)}: default of site {found.get("site")}'
-        f'{f" for {asks}" if asks else ""}'
+        f'{", ".join(names)}: default of site {stored_default.get("site")}'
+        f'{f" for {conditions}" if conditions else ""}'
     )

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Plans which sites should hold an image, and says why: pure functions.
+"""Computes which sites should store an image, with an explanation.
 
-From equal input each site makes the same plan. A decision that was made stays
-until it breaks a rule, or another one is nearer by 20 % to the farthest site;
-and then as many copies as can be stay where they are.
+The planner is deterministic: given the same input, every site computes the
+same plan. An existing replica set is kept until it violates a rule or another
+one is 20% closer to the farthest site. Even then, as few replicas as possible
+are moved.
 """
 
 from __future__ import annotations
@@ -14,52 +15,53 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 from glance_geo.core import units
 from glance_geo.core.placement import bitsets, shards
-from glance_geo.core.placement.centres import Region, Sites, seconds
+from glance_geo.core.placement.centres import Region, Sites, step_to_seconds
 from glance_geo.core.placement.rules import PlacementRule
 from glance_geo.core.placement.site_selection import SiteSelector
 
-# Lists of zones for which regions are kept, and sites that a sentence names.
-_REGIONS = 32
-_NAMED = 5
+# Maximum number of cached regions, and of sites that an explanation lists.
+_MAX_CACHED_REGIONS = 32
+_MAX_LISTED_SITES = 5
 
 
 @dataclasses.dataclass(frozen=True)
 class PlannerSite:
-    """A site that takes part.
+    """A member site, as input for the placement planner.
 
-    :ivar free: bytes that new copies may take there, beside those that are
-        decided
-    :ivar budget: bytes that its links may bring as copies in the time that an
-        operator would wait for them; None: any number
-    :ivar leaves: it takes no copies any more, and those that it has don't
-        count
+    :ivar free: bytes available for new replicas, after deducting the replicas
+        that are already planned
+    :ivar transfer_limit: bytes that the site's links can receive within a time
+        that an operator would accept, or None for no limit
+    :ivar draining: the site accepts no new replicas, and its existing replicas
+        are not counted
     """
 
     name: str
     zone: str = ''
     free: int = 0
-    budget: int | None = None
+    transfer_limit: int | None = None
     leaves: bool = False
 
     @property
     def room(self) -> int:
-        """Bytes that it takes as new copies."""
+        """Bytes of new replicas that the site can both store and receive."""
         return min(
-            self.free, self.free if self.budget is None else self.budget
+            self.free,
+            self.free if self.transfer_limit is None else self.transfer_limit,
         )
 
 
 @dataclasses.dataclass(frozen=True)
 class PlannerImage:
-    """An image to plan for.
+    """An image and its current replicas, as input for the placement planner.
 
-    :ivar size: bytes that it takes in a store
-    :ivar held: the sites that hold all of it
-    :ivar decided: those that should hold it by the last decision
-    :ivar unfit: those that said that it does not fit
-    :ivar keeper: of those that hold it, the one that keeps its copy in any
-        case; None: there is none
-    :ivar stays: no copy moves only to be nearer
+    :ivar size: disk space of one replica, in bytes
+    :ivar home: site that accepted the upload
+    :ivar complete_at: sites that have a complete replica
+    :ivar decided: sites of the previous plan
+    :ivar full_sites: sites that reported too little space for the image
+    :ivar pinned_site: site whose complete replica must stay, or None
+    :ivar keep_in_place: do not move replicas merely to reduce distances
     """
 
     id: str
@@ -68,27 +70,37 @@ class PlannerImage:
     rule: PlacementRule
     held: frozenset[str] = frozenset()
     decided: tuple[str, ...] = ()
-    unfit: frozenset[str] = frozenset()
-    keeper: str | None = None
+    full_sites: frozenset[str] = frozenset()
+    pinned_site: str | None = None
     stays: bool = False
 
-    def fits(self, site: str, size: int, room: Mapping[str, int]) -> bool:
-        """Say whether a site has room for so many bytes of it, or has it."""
+    def fits(
+        self, site: str, size: int, free_space: Mapping[str, int]
+    ) -> bool:
+        """Return True if a site has this image already or has space for it.
+
+        A site of the previous plan is assumed to have space, unless it has
+        reported otherwise.
+
+        :param size: bytes that the site would have to store
+        :param free_space: available bytes for each site name
+        """
         return site in self.held or (
-            site not in self.unfit
-            and (site in self.decided or room[site] >= size)
+            site not in self.full_sites
+            and (site in self.decided or free_space[site] >= size)
         )
 
 
 @dataclasses.dataclass(frozen=True)
 class Plan:
-    """Which sites should hold an image.
+    """The sites that the placement planner selected for an image.
 
-    :ivar why: one sentence for the operator
-    :ivar lacking: copies for which there is no place
-    :ivar each: bytes that it takes at each site
-    :ivar copies: how many sites have each byte
-    :ivar prime: with ``spread``, the site that answers for the whole
+    :ivar reason: one-sentence explanation for the operator
+    :ivar shortfall: number of requested replicas that could not be placed
+    :ivar bytes_per_site: disk space that the image uses at each site
+    :ivar replicas: number of sites that store each byte of the image
+    :ivar primary: with ``geo_policy=spread``, the site that is responsible for
+        the image as a whole
     """
 
     sites: tuple[str, ...]
@@ -96,28 +108,31 @@ class Plan:
     lacking: int = 0
     each: int = 0
     copies: int = 0
-    prime: str | None = None
+    primary: str | None = None
 
 
 @dataclasses.dataclass
 class _Run:
-    """What plans share that are made one after the other.
+    """State that is shared by the plans of one planning run.
 
-    :ivar room: bytes that each site takes as new copies
-    :ivar bases: (zones, keeper) -> see ``Choice``
+    :ivar free_space: bytes that each site can still accept
+    :ivar centre_cache: maps (zones, pinned site) to the cache of that name in
+        ``SiteSelector``
     """
 
-    room: dict[str, int]
-    bases: dict[tuple[tuple[str, ...], Sites], dict[int, Sites]] = (
+    free_space: dict[str, int]
+    centre_cache: dict[tuple[tuple[str, ...], Sites], dict[int, Sites]] = (
         dataclasses.field(default_factory=dict)
     )
 
 
 class Planner:
-    """Plans for all images of a cloud, as long as its sites stay the same.
+    """Selects replica sites for images, by distance, zone and free space.
 
-    :param distance: seconds of a round trip between two sites, the same in
-        both directions
+    A planner can be reused for as long as the set of sites stays the same.
+
+    :param distance: returns the round-trip time in seconds between two sites;
+        must be symmetric
     """
 
     def __init__(
@@ -136,28 +151,37 @@ class Planner:
         )
         self._regions: dict[tuple[str, ...], Region] = {}
 
-    def with_room(self, sites: Iterable[PlannerSite]) -> Planner:
-        """Return a planner for the same sites, which have other room. What was
-        worked out of their distances is not worked out again."""
+    def with_free_space(self, sites: Iterable[PlannerSite]) -> Planner:
+        """Return a planner for the same sites with updated free space.
+
+        The new planner shares this planner's cached distance calculations.
+        """
         other = copy.copy(self)
         other._sites = {site.name: site for site in sites}
         return other
 
     def plan(self, image: PlannerImage) -> Plan:
-        """Return the plan for one image."""
+        """Select the sites that should store one image under its placement
+        rule.
+        """
         return self._plan(image, self._run())
 
     def plan_all(
         self, images: Iterable[PlannerImage]
     ) -> Iterator[tuple[PlannerImage, Plan]]:
-        """Yield each image and its plan, the largest first. They share the
-        room that there is."""
+        """Plan several images, largest first, and yield each image with its
+        plan.
+
+        The space that one plan uses is not available to the following plans.
+        """
         run = self._run()
-        for image in sorted(images, key=lambda its: (-its.size, its.id)):
+        for image in sorted(
+            images, key=lambda candidate: (-candidate.size, candidate.id)
+        ):
             plan = self._plan(image, run)
             for site in plan.sites:
                 if site not in image.held and site not in image.decided:
-                    run.room[site] -= plan.each
+                    run.free_space[site] -= plan.each
             yield image, plan
 
     def _run(self) -> _Run:
@@ -166,27 +190,29 @@ class Planner:
     def _plan(self, image: PlannerImage, run: _Run) -> Plan:
         rule, region = image.rule, self._region(image.rule)
         if rule.wrong or rule.policy in ('local', 'on-demand'):
-            return self._at_one(image, region, run)
+            return self._plan_single(image, region, run)
         if rule.policy == 'replicas':
-            why = f'geo_replicas={rule.copies}'
-            return self._near(image, region, run, rule.copies, image.size, why)
+            reason = f'geo_replicas={rule.copies}'
+            return self._plan_nearest(
+                image, region, run, rule.copies, image.size, reason
+            )
         if rule.policy == 'spread':
-            return self._spread(image, region, run)
+            return self._plan_shards(image, region, run)
         if rule.policy == 'everywhere':
-            why = 'geo_policy=everywhere'
-            return self._named(image, region, run, region.names, why)
-        why = f'geo_sites={",".join(rule.sites) or "(none)"}'
-        # The home has it in any case, if it may.
+            reason = 'geo_policy=everywhere'
+            return self._plan_named(image, region, run, region.names, reason)
+        reason = f'geo_sites={",".join(rule.sites) or "(none)"}'
+        # The home site keeps a replica, unless geo_zones excludes it.
         home = {image.home or ''} & region.number.keys()
         names = dict.fromkeys([*rule.sites, *home])
-        return self._named(image, region, run, names, why)
+        return self._plan_named(image, region, run, names, reason)
 
     def _region(self, rule: PlacementRule) -> Region:
-        """Return the sites that may have the bits."""
+        """Return the region of the sites that may store the image data."""
         if not rule.zones:
             return self._all
         if rule.zones not in self._regions:
-            if len(self._regions) >= _REGIONS:
+            if len(self._regions) >= _MAX_CACHED_REGIONS:
                 self._regions.clear()
             self._regions[rule.zones] = self._all.part(
                 {
@@ -198,139 +224,164 @@ class Planner:
         return self._regions[rule.zones]
 
     # -- policies ---------------------------------------------------------
-    def _at_one(self, image: PlannerImage, region: Region, run: _Run) -> Plan:
-        """One site has it: its home, if that can."""
-        why = image.rule.wrong or f'geo_policy={image.rule.policy}'
+    def _plan_single(
+        self, image: PlannerImage, region: Region, run: _Run
+    ) -> Plan:
+        """Plan a single replica, at the home site if possible."""
+        reason = image.rule.wrong or f'geo_policy={image.rule.policy}'
         names = [image.home or '', *image.decided, *sorted(image.held)]
-        able = [name for name in names if name in region.number]
-        if able:
-            site = next((each for each in able if each in image.held), able[0])
+        eligible = [name for name in names if name in region.number]
+        if eligible:
+            site = next(
+                (name for name in eligible if name in image.held), eligible[0]
+            )
             return Plan(
-                (site,), f'{why}: the bits are at {site}', 0, image.size, 1
+                (site,),
+                f'{reason}: the image data is at {site}',
+                0,
+                image.size,
+                1,
             )
         if image.rule.wrong or image.rule.policy == 'local':
-            # To copy them elsewhere is for an operator to decide.
-            return Plan((), f'{why}: the bits stay at {image.home}', 1)
-        return self._near(image, region, run, 1, image.size, why)
+            # Only an operator may decide to replicate the data elsewhere.
+            return Plan(
+                (), f'{reason}: the image data stays at {image.home}', 1
+            )
+        return self._plan_nearest(image, region, run, 1, image.size, reason)
 
-    def _named(
+    def _plan_named(
         self,
         image: PlannerImage,
         region: Region,
         run: _Run,
         names: Collection[str],
-        why: str,
+        reason: str,
         size: int | None = None,
     ) -> Plan:
-        """All of some sites have it, if they may, and it fits.
+        """Plan a replica at each named site that is eligible and has space.
 
-        :param size: bytes that it takes at each; None: its own
+        :param size: bytes to store at each site; defaults to the image's size
         """
         size = image.size if size is None else size
-        barred = [name for name in names if name not in region.number]
+        excluded = [name for name in names if name not in region.number]
         full = [
             name
             for name in names
-            if name in region.number and not image.fits(name, size, run.room)
+            if name in region.number
+            and not image.fits(name, size, run.free_space)
         ]
-        if barred:
-            why += f'; not at {_some(barred)}: no such site may have it'
+        if excluded:
+            reason += (
+                f'; not at {_format_sites(excluded)}: unknown or excluded site'
+            )
         if full:
-            why += f'; no room for {units.size(size)} at {_some(full)}'
-        without = {*barred, *full}
-        sites = tuple(sorted(name for name in names if name not in without))
-        return Plan(sites, why, len(without), size, len(sites))
+            reason += (
+                f'; no space for {units.size(size)} at {_format_sites(full)}'
+            )
+        omitted = {*excluded, *full}
+        sites = tuple(sorted(name for name in names if name not in omitted))
+        return Plan(sites, reason, len(omitted), size, len(sites))
 
-    def _spread(self, image: PlannerImage, region: Region, run: _Run) -> Plan:
-        """Several sites have a part of it each: those that are named, or twice
-        as many as there are copies of a chunk."""
+    def _plan_shards(
+        self, image: PlannerImage, region: Region, run: _Run
+    ) -> Plan:
+        """Plan shards at the named sites or, if none are named, at twice as
+        many sites as each chunk has replicas.
+        """
         rule = image.rule
         count = len(rule.sites) or min(2 * rule.copies, len(region.names))
-        copies = shards.copies_of_each(rule.copies, count)
-        size = shards.share(image.size, copies, count)
-        why = 'geo_policy=spread'
+        replicas = shards.replicas_per_chunk(rule.copies, count)
+        size = shards.shard_size(image.size, replicas, count)
+        reason = 'geo_policy=spread'
         if rule.sites:
-            why += f' geo_sites={",".join(rule.sites)}'
-            plan = self._named(image, region, run, rule.sites, why, size)
+            reason += f' geo_sites={",".join(rule.sites)}'
+            plan = self._plan_named(
+                image, region, run, rule.sites, reason, size
+            )
         else:
-            plan = self._near(image, region, run, count, size, why)
-        # Where some sites have no room, the others don't take more for them.
-        copies = min(copies, len(plan.sites) * size // max(1, image.size))
-        if not copies:
-            return self._unspread(image, region, plan)
+            plan = self._plan_nearest(image, region, run, count, size, reason)
+        # If some sites lack space, the shards of the other sites do not grow.
+        replicas = min(replicas, len(plan.sites) * size // max(1, image.size))
+        if not replicas:
+            return self._plan_without_shards(image, region, plan)
         first = [*rule.sites, image.home, *plan.sites]
         prime = next(name for name in first if name in plan.sites)
-        return dataclasses.replace(plan, copies=copies, prime=prime)
+        return dataclasses.replace(plan, copies=replicas, primary=prime)
 
-    def _unspread(
+    def _plan_without_shards(
         self, image: PlannerImage, region: Region, plan: Plan
     ) -> Plan:
-        """There is no room for all parts: whoever has the whole keeps it."""
+        """Plan to keep one complete replica, because the shards do not fit."""
         names = [image.home, *sorted(image.held)]
-        whole = [
+        complete = [
             name
             for name in names
             if name in image.held and name in region.number
         ][:1]
-        why = f'{plan.why}; so it is not spread'
-        return Plan(tuple(whole), why, plan.lacking, image.size, len(whole))
+        reason = f'{plan.why}; the image is not spread'
+        return Plan(
+            tuple(complete), reason, plan.lacking, image.size, len(complete)
+        )
 
-    def _near(
+    def _plan_nearest(
         self,
         image: PlannerImage,
         region: Region,
         run: _Run,
-        wanted: int,
+        replicas: int,
         size: int,
-        why: str,
+        reason: str,
     ) -> Plan:
-        """So many sites have it that the farthest one is near to a copy.
+        """Plan ``replicas`` sites that minimize the largest distance to a
+        replica.
 
-        :param size: bytes that it takes at each
+        :param size: bytes to store at each site
         """
-        number, room = region.number, run.room
-        free = list(map(room.__getitem__, region.names))
-        keeper = image.keeper or ''
-        fixed = (number[keeper],) if keeper in number else ()
+        number, free_space = region.number, run.free_space
+        free = list(map(free_space.__getitem__, region.names))
+        pinned_site = image.pinned_site or ''
+        fixed = (number[pinned_site],) if pinned_site in number else ()
         decided = fixed + tuple(
             number[name]
             for name in image.decided
             if name in number
-            and name != keeper
-            and image.fits(name, size, room)
+            and name != pinned_site
+            and image.fits(name, size, free_space)
         )
-        held = (number[name] for name in image.held if name in number)
-        there = bitsets.union([*decided, *held])
-        unfit = bitsets.union(number[it] for it in image.unfit if it in number)
-        fitting = bytes([48 + (has >= size) for has in free])
-        found = SiteSelector(
+        complete = (number[name] for name in image.held if name in number)
+        present = bitsets.union([*decided, *complete])
+        full_sites = bitsets.union(
+            number[name] for name in image.full_sites if name in number
+        )
+        space_digits = bytes([48 + (available >= size) for available in free])
+        selected = SiteSelector(
             region,
-            bitsets.of_digits(fitting) & ~unfit | there,
-            there,
+            bitsets.from_digits(space_digits) & ~full_sites | present,
+            present,
             decided,
             free,
             image.id,
-            run.bases.setdefault((image.rule.zones, fixed), {}),
+            run.centre_cache.setdefault((image.rule.zones, fixed), {}),
             fixed,
             image.stays,
-        ).choose(wanted)
-        lacking = wanted - len(found)
-        if not found:
-            why += ': refused, as no site that may have it has room for '
-            return Plan((), f'{why}{units.size(size)}', lacking, size)
-        far = 1000 * seconds(region.farthest(found))
-        why += f': the farthest site is {far:.3g} ms from a copy'
-        if lacking:
-            why += (
-                f'; {lacking} more would need other sites that may have it, '
-                f'with room for {units.size(size)}'
+        ).choose(replicas)
+        shortfall = replicas - len(selected)
+        if not selected:
+            reason += ': not placed, because no eligible site has space for '
+            return Plan((), f'{reason}{units.size(size)}', shortfall, size)
+        rtt_ms = 1000 * step_to_seconds(region.farthest(selected))
+        reason += f': the farthest site is {rtt_ms:.3g} ms from a replica'
+        if shortfall:
+            reason += (
+                f'; {shortfall} more not placed: no other eligible site has '
+                f'space for {units.size(size)}'
             )
-        sites = tuple(sorted(region.names[site] for site in found))
-        return Plan(sites, why, lacking, size, len(sites))
+        sites = tuple(sorted(region.names[site] for site in selected))
+        return Plan(sites, reason, shortfall, size, len(sites))
 
 
-def _some(names: Collection[str]) -> str:
-    """Return the names of some sites, or of the first few."""
-    named = ', '.join(sorted(names)[:_NAMED])
-    more = len(names) - _NAMED
+def _format_sites(names: Collection[str]) -> str:
+    """Format a list of site names, abbreviating a long list."""
+    named = ', '.join(sorted(names)[:_MAX_LISTED_SITES])
+    more = len(names) - _MAX_LISTED_SITES
     return f'{named} and {more} more' if more > 0 else named

@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Placement: where an image's bits should be, and why. A pure function.
+"""Parses placement properties and decides whether a site should store an
+image.
 
-The policy travels with the image, as its properties ``geo_policy``,
-``geo_sites``, ``geo_replicas``, ``geo_zones`` and ``geo_fill``. With
-``geo_policy=replicas`` a record says which sites were chosen.
+The policy is replicated with the image, in the properties ``geo_policy``,
+``geo_sites``, ``geo_replicas``, ``geo_zones`` and ``geo_fill``. For
+``geo_policy=replicas`` and ``geo_policy=spread``, a separate record lists the
+selected sites.
 """
 
 import dataclasses
@@ -14,7 +16,10 @@ from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.placement.shards import Shard
 
 PREFIX = 'geo_'
-"""Properties that begin so are ours: users set those of placement alone."""
+(
+    'Prefix of the reserved image properties. Of these, users may set only '
+    'the placement properties.'
+)
 PROPERTIES = (
     'geo_policy',
     'geo_sites',
@@ -23,37 +28,45 @@ PROPERTIES = (
     'geo_fill',
     'geo_materialize',
 )
-COPIES, SPREAD = 'replicas', 'spread'
-POLICIES = ('on-demand', 'local', 'sites', 'everywhere', COPIES, SPREAD)
-AT_SEVERAL = ('sites', 'everywhere', COPIES, SPREAD)
-"""With these, several sites should have an image."""
-CHOSEN = (COPIES, SPREAD)
-"""With these, a record says which sites should have it."""
+REPLICAS, SPREAD = 'replicas', 'spread'
+POLICIES = ('on-demand', 'local', 'sites', 'everywhere', REPLICAS, SPREAD)
+MULTI_SITE_POLICIES = ('sites', 'everywhere', REPLICAS, SPREAD)
+'Policies that require an image at several sites.'
+PLANNED_POLICIES = (REPLICAS, SPREAD)
+('Policies whose sites are selected by the planner and stored in a record.')
 DEFAULT_POLICY = 'on-demand'
-DEFAULT_COPIES = 2
-"""Copies of an image, or of each chunk of one that is spread: where one site
-is lost, the image is not."""
-MOST_COPIES = 64
-ZONES_LENGTH = 2048
-"""Characters that ``geo_zones`` may have: each site is compared with each
-pattern, again and again."""
-# It has an empty range, which no name matches.
+DEFAULT_REPLICAS = 2
+(
+    'Default number of replicas of an image, or of each chunk of a spread '
+    'image. With two, the image survives the loss of one site.'
+)
+MAX_REPLICAS = 64
+MAX_ZONES_LENGTH = 2048
+(
+    'Maximum length of ``geo_zones`` in characters. It is limited because '
+    'every site is matched against every pattern repeatedly.'
+)
+# A pattern with an empty character range, which matches no name.
 _NOWHERE = '[z-a]'
 FILLS = ('never', 'read', 'always')
-"""When the rest of an image comes to a site that does not have to have it:
-never; after somebody began to read all of it, and broke off; after any read,
-also one of a part, as a guest makes that boots from it."""
+(
+    'Values of ``geo_fill``, which controls whether a site downloads the '
+    'rest of a partially read image: ``never``; ``read``, after an '
+    'interrupted download of the complete image; ``always``, after any '
+    'read, including the range reads of a booting guest.'
+)
 DEFAULT_FILL = 'never'
 
 
 @dataclasses.dataclass(frozen=True)
 class Decision:
-    """Decision on whether one site should hold one image.
+    """The placement policy's result for one image at one site.
 
-    :ivar wanted: the agent there pulls the image, and keeps it
-    :ivar allowed: the bits may come to that site at all
-    :ivar why: one sentence for the operator
-    :ivar share: what the site keeps, if that is not all
+    :ivar required: the site must download the image and keep a replica
+    :ivar allowed: the image data may be transferred to the site
+    :ivar reason: one-sentence explanation for the operator
+    :ivar shard: part of the image that the site must keep, or None for all of
+        it
     """
 
     wanted: bool
@@ -63,43 +76,54 @@ class Decision:
 
     @property
     def verdict(self) -> str:
-        """The decision in a word: ``required``, ``allowed`` or ``excluded``."""
+        """The decision as one word: ``required``, ``allowed`` or ``excluded``."""
         if self.wanted:
             return 'required'
         return 'allowed' if self.allowed else 'excluded'
 
 
 def parse_list(value: str | None) -> list[str]:
-    """Return the names in ``geo_sites``, or the patterns in ``geo_zones``."""
+    """Split a comma-separated property value, such as ``geo_sites``, into
+    items.
+
+    Surrounding whitespace and empty items are dropped.
+    """
     return [name.strip() for name in (value or '').split(',') if name.strip()]
 
 
-def zones_of(properties: Mapping[str, str]) -> list[str]:
-    """Return the patterns in ``geo_zones``; none: there is no such rule.
+def zone_patterns(properties: Mapping[str, str]) -> list[str]:
+    """Return the zone patterns in an image's ``geo_zones`` property.
 
-    A value that users may not write, and that came by another way, lets no
-    site have the bits.
+    The list is empty if the property is not set. An invalid value that
+    bypassed validation yields a pattern that matches no site, so that the
+    image data is not replicated.
     """
     value = properties.get('geo_zones')
     if not value:
         return []
-    found = parse_list(value) if len(value) <= ZONES_LENGTH else []
-    return found or [_NOWHERE]
+    patterns = parse_list(value) if len(value) <= MAX_ZONES_LENGTH else []
+    return patterns or [_NOWHERE]
 
 
-def copies_of(value: str | None) -> int | None:
-    """Return how many copies ``geo_replicas`` asks for; None: no such number."""
+def parse_replica_count(value: str | None) -> int | None:
+    """Parse the value of the ``geo_replicas`` property.
+
+    :returns: the number of replicas, 2 if the value is missing or empty, or
+        None if it is not a number from 1 to 64
+    """
     if not value:
-        return DEFAULT_COPIES
+        return DEFAULT_REPLICAS
     is_number = value.isascii() and value.isdigit() and len(value) < 4
-    return int(value) if is_number and 0 < int(value) <= MOST_COPIES else None
+    return int(value) if is_number and 0 < int(value) <= MAX_REPLICAS else None
 
 
-def is_within(patterns: Iterable[str], site: str, zone: str = '') -> bool:
-    """Say whether ``geo_zones`` lets a site have an image's bits.
+def is_in_zones(patterns: Iterable[str], site: str, zone: str = '') -> bool:
+    """Return True if the ``geo_zones`` patterns allow a site to store an
+    image.
 
-    :param patterns: of names of zones or of sites; none: every site may
-    :param zone: the site's; '': it has none, or it is not known
+    :param patterns: shell-style patterns for zone or site names; an empty list
+        allows every site
+    :param zone: the site's zone, or '' if it has none or the zone is unknown
     """
     patterns = list(patterns)
     return not patterns or any(
@@ -109,45 +133,54 @@ def is_within(patterns: Iterable[str], site: str, zone: str = '') -> bool:
     )
 
 
-def misspelt(
+def validate_properties(
     properties: Mapping[str, str | None], sites: Mapping[str, str]
 ) -> str | None:
-    """Check the placement properties that a user sets.
+    """Validate the placement properties (``geo_*``) that a user sets on an
+    image.
 
-    :param properties: those that are new, or have another value
-    :param sites: all that are known -> their zones; with one alone it can't
-        be told whether another is one
-    :returns: what to tell the user; None if nothing is
+    :param properties: the new and changed properties
+    :param sites: zone of each known site; site and zone names are checked only
+        if at least two sites are known
+    :returns: an error message for the user, or None if all properties are
+        valid
     """
     for name, value in properties.items():
         if name.startswith(PREFIX) and name not in PROPERTIES:
             return (
-                f'there is no property {name}: names that begin with '
-                f'{PREFIX} are kept for placement '
-                f'({", ".join(PROPERTIES)})'
+                f'unknown property {name}: names that start with {PREFIX} '
+                f'are reserved for placement ({", ".join(PROPERTIES)})'
             )
-        wrong = _wrong(name, value, sites) if value else None
-        if wrong is not None:
-            return wrong
+        error = _validate_value(name, value, sites) if value else None
+        if error is not None:
+            return error
     return None
 
 
 _CHOICES = {'geo_policy': POLICIES, 'geo_fill': FILLS}
 
 
-def _wrong(name: str, value: str, sites: Mapping[str, str]) -> str | None:
-    """Return what to tell who gives a property a value; see ``misspelt``."""
+def _validate_value(
+    name: str, value: str, sites: Mapping[str, str]
+) -> str | None:
+    """Return an error message for one invalid property value, or None."""
     choices = _CHOICES.get(name)
     if choices and value not in choices:
         return f'{name}={value} is unknown: use one of {", ".join(choices)}'
-    if name == 'geo_replicas' and copies_of(value) is None:
-        return f'geo_replicas={value} is no number from 1 to {MOST_COPIES}'
-    if name == 'geo_zones' and not parse_list(value):
-        return 'geo_zones names no zone: remove it if all may have the bits'
-    if name == 'geo_zones' and len(value) > ZONES_LENGTH:
+    if name == 'geo_replicas' and parse_replica_count(value) is None:
         return (
-            f'geo_zones has {len(value)} characters, and may have '
-            f'{ZONES_LENGTH}: use patterns, such as eu-*'
+            f'geo_replicas={value} is invalid: use a number from 1 to '
+            f'{MAX_REPLICAS}'
+        )
+    if name == 'geo_zones' and not parse_list(value):
+        return (
+            'geo_zones names no zone: list at least one zone, or remove the '
+            'property to allow all sites'
+        )
+    if name == 'geo_zones' and len(value) > MAX_ZONES_LENGTH:
+        return (
+            f'geo_zones has {len(value)} characters, but the maximum is '
+            f'{MAX_ZONES_LENGTH}: use patterns, such as eu-*'
         )
     if len(sites) < 2:
         return None
@@ -155,21 +188,22 @@ def _wrong(name: str, value: str, sites: Mapping[str, str]) -> str | None:
         unknown = [site for site in parse_list(value) if site not in sites]
         if unknown:
             return (
-                f'geo_sites names no site that takes part: '
-                f'{", ".join(unknown)}; there are {", ".join(sorted(sites))}'
+                'geo_sites names sites that are not members: '
+                f'{", ".join(unknown)}; the member sites are '
+                f'{", ".join(sorted(sites))}'
             )
     if name == 'geo_zones':
-        empty = [
+        unmatched = [
             pattern
             for pattern in parse_list(value)
-            if not any(is_within([pattern], *each) for each in sites.items())
+            if not any(is_in_zones([pattern], *item) for item in sites.items())
         ]
-        if empty:
+        if unmatched:
             zones = sorted({zone for zone in sites.values() if zone})
             return (
-                f'geo_zones names no zone, and no site that takes part: '
-                f'{", ".join(empty)}; there are the zones '
-                f'{", ".join(zones) or "(none)"}, and the sites '
+                'geo_zones has patterns that match no zone or member site: '
+                f'{", ".join(unmatched)}; the zones are '
+                f'{", ".join(zones) or "(none)"}, and the sites are '
                 f'{", ".join(sorted(sites))}'
             )
     return None
@@ -181,76 +215,108 @@ def decide(
     site: str,
     known_sites: Iterable[str] = (),
     zone: str = '',
-    chosen: ReplicaSet | None = None,
+    replica_set: ReplicaSet | None = None,
 ) -> Decision:
-    """Say whether a site should, and may, hold an image's bits.
+    """Decide whether a site must, may or must not store an image's data.
 
-    :param zone: the site's; '': it has none, or it is not known
-    :param chosen: what was decided, with one of ``CHOSEN``
+    :param properties: the image's properties, including placement defaults
+    :param home: site that accepted the image's upload
+    :param known_sites: member sites; used only to point out unknown names in
+        ``geo_sites``
+    :param zone: the site's zone, or '' if it has none or the zone is unknown
+    :param replica_set: the sites that the planner selected, for
+        ``geo_policy=replicas`` and ``geo_policy=spread``
     """
-    zones = zones_of(properties)
-    if not is_within(zones, site, zone):
+    zones = zone_patterns(properties)
+    if not is_in_zones(zones, site, zone):
         return Decision(
             False,
             False,
-            f'geo_zones={",".join(zones)}: the bits may be nowhere else',
+            f'geo_zones={",".join(zones)}: the image data must stay in these '
+            'zones',
         )
     policy = properties.get('geo_policy') or DEFAULT_POLICY
-    if policy in CHOSEN and chosen and site in chosen.sites:
-        share = chosen.share(site) if policy == SPREAD else None
-        return Decision(True, True, chosen.why, share)
+    if (
+        policy in PLANNED_POLICIES
+        and replica_set
+        and site in replica_set.sites
+    ):
+        shard = replica_set.share(site) if policy == SPREAD else None
+        return Decision(True, True, replica_set.why, shard)
     if site == home and policy not in ('sites',):
         return Decision(True, True, 'home: the image was created here')
     if policy == 'everywhere':
         return Decision(True, True, 'geo_policy=everywhere')
     if policy == 'local':
         return Decision(
-            False, False, f'geo_policy=local: the bits stay at {home}'
+            False, False, f'geo_policy=local: the image data stays at {home}'
         )
     if policy == 'sites':
-        wanted = parse_list(properties.get('geo_sites'))
-        listed = ','.join(wanted) or '(none)'
-        if site in wanted:
+        named_sites = parse_list(properties.get('geo_sites'))
+        listed = ','.join(named_sites) or '(none)'
+        if site in named_sites:
             return Decision(True, True, f'geo_sites={listed}')
         if site == home:
             return Decision(True, True, 'home: the image was created here')
-        unknown = sorted(set(wanted) - set(known_sites)) if known_sites else []
+        unknown = (
+            sorted(set(named_sites) - set(known_sites)) if known_sites else []
+        )
         note = f'; unknown site: {",".join(unknown)}' if unknown else ''
-        at = ' and '.join(map(str, dict.fromkeys([home, *wanted])))
+        locations = ' and '.join(map(str, dict.fromkeys([home, *named_sites])))
         return Decision(
-            False, False, f'geo_policy=sites: the bits stay at {at}{note}'
+            False,
+            False,
+            f'geo_policy=sites: the image data stays at {locations}{note}',
         )
-    if policy in CHOSEN:
-        why = (
-            chosen.why
-            if chosen
-            else f'geo_policy={policy}: which sites hold it is not decided yet'
+    if policy in PLANNED_POLICIES:
+        reason = (
+            replica_set.why
+            if replica_set
+            else f'geo_policy={policy}: the replica sites have not been '
+            'selected yet'
         )
-        return Decision(False, True, f'{why}; comes here when it is read')
+        return Decision(
+            False, True, f'{reason}; downloaded to this site when it is read'
+        )
     if policy != 'on-demand':
-        # A misspelt policy must not spread bits that were meant to stay.
+        # A misspelt policy must not replicate data that was meant to stay
+        # local.
         return Decision(
             False,
             False,
             f'geo_policy={policy} is unknown (use one of '
-            f'{", ".join(POLICIES)}): the bits stay at {home}',
+            f'{", ".join(POLICIES)}): the image data stays at {home}',
         )
-    return Decision(False, True, 'geo_policy=on-demand: comes when it is read')
+    return Decision(
+        False, True, 'geo_policy=on-demand: downloaded when it is read'
+    )
 
 
-def fill(
-    properties: Mapping[str, str], usual: str, is_of_all: bool
+def fill_trigger(
+    properties: Mapping[str, str], site_default: str, is_full_read: bool
 ) -> str | None:
-    """Return the ``geo_fill`` by which the rest of an image comes to a site
-    where some was read; None: it does not.
+    """Decide whether a site downloads the rest of a partially read image.
 
-    :param usual: that site's own, for images that do not say it
-    :param is_of_all: somebody began to read the whole image there
+    :param properties: the image's properties
+    :param site_default: the site's ``geo_fill`` setting, for images that set
+        none
+    :param is_full_read: the reader requested the complete image, not a range
+    :returns: the ``geo_fill`` value that triggers the download (``read`` or
+        ``always``), or None for no download
     """
-    its = properties.get('geo_fill') or usual
-    return its if its == 'always' or (its == 'read' and is_of_all) else None
+    mode = properties.get('geo_fill') or site_default
+    return (
+        mode if mode == 'always' or (mode == 'read' and is_full_read) else None
+    )
 
 
-def why_filled(fill: str) -> str:
-    """Return why the rest of an image comes, in one sentence."""
-    return f'geo_fill={fill}: the rest comes, since some of it was read there'
+def fill_reason(fill: str) -> str:
+    """Explain to an operator why the rest of a partially read image is
+    downloaded.
+
+    :param fill: the ``geo_fill`` value that triggered the download
+    """
+    return (
+        f'geo_fill={fill}: the rest of the image is downloaded because part '
+        'of it was read at this site'
+    )

@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Requests that a site has an image before somebody asks for it there.
+"""Prefetch requests, which replicate an image to a site before it is read.
 
-An operator makes them. They are in the record with the decision which sites
-hold the image, each in a field of its own, so that those of several sites, and
-of several operators, merge by themselves. A request counts until somebody ends
-it. Pure functions.
+Operators create the requests. They are stored in the image's placement record,
+in one field per site, so that concurrent requests for different sites merge
+without a conflict. A request applies until it is removed from the record.
 """
 
 import dataclasses
@@ -15,17 +14,18 @@ from glance_geo.core import units
 from glance_geo.core.placement.policy import Decision
 
 _SLACK_US = 3600 * 1_000_000
-# What takes longer is said to take so long: there are no years enough.
-_LONGEST_SECONDS = 10 * 365 * 86_400
+# Longer estimates are capped, so that the result is still a valid date.
+_MAX_ESTIMATE_SECONDS = 10 * 365 * 86_400
 
 
 @dataclasses.dataclass(frozen=True)
 class PrefetchRequest:
-    """A request for one image at one site. Times are in microseconds since
-    1970.
+    """A request to replicate one image to one site in advance.
 
-    :ivar until: the site has to keep it until then
-    :ivar by: when it should be there; None: as soon as may be
+    Times are in microseconds since 1970.
+
+    :ivar until: time until which the site must keep the replica
+    :ivar by: deadline for the download, or None for as soon as possible
     """
 
     until: int
@@ -33,56 +33,77 @@ class PrefetchRequest:
 
     @property
     def why(self) -> str:
-        """Why the site has the image, in one sentence."""
+        """One sentence that explains to an operator why the site stores the
+        image.
+        """
         due = f' by {units.moment(self.by)}' if self.by is not None else ''
-        return f'staged: asked for{due}, and kept until ' + units.moment(
+        return f'prefetch: requested{due}, and kept until ' + units.moment(
             self.until
         )
 
-    def replaces(self, before: 'PrefetchRequest | None') -> bool:
-        """Say whether this asks for something else, and is worth a write that
-        goes to all sites. Who repeats a request each minute asks for little
-        more each time."""
+    def replaces(self, previous: 'PrefetchRequest | None') -> bool:
+        """Return True if this request differs enough from the stored one to be
+        saved.
+
+        Every write is replicated to all sites. A request that only moves the
+        expiry time by an hour or less, as one repeated every minute does, is
+        therefore not saved.
+
+        :param previous: the stored request, or None if there is none
+        """
         return (
-            before is None
-            or self.by != before.by
-            or abs(self.until - before.until) > _SLACK_US
+            previous is None
+            or self.by != previous.by
+            or abs(self.until - previous.until) > _SLACK_US
         )
 
 
-def of_document(found: Mapping[str, Any]) -> PrefetchRequest:
-    """Return the request that a record tells."""
-    return PrefetchRequest(found['until'], found.get('by'))
+def from_document(document: Mapping[str, Any]) -> PrefetchRequest:
+    """Build a prefetch request from the value of its field in a placement
+    record.
+    """
+    return PrefetchRequest(document['until'], document.get('by'))
 
 
-def document(found: PrefetchRequest) -> dict[str, Any]:
-    """Return a request as a record tells it."""
-    return dataclasses.asdict(found)
+def to_document(request: PrefetchRequest) -> dict[str, Any]:
+    """Convert a prefetch request to the dictionary that a placement record
+    stores.
+    """
+    return dataclasses.asdict(request)
 
 
-def arrivals(
+def estimate_completion_times(
     missing: Iterable[int], speed: int, now: int
 ) -> Iterator[int | None]:
-    """Yield when each of some images is at a site that fetches them in this
-    order, as fast as it does now.
+    """Yield the estimated completion time of each download in a queue.
 
-    :param missing: bytes of each
-    :param speed: bytes a second; 0: it fetches none, and nobody can tell
+    The downloads are assumed to run one after another at a constant rate.
+
+    :param missing: bytes still to download for each image, in queue order
+    :param speed: download rate in bytes per second; if 0, every estimate is
+        None
+    :param now: current time; like the results, in microseconds since 1970
     """
     total = 0
     for size in missing:
         total += size
-        seconds = min(total // speed, _LONGEST_SECONDS) if speed else None
+        seconds = min(total // speed, _MAX_ESTIMATE_SECONDS) if speed else None
         yield None if seconds is None else now + seconds * 1_000_000
 
 
-def applied(found: Decision, request: PrefetchRequest | None) -> Decision:
-    """Return what holds for a site of which something is asked.
+def apply_request(
+    decision: Decision, request: PrefetchRequest | None
+) -> Decision:
+    """Return a site's placement decision with a prefetch request applied.
 
-    :param found: what holds without it. What an image's properties forbid
-        stays so; who keeps a share is to have all.
+    A request makes a complete replica required, also at a site that would
+    otherwise keep only a shard. It has no effect at a site that the image's
+    policy excludes.
+
+    :param decision: the decision that follows from the policy alone
+    :param request: the prefetch request for the site, or None
     """
-    has_all = found.wanted and not found.share
-    if request is None or has_all or not found.allowed:
-        return found
+    requires_complete = decision.wanted and not decision.share
+    if request is None or requires_complete or not decision.allowed:
+        return decision
     return Decision(True, True, request.why)

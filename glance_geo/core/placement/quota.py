@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How much of other sites' disks a project's images may ask for: pure
-functions.
+"""Replica quotas, which limit the disk space that a project uses at other
+sites.
 
-An image asks for its size at each site that is to hold it, but its home. What
-came to a site because somebody read it there was not asked for: it goes when
-its room is needed.
+An image is charged its size for every site that must store it, except its home
+site. Replicas that were cached by a read are not charged, because they are
+evicted when the space is needed.
 """
 
 from __future__ import annotations
@@ -14,46 +14,53 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from glance_geo.core import units
-from glance_geo.core.placement.policy import is_within
-from glance_geo.core.placement.rules import rule_of
+from glance_geo.core.placement.policy import is_in_zones
+from glance_geo.core.placement.rules import parse_rule
 
 FIELD = 'placement_refused'
-"""The field of an image's record that says why it gets no copies."""
+('Field of an image record that explains why the quota denies it replicas.')
 EVERYWHERE = 0xFFFF
-# Of longer lists of zones, and once there are so many, all sites count: that
-# is more, and takes no time.
+# Limits on the length of geo_zones and on the number of cached values. Beyond
+# them all sites are counted, which is fast and can only overestimate.
 _ZONES_LENGTH = 128
-_ZONES = 64
+_MAX_CACHED_ZONES = 64
 
 
 @dataclasses.dataclass(frozen=True)
 class ReplicaQuotas:
-    """Bytes that a project's images may ask for at sites that are not their
-    homes; 0: any.
+    """Per-project limits on the bytes of replicas outside an image's home
+    site.
 
-    :ivar usual: of each project
-    :ivar own: project -> its own, instead
+    A limit of 0 means unlimited.
+
+    :ivar default: limit for projects without an override
+    :ivar overrides: limits of individual projects, by project ID
     """
 
     usual: int = 0
     own: Mapping[str, int] = dataclasses.field(default_factory=dict)
 
     def of(self, project: str | None) -> int:
-        """Return a project's."""
+        """Return a project's replica quota in bytes, or 0 if it is unlimited.
+
+        Images without an owner (``project`` is None) are not limited.
+        """
         return self.own.get(project, self.usual) if project else 0
 
     @property
-    def bind(self) -> bool:
-        """Whether any project has a limit."""
+    def is_enabled(self) -> bool:
+        """Whether a replica quota is configured for any project."""
         return bool(self.usual or any(self.own.values()))
 
 
 class ReplicaDemand(NamedTuple):
-    """What an image asks for.
+    """The replicas that an image's placement policy requests, for quota
+    accounting.
 
-    :ivar size: its bytes
-    :ivar sites: how many are to hold it, its home too; ``EVERYWHERE``: all
-    :ivar zones: ``geo_zones``; '': all sites may have it
+    :ivar size: image size in bytes
+    :ivar sites: number of sites that must store the image, including its home
+        site; ``EVERYWHERE`` for all sites
+    :ivar zones: the image's ``geo_zones``, or '' if all sites are allowed
     """
 
     size: int
@@ -61,14 +68,18 @@ class ReplicaDemand(NamedTuple):
     zones: str = ''
 
 
-def asked(
+def replica_demand(
     properties: Mapping[str, str], home: str | None, size: int | None
 ) -> ReplicaDemand | None:
-    """Return what an image asks for; None: nothing, or its size is not known.
+    """Return the size and number of replicas that an image's policy requests.
 
-    :param properties: also those that it has by default
+    :param properties: the image's properties, including placement defaults
+    :param home: site that accepted the image's upload
+    :param size: image size in bytes, or None if unknown
+    :returns: None if the size is unknown or 0, or if the policy is ``local``,
+        ``on-demand`` or invalid
     """
-    rule = rule_of(properties)
+    rule = parse_rule(properties)
     if not size or rule.wrong or rule.policy in ('local', 'on-demand'):
         return None
     if rule.policy == 'everywhere':
@@ -86,59 +97,70 @@ def asked(
 
 
 class DemandCounter:
-    """Counts what images ask for, by the sites that there are.
+    """Calculates the bytes that images are charged against the replica quota.
 
-    :param sites: those that take part -> their zones
+    :param sites: zone of each member site
     """
 
     def __init__(self, sites: Mapping[str, str]):
         self._sites = sites
         self._within: dict[str, int] = {'': len(sites)}
 
-    def bytes(self, found: ReplicaDemand | None) -> int:
-        """Return the bytes that an image asks for at other sites."""
-        if found is None:
+    def bytes(self, demand: ReplicaDemand | None) -> int:
+        """Return the bytes that an image's replicas need outside its home
+        site.
+
+        The number of replicas is capped at the number of sites that the
+        image's zones allow. The result is 0 if ``demand`` is None.
+        """
+        if demand is None:
             return 0
-        sites = min(found.sites, self._count(found.zones))
-        return found.size * max(0, sites - 1)
+        sites = min(demand.sites, self._count(demand.zones))
+        return demand.size * max(0, sites - 1)
 
     def _count(self, zones: str) -> int:
-        if zones not in self._within and len(self._within) < _ZONES:
+        if zones not in self._within and len(self._within) < _MAX_CACHED_ZONES:
             patterns = zones.split(',')
             self._within[zones] = sum(
-                is_within(patterns, site, zone)
+                is_in_zones(patterns, site, zone)
                 for site, zone in self._sites.items()
             )
         return self._within.get(zones, len(self._sites))
 
 
-def refusal(limit: int, used: int, more: int) -> str:
-    """Return why an image gets no copies, in one sentence.
+def quota_exceeded_message(limit: int, used: int, requested: int) -> str:
+    """Return the message for an image that exceeds its project's replica
+    quota.
 
-    :param used: what its project's other images ask for
-    :param more: what it asks for
+    :param limit: the project's quota, in bytes
+    :param used: bytes charged for the project's other images
+    :param requested: bytes that this image's replicas need
     """
     return (
-        f'its project may have {units.size(limit)} of copies at other sites, '
-        f'and its images ask for {units.size(used)}: {units.size(more)} more '
-        f'are too much'
+        f"the project's replica quota of {units.size(limit)} is exceeded: "
+        f'its other images use {units.size(used)}, and this image needs '
+        f'{units.size(requested)} more'
     )
 
 
-def to_term(found: ReplicaDemand, image: str) -> bytes:
-    """Return what an index has of an image that asks for copies."""
-    zones = found.zones.encode()
+def to_term(demand: ReplicaDemand, image: str) -> bytes:
+    """Encode an image's replica demand and its ID as a key for the quota
+    index.
+    """
+    zones = demand.zones.encode()
     return b'%016x%04x%02x%s/%s' % (
-        found.size,
-        found.sites,
+        demand.size,
+        demand.sites,
         len(zones),
         zones,
         image.encode(),
     )
 
 
-def of_term(term: bytes) -> ReplicaDemand:
-    """Return what an image asks for, by its term in an index."""
+def from_term(term: bytes) -> ReplicaDemand:
+    """Decode an image's replica demand from an index key made by
+    :func:`to_term`.
+    """
     length = int(term[20:22], 16)
     return ReplicaDemand(
         int(term[:16], 16),

@@ -1,6 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which sites were chosen to hold an image: a record of its own says so, which
-the image's home writes, and every site follows. Pure functions."""
+"""The replica set of an image: the sites that the planner selected to store
+it.
+
+The image's home site writes the replica set to a placement record, and all
+sites follow that record.
+"""
 
 from __future__ import annotations
 
@@ -12,18 +16,18 @@ from typing import Any
 from glance_geo.core.placement.shards import Shard
 
 FIELD = 'decision'
-"""The record's field."""
+'Field of a placement record that stores the replica set.'
 
 
 @dataclasses.dataclass(frozen=True)
 class ReplicaSet:
-    """The sites that should hold an image.
+    """The sites that were selected to store an image.
 
-    :ivar why: one sentence for the operator
-    :ivar copies: how many were asked for
-    :ivar lacking: those for which there was no place
-    :ivar each: how many of the sites keep each chunk of the image; 0: each
-        site has all of it
+    :ivar reason: one-sentence explanation for the operator
+    :ivar replicas: number of replicas that the policy requested
+    :ivar shortfall: number of requested replicas that could not be placed
+    :ivar chunk_replicas: number of sites that store each chunk of a sharded
+        image, or 0 if every site stores the complete image
     """
 
     sites: tuple[str, ...]
@@ -33,57 +37,76 @@ class ReplicaSet:
     each: int = 0
 
     def share(self, site: str) -> Shard | None:
-        """Return what one of the sites keeps; None: all."""
+        """Return the part of the image that a site stores, or None if the
+        image is not sharded.
+        """
         return Shard(site, self.sites, self.each) if self.each else None
 
-    def replaces(self, before: ReplicaSet | None) -> bool:
-        """Say whether this is another decision, and not the same with other
-        measurements."""
-        return before is None or (
+    def replaces(self, previous: ReplicaSet | None) -> bool:
+        """Return True if this replica set differs from the previous one, or if
+        there is none.
+
+        The explanation is ignored, because it changes with every measurement.
+        """
+        return previous is None or (
             (self.sites, self.copies, self.lacking, self.each)
-            != (before.sites, before.copies, before.lacking, before.each)
+            != (
+                previous.sites,
+                previous.copies,
+                previous.lacking,
+                previous.each,
+            )
         )
 
 
-def of_document(found: Mapping[str, Any] | None) -> ReplicaSet | None:
-    """Return the decision that a record tells; None: it tells none."""
-    if not found:
+def from_document(document: Mapping[str, Any] | None) -> ReplicaSet | None:
+    """Build a replica set from its stored form in a placement record.
+
+    :returns: None if ``document`` is None or empty
+    """
+    if not document:
         return None
     return ReplicaSet(
-        # Each counts as one copy, also if a peer names it twice.
-        tuple(dict.fromkeys(found['sites'])),
-        found['why'],
-        found.get('copies', 0),
-        found.get('lacking', 0),
-        found.get('each', 0),
+        # A site counts as one replica, even if a peer listed it twice.
+        tuple(dict.fromkeys(document['sites'])),
+        document['why'],
+        document.get('copies', 0),
+        document.get('lacking', 0),
+        document.get('each', 0),
     )
 
 
-def document(found: ReplicaSet) -> dict[str, Any]:
-    """Return a decision as a record tells it."""
-    return {**dataclasses.asdict(found), 'sites': list(found.sites)}
+def to_document(replica_set: ReplicaSet) -> dict[str, Any]:
+    """Convert a replica set to the dictionary that a placement record stores."""
+    return {
+        **dataclasses.asdict(replica_set),
+        'sites': list(replica_set.sites),
+    }
 
 
-def deciding(
+def coordinator_site(
     image: str,
     home: str | None,
     sites: Collection[str],
-    silent: Collection[str],
+    unreachable: Collection[str],
 ) -> str | None:
-    """Return the site that decides about an image: its home. While that does
-    not answer, or takes part no more, it is another one, which all choose
-    alike (rendezvous hashing).
+    """Return the site that coordinates the placement of an image.
 
-    :param sites: all that take part
-    :param silent: those of them that do not answer the one who asks; if they
-        are half or more, that one is cut off, and stands in for nobody
+    This is the image's home site. If the home site is unreachable or no longer
+    a member, rendezvous hashing selects a substitute on which all sites agree.
+
+    :param sites: all member sites
+    :param unreachable: members that the local site cannot reach; ignored if
+        they are half of the members or more, because the local site is then
+        probably the disconnected one
+    :returns: a site name, or None if there are no members
     """
-    if 2 * len(silent) >= len(sites):
-        silent = ()
-    if home in sites and home not in silent:
-        return home  # so it is for nearly all of thousands of images
+    if 2 * len(unreachable) >= len(sites):
+        unreachable = ()
+    if home in sites and home not in unreachable:
+        return home  # the common case, which needs no hashing
     return min(
-        (site for site in sites if site not in silent),
+        (site for site in sites if site not in unreachable),
         key=lambda site: hashlib.blake2b(
             site.encode(), digest_size=8, key=image.encode()[:64]
         ).digest(),

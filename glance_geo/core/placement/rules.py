@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an image's properties ask of the planner: pure functions."""
+"""Parses an image's placement properties into a rule for the planner."""
 
 from __future__ import annotations
 
@@ -7,54 +7,62 @@ import dataclasses
 from collections.abc import Mapping
 
 from glance_geo.core.placement.policy import (
-    DEFAULT_COPIES,
     DEFAULT_POLICY,
-    MOST_COPIES,
+    DEFAULT_REPLICAS,
+    MAX_REPLICAS,
     POLICIES,
-    copies_of,
-    is_within,
+    is_in_zones,
     parse_list,
-    zones_of,
+    parse_replica_count,
+    zone_patterns,
 )
 
 
 @dataclasses.dataclass(frozen=True)
 class PlacementRule:
-    """Where the bits of an image should be, as its properties say.
+    """The parsed placement properties of an image.
 
-    :ivar copies: how many, with ``replicas``; of each chunk, with ``spread``
-    :ivar sites: those that are named
-    :ivar zones: patterns of the zones, or sites, that may have the bits; none:
-        all may
-    :ivar wrong: why the properties can't be followed; the bits then stay where
-        they are
+    :ivar replicas: number of replicas of the image (``geo_policy=replicas``)
+        or of each chunk (``geo_policy=spread``)
+    :ivar sites: site names from ``geo_sites``
+    :ivar zones: patterns for the zones or sites that may store the image;
+        empty to allow all sites
+    :ivar error: why the properties are invalid, or None; the data of an image
+        with invalid properties is not replicated
     """
 
     policy: str = DEFAULT_POLICY
-    copies: int = DEFAULT_COPIES
+    copies: int = DEFAULT_REPLICAS
     sites: tuple[str, ...] = ()
     zones: tuple[str, ...] = ()
     wrong: str | None = None
 
     def allows(self, site: str, zone: str) -> bool:
-        """Say whether the bits may be at a site, which is in a zone."""
-        return is_within(self.zones, site, zone)
+        """Return True if the rule's zone patterns allow a site to store the
+        image.
+
+        :param zone: the site's zone, or '' if it has none
+        """
+        return is_in_zones(self.zones, site, zone)
 
 
-def rule_of(properties: Mapping[str, str]) -> PlacementRule:
-    """Return what some properties ask for."""
+def parse_rule(properties: Mapping[str, str]) -> PlacementRule:
+    """Parse the ``geo_*`` placement properties of an image into a rule.
+
+    Invalid values raise no exception; they set the rule's ``error``.
+    """
     policy = properties.get('geo_policy') or DEFAULT_POLICY
-    copies = copies_of(properties.get('geo_replicas'))
-    wrong = None
+    replicas = parse_replica_count(properties.get('geo_replicas'))
+    error = None
     if policy not in POLICIES:
-        wrong = f'geo_policy={policy} is unknown'
-    elif copies is None:
-        # The reason goes to all sites, and they refuse what is long.
-        wrong = f'geo_replicas is no number from 1 to {MOST_COPIES}'
+        error = f'geo_policy={policy} is unknown'
+    elif replicas is None:
+        # The value is omitted, because other sites reject a long reason.
+        error = f'geo_replicas is not a number from 1 to {MAX_REPLICAS}'
     return PlacementRule(
         policy,
-        DEFAULT_COPIES if wrong or copies is None else copies,
+        DEFAULT_REPLICAS if error or replicas is None else replicas,
         tuple(dict.fromkeys(parse_list(properties.get('geo_sites')))),
-        tuple(zones_of(properties)),
-        wrong,
+        tuple(zone_patterns(properties)),
+        error,
     )

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which chunks of an image each site keeps, where none has to have it whole:
-pure functions."""
+"""Divides the chunks of an image among several sites (``geo_policy=spread``).
+
+Each site stores a shard: the chunks that rendezvous hashing assigns to it. No
+site has to store the complete image.
+"""
 
 import dataclasses
 import functools
@@ -8,46 +11,67 @@ import hashlib
 from collections.abc import Collection
 
 
-def copies_of_each(wanted: int, sites: int) -> int:
-    """Return how many of some sites keep each chunk: at least one does without
-    it, or all would have the whole image."""
-    return max(1, min(wanted, sites - 1))
+def replicas_per_chunk(requested: int, sites: int) -> int:
+    """Return how many sites store each chunk of a sharded image.
 
+    The result is at least 1, and otherwise less than the number of sites, so
+    that not every site stores the complete image.
 
-def share(size: int, copies: int, sites: int) -> int:
-    """Return about how many bytes of an image each of some sites keeps.
-
-    :param copies: of each chunk
+    :param requested: number of replicas that the policy requests
+    :param sites: number of sites that share the image
     """
-    return -(-size * copies // max(1, sites))
+    return max(1, min(requested, sites - 1))
 
 
-def keepers(chunk: bytes, sites: Collection[str], copies: int) -> list[str]:
-    """Return the sites that keep a chunk, the first one to be asked first.
+def shard_size(size: int, replicas: int, sites: int) -> int:
+    """Estimate the bytes that each site stores of a sharded image.
 
-    The first byte of its name says which. When a site comes or goes, nothing
-    moves between two others (rendezvous hashing).
+    :param size: image size in bytes
+    :param replicas: number of sites that store each chunk
+    :param sites: number of sites that share the image
+    """
+    return -(-size * replicas // max(1, sites))
+
+
+def sites_for_chunk(
+    chunk: bytes, sites: Collection[str], replicas: int
+) -> list[str]:
+    """Return the sites that store a chunk of a sharded image, preferred site
+    first.
+
+    The sites are selected by rendezvous hashing of the first byte of the
+    chunk's ID. Adding or removing a site therefore moves no chunks between the
+    other sites.
+
+    :param replicas: number of sites to return
     """
     return sorted(
         sites,
         key=lambda site: hashlib.blake2b(
             site.encode(), digest_size=8, key=chunk[:1]
         ).digest(),
-    )[:copies]
+    )[:replicas]
 
 
-def mark(sites: Collection[str], copies: int) -> str:
-    """Return a name for which chunks each of some sites keeps."""
-    text = '\n'.join([str(copies), *sorted(sites)])
+def layout_id(sites: Collection[str], replicas: int) -> str:
+    """Return a hexadecimal ID for the assignment of an image's chunks to
+    sites.
+
+    The ID changes if the set of sites or the number of replicas per chunk
+    changes.
+    """
+    text = '\n'.join([str(replicas), *sorted(sites)])
     return hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
 
 
 @dataclasses.dataclass(frozen=True)
 class Shard:
-    """What one of several sites keeps of an image.
+    """The subset of an image's chunks that one site stores, if the image is
+    sharded.
 
-    :ivar sites: all of them
-    :ivar copies: how many of them keep each chunk
+    :ivar site: site that stores this shard
+    :ivar sites: all sites that share the image
+    :ivar replicas: number of sites that store each chunk
     """
 
     site: str
@@ -55,20 +79,23 @@ class Shard:
     copies: int
 
     def has(self, chunk: bytes) -> bool:
-        """Say whether a chunk is in it."""
+        """Return True if the chunk with the given ID belongs to this shard."""
         return chunk[0] in _first_bytes(self)
 
     @property
     def part(self) -> float:
-        """How much of an image it is, about, from 0 to 1."""
+        """Approximate fraction of the image that this shard contains, from 0
+        to 1.
+        """
         return len(_first_bytes(self)) / 256
 
 
 @functools.lru_cache(256)
-def _first_bytes(share: Shard) -> frozenset[int]:
-    """Return how the names of a share's chunks begin."""
+def _first_bytes(shard: Shard) -> frozenset[int]:
+    """Return the first bytes of the chunk IDs that belong to a shard."""
     return frozenset(
         first
         for first in range(256)
-        if share.site in keepers(bytes([first]), share.sites, share.copies)
+        if shard.site
+        in sites_for_chunk(bytes([first]), shard.sites, shard.copies)
     )

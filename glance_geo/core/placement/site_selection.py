@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chooses the sites of one image's copies, beside those that have it: pure
-functions."""
+"""Selects the replica sites of one image, moving as few replicas as possible."""
 
 from __future__ import annotations
 
@@ -14,74 +13,96 @@ from glance_geo.core.placement.centres import GAIN, Region, Sites
 
 @dataclasses.dataclass
 class SiteSelector:
-    """The choice of sites for one image, which are numbers in their region.
+    """Selects the replica sites of one image within a region.
 
-    :ivar able: the set of those that may be chosen
-    :ivar there: the set of those to which nothing new has to be sent: they
-        hold it, or were decided
-    :ivar decided: those that should hold it by the last decision, and are able
-    :ivar room: bytes that each site takes
-    :ivar name: the image's; images of other names are at other sites
-    :ivar bases: centres that were found for other images, by their number
-    :ivar fixed: those, of the decided ones, that have a copy in any case
-    :ivar stays: no copy moves only to be nearer
+    Sites are identified by their numbers in the region.
+
+    :ivar eligible: bitset of the sites that may be selected
+    :ivar present: bitset of the sites that need no new transfer, because they
+        have the image or are part of the previous plan
+    :ivar decided: sites of the previous plan that are still eligible
+    :ivar free_space: available bytes, indexed by site number
+    :ivar name: image ID; it seeds the random choice, so that different images
+        go to different sites
+    :ivar centre_cache: sites selected for earlier images, by number of
+        replicas
+    :ivar fixed: sites of the previous plan that must keep their replica
+    :ivar keep_in_place: do not move replicas merely to reduce distances
     """
 
     region: Region
     able: int
     there: int
     decided: Sites
-    room: Sequence[int]
+    free_space: Sequence[int]
     name: str
-    bases: dict[int, Sites]
+    centre_cache: dict[int, Sites]
     fixed: Sites = ()
-    stays: bool = False
+    keep_in_place: bool = False
 
-    def choose(self, wanted: int) -> Sites:
-        """Return as many sites as are wanted, or as there are.
+    def choose(self, replicas: int) -> Sites:
+        """Return the site numbers for the requested number of replicas.
 
-        Those that were decided stay, unless they are too many, or others are
-        nearer by so much that it is worth to move copies.
+        The result is shorter if too few sites are eligible. The sites of the
+        previous plan are kept, unless there are too many of them or other
+        sites are so much closer that a move is worthwhile.
         """
-        count = min(wanted, self.able.bit_count())
+        count = min(replicas, self.able.bit_count())
         if not count:
             return ()
         if not {*self.decided} - {*self.fixed}:
-            return self._anew(count)
-        found = kept = self._rightful(count)
+            return self._select_from_scratch(count)
+        selected = kept = self._retainable(count)
         if len(kept) < count:
-            found = self._found(
-                self.region.evened(count, self.fixed), count, kept
+            selected = self._extend(
+                self.region.without_outlier_bias(count, self.fixed),
+                count,
+                kept,
             )
-            if self._gain(found, self.region.best(count, self.fixed)) >= GAIN:
-                found = self._found(self.region, count, kept)
-        return found if self.stays else self._improved(found, count)
+            if (
+                self._gain(selected, self.region.best(count, self.fixed))
+                >= GAIN
+            ):
+                selected = self._extend(self.region, count, kept)
+        return (
+            selected if self.keep_in_place else self._improved(selected, count)
+        )
 
-    def _improved(self, found: Sites, count: int) -> Sites:
-        """Return some sites, or others if each copy that moves makes the
-        farthest site nearer by 20 %."""
-        # Most images end here: there would be nothing to gain even if there
-        # was room everywhere.
-        while self._gain(found, self.region.best(count, self.fixed)) >= GAIN:
-            anew = self._anew(count)
-            if self._gain(found, anew) < GAIN:
+    def _improved(self, selected: Sites, count: int) -> Sites:
+        """Return a better selection if each moved replica brings the farthest
+        site 20% closer, or else the given selection.
+        """
+        # Most images skip this loop: nothing could be gained even if every
+        # site had free space.
+        while (
+            self._gain(selected, self.region.best(count, self.fixed)) >= GAIN
+        ):
+            fresh = self._select_from_scratch(count)
+            if self._gain(selected, fresh) < GAIN:
                 break
-            other = self._with_one_moved(count, found)
-            if self._gain(found, other) < GAIN:
-                moved = len({*anew} - {*found})
+            other = self._with_one_moved(count, selected)
+            if self._gain(selected, other) < GAIN:
+                moved = len({*fresh} - {*selected})
                 return (
-                    anew if self._gain(found, anew) >= moved * GAIN else found
+                    fresh
+                    if self._gain(selected, fresh) >= moved * GAIN
+                    else selected
                 )
-            found = other
-        return found
+            selected = other
+        return selected
 
     def _gain(self, present: Sites, other: Sites) -> int:
-        """Return by how many steps another choice is nearer."""
+        """Return the distance steps that the farthest site gains with
+        ``other``.
+        """
         return self.region.farthest(present) - self.region.farthest(other)
 
-    def _rightful(self, count: int) -> Sites:
-        """Return the decided sites that can stay: not more than are wanted,
-        nor so many in one zone that another zone gets none."""
+    def _retainable(self, count: int) -> Sites:
+        """Return the sites of the previous plan that can be kept.
+
+        These are at most ``count`` sites, and not so many in one zone that
+        another zone would get no replica.
+        """
         region = self.region
         decided = bitsets.union(self.decided)
         need = min(count, region.zones.count(self.able))
@@ -90,37 +111,46 @@ class SiteSelector:
             return self.decided
         return region.centres(stay, decided, self.fixed)
 
-    def _found(self, region: Region, count: int, kept: Sites) -> Sites:
-        """Return some decided sites and the best others."""
+    def _extend(self, region: Region, count: int, kept: Sites) -> Sites:
+        """Return the ``kept`` sites plus the best additional sites."""
         centres = region.centres(count, self.able, kept)
         return self._varied(region, centres, kept)
 
-    def _anew(self, count: int) -> Sites:
-        """Return the choice that would be made if nothing was decided."""
-        region = self.region.evened(count, self.fixed)
-        base = last = self.bases.get(count) or region.best(count, self.fixed)
+    def _select_from_scratch(self, count: int) -> Sites:
+        """Return the selection that would be made without a previous plan."""
+        region = self.region.without_outlier_bias(count, self.fixed)
+        base = last = self.centre_cache.get(count) or region.best(
+            count, self.fixed
+        )
         if bitsets.union(last) & ~self.able:
-            able = tuple(site for site in last if self.able >> site & 1)
-            base = region.centres(count, self.able, able)
+            eligible = tuple(site for site in last if self.able >> site & 1)
+            base = region.centres(count, self.able, eligible)
             if region.farthest(base) > region.farthest(last):
                 base = region.centres(count, self.able, self.fixed)
-        self.bases[count] = base
+        self.centre_cache[count] = base
         return self._varied(region, base, self.fixed)
 
     def _varied(self, region: Region, centres: Sites, kept: Sites) -> Sites:
-        return region.stand_ins(
-            centres, self.able, kept, self.there, self.room, Random(self.name)
+        return region.diversify(
+            centres,
+            self.able,
+            kept,
+            self.there,
+            self.free_space,
+            Random(self.name),
         )
 
     def _with_one_moved(self, count: int, present: Sites) -> Sites:
-        """Return the best choice that has all present sites but one."""
-        evened = self.region.evened(count, self.fixed)
+        """Return the best selection that replaces just one of the present
+        sites.
+        """
+        unbiased = self.region.without_outlier_bias(count, self.fixed)
         others = [
             tuple(site for site in present if site != moved)
             for moved in present
             if moved not in self.fixed
         ]
         return min(
-            (evened.centres(count, self.able, kept) for kept in others),
+            (unbiased.centres(count, self.able, kept) for kept in others),
             key=self.region.farthest,
         )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Copies in as many zones as they can be in: pure functions."""
+"""Restricts site selection so that replicas are in as many zones as possible."""
 
 from __future__ import annotations
 
@@ -10,67 +10,82 @@ from glance_geo.core.placement import bitsets
 
 
 class EligibleSites(NamedTuple):
-    """Sites that may still be chosen.
+    """The sites that may receive the next replica during site selection.
 
-    :ivar able: the set of those that have no copy
-    :ivar taken: the set of those in zones that have one
-    :ivar spare: how many more copies need no zone of their own
+    :ivar candidates: bitset of the eligible sites that have no replica yet
+    :ivar taken: bitset of the sites in zones that already have a replica
+    :ivar spare: number of further replicas that may share a zone with another
     """
 
-    able: int
+    candidates: int
     taken: int
     spare: int
 
     @property
     def sites(self) -> int:
-        return self.able if self.spare > 0 else self.able & ~self.taken
+        """Bitset of the sites that may be selected next without wasting a
+        zone.
+        """
+        return (
+            self.candidates
+            if self.spare > 0
+            else self.candidates & ~self.taken
+        )
 
 
 class Zones:
-    """The zones of numbered sites.
+    """Maps site numbers to zones, to distribute replicas over different zones.
 
-    :param names: by the sites' numbers
+    :param names: zone name of each site, in the order of the site numbers
     """
 
     def __init__(self, names: Iterable[str]):
         names = list(names)
-        found: dict[str, int] = {}
+        sites_by_zone: dict[str, int] = {}
         for site, name in enumerate(names):
-            found[name] = found.get(name, 0) | 1 << site
-        self._of = [found[name] for name in names]
+            sites_by_zone[name] = sites_by_zone.get(name, 0) | 1 << site
+        self._of = [sites_by_zone[name] for name in names]
 
     def count(self, sites: int) -> int:
-        """Return in how many zones the sites of a set are."""
+        """Return the number of different zones among the sites of a bitset."""
         count = 0
         while sites:
             sites &= ~self._of[bitsets.first(sites)]
             count += 1
         return count
 
-    def around(self, sites: Iterable[int]) -> int:
-        """Return the set of all sites that share a zone with some."""
-        found = 0
-        for site in sites:
-            found |= self._of[site]
-        return found
-
-    def open(
-        self, count: int, able: int, chosen: Iterable[int]
-    ) -> EligibleSites:
-        """Return the sites that may be chosen for the rest of some copies.
-
-        :param count: copies, with those at sites that are chosen
-        :param able: the set of those that may have one, chosen ones too
+    def sites_in_same_zones(self, sites: Iterable[int]) -> int:
+        """Return the bitset of all sites that share a zone with any given
+        site.
         """
-        found = EligibleSites(able, 0, count - min(count, self.count(able)))
-        for site in chosen:
-            found = self.after(found, site)
-        return found
+        bitset = 0
+        for site in sites:
+            bitset |= self._of[site]
+        return bitset
 
-    def after(self, found: EligibleSites, site: int) -> EligibleSites:
-        """Return the sites that may be chosen after another one."""
+    def eligible_sites(
+        self, count: int, eligible: int, chosen: Iterable[int]
+    ) -> EligibleSites:
+        """Return the sites that may receive an image's remaining replicas.
+
+        :param count: total number of replicas, including those already placed
+        :param eligible: bitset of the sites that may have a replica, including
+            the chosen sites
+        :param chosen: numbers of the sites that are already selected
+        """
+        remaining = EligibleSites(
+            eligible, 0, count - min(count, self.count(eligible))
+        )
+        for site in chosen:
+            remaining = self.after(remaining, site)
+        return remaining
+
+    def after(self, remaining: EligibleSites, site: int) -> EligibleSites:
+        """Return the sites that remain eligible after ``site`` has been
+        selected.
+        """
         return EligibleSites(
-            found.able & ~(1 << site),
-            found.taken | self._of[site],
-            found.spare - (found.taken >> site & 1),
+            remaining.candidates & ~(1 << site),
+            remaining.taken | self._of[site],
+            remaining.spare - (remaining.taken >> site & 1),
         )

@@ -75,7 +75,7 @@ def _readers(values: Mapping[str, Any], site: str, members: set[str]) -> bool:
     # A site that can read it may come to the zones that may have it.
     properties = {
         name: value
-        for name, value in defaults.applied(
+        for name, value in defaults.apply_default(
             values.get(defaults.FIELD), present_properties(values)
         ).items()
         if name != 'geo_zones'

@@ -61,9 +61,9 @@ def _triggers(rules: Sequence[DefaultPlacement]) -> set[str]:
     """Return the fields whose change selects an image's default again."""
     fields = set(_ASKED_AGAIN)
     for rule in rules:
-        fields.update(rule.asks.keys() & {'protected', 'os_hidden'})
-        if defaults.TAG in rule.asks:
-            fields.add(TAGS.field(rule.asks[defaults.TAG]))
+        fields.update(rule.conditions.keys() & {'protected', 'os_hidden'})
+        if defaults.TAG in rule.conditions:
+            fields.add(TAGS.field(rule.conditions[defaults.TAG]))
     return fields
 
 
@@ -128,7 +128,7 @@ class ImagePlacement:
         :param image: as it was, or is to be
         :param placed: property -> what the write makes of it
         """
-        wrong = policy.misspelt(
+        wrong = policy.validate_properties(
             {
                 name: data['value']
                 for name, data in placed.items()
@@ -167,7 +167,7 @@ class ImagePlacement:
             for name, value in {**current, **changes}.items()
             if value is not REMOVED
         }
-        found = defaults.document(
+        found = defaults.select_default(
             self._placing.defaults,
             {
                 **present_properties(after),
@@ -190,7 +190,7 @@ class ImagePlacement:
         :raises _TooMuch: it asks for more than its project may have
         """
         before = current.get(quota.FIELD)
-        if not (before or self._placing.allowances.bind):
+        if not (before or self._placing.allowances.is_enabled):
             return {}
         after = {**current, **changes, quota.FIELD: None}
         owner = after.get('owner')
@@ -206,7 +206,7 @@ class ImagePlacement:
             if used is not None:
                 earlier = decisions.asked({**current, quota.FIELD: None})
                 raise _TooMuch(
-                    quota.refusal(limit, used, more),
+                    quota.quota_exceeded_message(limit, used, more),
                     counted.bytes(wanted) > counted.bytes(earlier),
                 )
         return {quota.FIELD: REMOVED} if before else {}
@@ -215,7 +215,7 @@ class ImagePlacement:
         """Return the bytes that a project's images ask for at other sites."""
         counted = DemandCounter(self._sites())
         return sum(
-            counted.bytes(quota.of_term(term))
+            counted.bytes(quota.from_term(term))
             for term, _ in self._records.engine.scan(
                 index_terms.copies_index(owner)
             )

@@ -93,7 +93,7 @@ class Standing:
             **({} if self.release is None else {'release': self.release}),
             **({} if address is None else {'address': str(address)}),
             **({'zone': self.zone} if self.zone else {}),
-            'free': capacity.told(self.free(), _free(stated)),
+            'free': capacity.advertised_free_space(self.free(), _free(stated)),
             **({'nodes': nodes} if len(nodes) > 1 else {}),
         }
 

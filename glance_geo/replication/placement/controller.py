@@ -292,7 +292,7 @@ class Decider(Holder):
             return {
                 replica_set.FIELD: None
                 if found is None
-                else replica_set.document(found)
+                else replica_set.to_document(found)
             }
 
         try:
@@ -323,7 +323,7 @@ class Decider(Holder):
         places = {(site.name, site.zone, site.leaves) for site in found}
         last, now = self._planner, time.monotonic()
         if last and last.places == places and now < last.ends:
-            return last.planner.with_room(found)
+            return last.planner.with_free_space(found)
         planner = Planner(found, self._distance(sites))
         self._planner = _Measured(planner, places, now + _LOOK_SECONDS)
         return planner
@@ -390,5 +390,5 @@ def _chosen(image: PlannerImage, plan: Plan) -> ReplicaSet:
         plan.why,
         image.rule.copies,
         plan.lacking,
-        plan.copies if plan.prime else 0,
+        plan.copies if plan.primary else 0,
     )

@@ -58,4 +58,7 @@ class Coordinator:
     ) -> bool:
         """Say whether an image is this site's to see to; see
         ``chosen.deciding``."""
-        return replica_set.deciding(image, home, sites, silent) == self.site
+        return (
+            replica_set.coordinator_site(image, home, sites, silent)
+            == self.site
+        )

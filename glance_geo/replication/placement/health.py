@@ -94,7 +94,7 @@ class CopyKeeper(Holder):
     def image_changed(self, record: Record, bits: ImageInfo) -> None:
         properties = bits.properties
         if (
-            properties.get('geo_policy') in policy.AT_SEVERAL
+            properties.get('geo_policy') in policy.MULTI_SITE_POLICIES
             and not bits.deleted
         ):
             self._watched[bits.image] = bits.home

@@ -9,7 +9,7 @@ from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.replica_reports import is_whole
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.placement.planner import PlannerImage
-from glance_geo.core.placement.rules import rule_of
+from glance_geo.core.placement.rules import parse_rule
 from glance_geo.core.records.record import Record
 from glance_geo.replication.cluster import membership
 
@@ -36,7 +36,7 @@ class Planned:
             bits.image,
             bits.size or 0,
             bits.home,
-            rule_of(bits.properties),
+            parse_rule(bits.properties),
             frozenset([home] if home else []),
             self.before.sites if self.before else (),
             unfit,

@@ -57,8 +57,8 @@ class Allower(Holder):
     def image_changed(self, record: Record, bits: ImageInfo) -> None:
         asked = (
             None
-            if bits.deleted or not (bits.refused or self.allowances.bind)
-            else quota.asked(bits.properties, bits.home, bits.size)
+            if bits.deleted or not (bits.refused or self.allowances.is_enabled)
+            else quota.replica_demand(bits.properties, bits.home, bits.size)
         )
         with self._lock:
             self._asked.pop(bits.image, None)

@@ -83,7 +83,10 @@ def missing(
     chosen = placement.chosen
     count = len(wanted)
     if bits.asks_for_copies and not (chosen and chosen.each):
-        count = policy.copies_of(bits.properties.get('geo_replicas')) or count
+        count = (
+            policy.parse_replica_count(bits.properties.get('geo_replicas'))
+            or count
+        )
         if len(good) < count:
             # One that is elsewhere is as good, until there are enough.
             others = _told(log, bits, nodes, nodes.keys() - wanted)

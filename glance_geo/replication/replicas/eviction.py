@@ -126,7 +126,8 @@ class Evictor:
         found = [
             (
                 copy.used >= before
-                or bits.properties.get('geo_policy') not in policy.AT_SEVERAL,
+                or bits.properties.get('geo_policy')
+                not in policy.MULTI_SITE_POLICIES,
                 copy.used,
                 copy,
             )
@@ -189,10 +190,14 @@ class Evictor:
         kept: dict[str, str] = {}
         room = self._store.capacity()
         # Not what the packs take: what is dead in them is compaction's.
-        over = self._store.live_bytes() - room.wanted if room.is_tight else 0
+        over = (
+            self._store.live_bytes() - room.wanted
+            if room.is_under_pressure
+            else 0
+        )
         if over <= 0:
             return kept
-        full = dataclasses.replace(room, awaited=0).is_tight
+        full = dataclasses.replace(room, awaited=0).is_under_pressure
         for image in sorted(self.spread):
             if over <= 0:
                 break

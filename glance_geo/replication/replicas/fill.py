@@ -169,7 +169,7 @@ class Filler:
         decision = decisions.decide(self._log, bits, self._site)
         if not bits.ready or not decision.allowed or decision.wanted:
             return None
-        fill = policy.fill(bits.properties, self.usual, is_of_all)
+        fill = policy.fill_trigger(bits.properties, self.usual, is_of_all)
         if (
             fill is None
             or not self._counts.is_here(bits.names, manifest)  # evicted, say

@@ -17,7 +17,7 @@ from glance_geo.core.images.replica_reports import is_empty
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.placement import policy
-from glance_geo.core.placement.shards import Shard, mark
+from glance_geo.core.placement.shards import Shard, layout_id
 from glance_geo.core.records.record import Record
 from glance_geo.replication.replicas.attempts import Attempts
 from glance_geo.replication.replicas.chunk_counts import Held, HeldCounts
@@ -130,7 +130,7 @@ class HeldImages:
             return holding
         share = self._share(bits, manifest, held)
         if share is not None:
-            holding['kept'] = mark(share.sites, share.copies)
+            holding['kept'] = layout_id(share.sites, share.copies)
         pull = next(
             filter(None, (its.pull(bits.image) for its in self._attempts)),
             None,

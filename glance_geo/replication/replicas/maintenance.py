@@ -110,7 +110,7 @@ class StoreUpkeep:
     def _has_room(self) -> bool:
         """Say whether uploads may go on for a while."""
         room = self._store.capacity()
-        return room.uploads > room.reserve // 2
+        return room.free_for_uploads > room.reserve // 2
 
     def make_room_soon(self) -> None:
         """Do not wait for the next round if the store gets full."""

@@ -155,7 +155,9 @@ class Underway:
             )
             or self._speed
         )
-        arrivals = prefetch.arrivals(missing.values(), self._speed, now)
+        arrivals = prefetch.estimate_completion_times(
+            missing.values(), self._speed, now
+        )
         return sum(
             due[image] < (at or now)
             for image, at in zip(missing, arrivals, strict=True)

@@ -135,7 +135,7 @@ def _place(
             told,
         ),
         decision.verdict,
-        policy.why_filled(fill) if fill else decision.why,
+        policy.fill_reason(fill) if fill else decision.why,
         holding=holding,
         told=told,
     )

@@ -24,7 +24,7 @@ from glance_geo.core.interfaces.chunks import ChunkView, LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
 from glance_geo.core.placement.replica_set import ReplicaSet
-from glance_geo.core.placement.shards import Shard, copies_of_each
+from glance_geo.core.placement.shards import Shard, replicas_per_chunk
 from glance_geo.core.records import fields
 from glance_geo.replication.replicas.verifier import (
     WAIT_SECONDS,
@@ -61,10 +61,12 @@ def check_copies(bits: ImageInfo, found: ReplicaSet) -> None:
 
     :raises BitsUnavailable: there are too few
     """
-    asked = policy.copies_of(bits.properties.get('geo_replicas')) or 1
+    asked = (
+        policy.parse_replica_count(bits.properties.get('geo_replicas')) or 1
+    )
     named = {*policy.parse_list(bits.properties.get('geo_sites'))}
     # Who names two sites that share an image wants one copy of each part.
-    least = copies_of_each(asked, len(named)) if named else asked
+    least = replicas_per_chunk(asked, len(named)) if named else asked
     if found.each < least:
         raise errors.ImageDataUnavailable(
             f'each part of image {bits.image} should be at {least} sites, and '

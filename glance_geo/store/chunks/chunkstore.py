@@ -16,7 +16,7 @@ from glance_geo.core.images import chunker
 from glance_geo.core.images.chunker import Data
 from glance_geo.core.images.manifest import Keeps, name_of
 from glance_geo.core.images.unreferenced import COPY
-from glance_geo.core.placement.capacity import UPLOAD_SHARE
+from glance_geo.core.placement.capacity import UPLOAD_RESERVE_FRACTION
 from glance_geo.store.chunks import (
     compact,
     compression,
@@ -46,7 +46,7 @@ class ChunkStore(OpenStore):
         owner: str = '',
         limit: int = 0,
         index: str = 'index.db',
-        upload_share: float = UPLOAD_SHARE,
+        upload_share: float = UPLOAD_RESERVE_FRACTION,
     ):
         chunker.check_library()
         super().__init__(path, owner, limit, index, upload_share)

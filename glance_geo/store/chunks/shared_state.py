@@ -134,7 +134,7 @@ class OpenStore:
 
     def has_disk_pressure(self) -> bool:
         """Say whether the packs take nearly what they may."""
-        return self.capacity().is_tight
+        return self.capacity().is_under_pressure
 
     def statistics(self) -> dict[str, Any]:
         """Return what the last collection counted."""
@@ -169,7 +169,7 @@ class OpenStore:
     def _check_room(self, copies: bool) -> Capacity:
         self.check_reserve()
         room = self.capacity()
-        if room.uploads < 0:
+        if room.free_for_uploads < 0:
             raise errors.StoreFull(
                 f'{self.path}: geo_store_size_limit of {self.limit >> 20} '
                 f'MiB is reached: delete images, or raise the limit'

@@ -26,7 +26,10 @@ from glance_geo import logs
 from glance_geo.core import errors, units
 from glance_geo.core.interfaces.pins import PinReference
 from glance_geo.core.ipfs import cids
-from glance_geo.core.placement.capacity import UPLOAD_SHARE, Capacity
+from glance_geo.core.placement.capacity import (
+    UPLOAD_RESERVE_FRACTION,
+    Capacity,
+)
 from glance_geo.store.ipfs.node import PIN, IPFSNode
 
 LOG = logging.getLogger(__name__)
@@ -87,7 +90,7 @@ class PinReferences:
         :raises StoreFull: it does not
         """
         used, most = self._node.space()
-        room = Capacity(used, most, int(most * UPLOAD_SHARE))
+        room = Capacity(used, most, int(most * UPLOAD_RESERVE_FRACTION))
         if not most or size <= room.copies:
             return
         if time.monotonic() >= self._collect_due:
