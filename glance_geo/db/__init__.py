@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Glance's data API over metadata engines.
+"""Glance's data API, implemented on replicated metadata records.
 
-- ``api``: what Glance calls, made of the functions in ``calls``
-- ``lists``: which images a list shows, for the cost of a page
-- ``records``: reading, writing and exchanging records through an engine;
-  ``site_records`` opens a site's own
-- ``engines``: one module or package per product
-- ``glance_sql``, ``cockroachdb``: Glance's own tables, where they stay in use
-- ``moving``: metadata from one store to another
-- ``policies``: the rules that this package adds to Glance's
+- ``api``: the object that Glance calls, assembled from the classes in
+  ``calls``
+- ``lists``: filtering, sorting and paging of image lists with indexes
+- ``records``: reading, writing and replicating records in a metadata backend
+- ``site_records``: opens the record store of a site
+- ``backends``: one metadata backend per database product
+- ``glance_sql``, ``cockroachdb``: support for sites that keep Glance's own SQL
+  tables
+- ``migration``: copying metadata from one database to another
+- ``policies``: the oslo.policy rules that this package adds to Glance
 """

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Glance's data API over a metadata engine.
+"""Glance's data API, implemented on a metadata backend.
 
-``load(url)`` returns an object with every function of
-``glance.db.sqlalchemy.api`` that Glance's services and its data-API tests
-call, with the same signatures.
+``load(url)`` returns an object that replaces ``glance.db.sqlalchemy.api``. The
+object has every function that Glance's services and data API tests call, with
+the same signatures.
 """
 
 import functools
@@ -39,7 +39,7 @@ from glance_geo.db.site_records import open_records
 
 
 class NoAgent:
-    """The node agent of a data API that no agent serves."""
+    """Null implementation of ``NodeAgent`` for a node that runs no agent."""
 
     def changed(self) -> None:
         pass
@@ -48,38 +48,43 @@ class NoAgent:
         pass
 
     def claim_home(self, image_id: str) -> None:
-        raise errors.HomeUnreachable('no agent is configured at this site')
+        raise errors.HomeUnreachable(
+            'cannot contact the home site: no agent is configured at this site'
+        )
 
 
-def _answering(
+def _with_http_errors(
     call: Callable[..., Any], records: RecordStore
 ) -> Callable[..., Any]:
-    """Make what fails in a call an answer for Glance's callers."""
+    """Wrap a data API function so that its failures become HTTP errors."""
 
     @functools.wraps(call)
     def answer(*arguments: Any, **options: Any) -> Any:
         try:
-            found = call(*arguments, **options)
-            error_mapping.worked()
-            # Glance counts on it: its own calls wait for a database server.
+            result = call(*arguments, **options)
+            error_mapping.record_success()
+            # Glance expects database calls to yield to other green threads, as
+            # calls to a database server do.
             green.give_way()
-            return found
+            return result
         except (UnicodeEncodeError, OverflowError) as error:
-            # JSON may name halves of characters, and integers of any size.
+            # JSON allows unpaired surrogates and integers of any size.
             raise webob.exc.HTTPBadRequest(
-                explanation='A value can not be stored: it has half a '
-                'character, or is too large a number'
+                explanation='Cannot store a value of this request: it '
+                'contains an unpaired Unicode surrogate or a number that is '
+                'too large'
             ) from error
         except (errors.GeoError, OSError, ValueError) as error:
-            # Glance would show a ValueError's text to whoever uploads.
-            raise error_mapping.refusal(
+            # Translate ValueError too, because Glance would show its text to
+            # the user who uploads.
+            raise error_mapping.to_http_error(
                 call.__name__, error, records.site
             ) from error
 
     return answer
 
 
-_PARTS = (
+_CALL_CLASSES = (
     ImageCalls,
     ImagePropertyCalls,
     LocationCalls,
@@ -98,10 +103,14 @@ _PARTS = (
 
 
 class DataAPI:
-    """Every function of the data API, bound to one engine.
+    """All functions of Glance's data API, bound to one site's record store.
 
-    :ivar records: the site's records
-    :ivar placement: checks and completes the placement of images
+    The constructor copies the functions from the classes in
+    ``glance_geo.db.calls``. See ``load`` for its parameters.
+
+    :ivar records: the site's record store
+    :ivar placement: validates the placement properties of images, and applies
+        default placements and replica quotas
     """
 
     def __init__(
@@ -110,37 +119,47 @@ class DataAPI:
         node_agent: NodeAgent,
         scheme: Callable[[], str | None] = lambda: None,
         verify: Verify = trusting,
-        placing: Placing = ANYWHERE,
+        placement_settings: Placing = ANYWHERE,
     ):
         self.records = records
-        self.placement = ImagePlacement(records, placing)
-        for part in _PARTS:
-            calls = part(records, node_agent, scheme, verify, self.placement)
-            # A part's own public methods; what it inherits belongs to the
-            # part that defines it.
-            for name in vars(part):
+        self.placement = ImagePlacement(records, placement_settings)
+        for call_class in _CALL_CLASSES:
+            calls = call_class(
+                records, node_agent, scheme, verify, self.placement
+            )
+            # Copy only the public methods that the class itself defines.
+            # Inherited methods are copied from their defining class.
+            for name in vars(call_class):
                 if not name.startswith('_'):
                     setattr(
-                        self, name, _answering(getattr(calls, name), records)
+                        self,
+                        name,
+                        _with_http_errors(getattr(calls, name), records),
                     )
 
     def configure(self) -> None:
-        """Nothing to do: Glance calls it on the module that it expects."""
+        """Do nothing. Glance calls this hook on every data API module."""
 
     def clear_db_env(self) -> None:
-        """Nothing is kept that a test would have to clear."""
+        """Do nothing. Glance's tests call this hook to drop cached database
+        connections, and this class caches none.
+        """
 
     def get_engine(self) -> 'DataAPI':
-        """Return what ``metadef_files`` loads into; there is no SQL engine."""
+        """Return this object in place of an SQLAlchemy engine.
+
+        Glance's tests pass the result to the loader of metadata definitions,
+        which writes through the data API.
+        """
         return self
 
     def reset(self) -> None:
-        """Remove everything that the engine holds (for tests)."""
+        """Delete all data in the metadata backend. For tests only."""
         self.records.engine.reset()
         self.records.renew_incarnation()
 
     def close(self) -> None:
-        """Release the engine."""
+        """Close the connections to the metadata backend."""
         self.records.engine.close()
 
 
@@ -154,25 +173,32 @@ def load(
     scheme: Callable[[], str | None] = lambda: None,
     limits: Limits | None = None,
     verify: Verify = trusting,
-    placing: Placing = ANYWHERE,
+    placement_settings: Placing = ANYWHERE,
     **options: Any,
 ) -> DataAPI:
-    """Return the data API over the engine at a URL.
+    """Open a metadata backend and return Glance's data API on top of it.
 
-    :param url: ``sqlite:////path``, ``memory://``, …
-    :param site: the name of the site whose writes these are
-    :param node: the node's name; engines for one node refuse a second
-    :param fence_dir: for what must not be put back with the metadata
-    :param has_peers: whether the site is to have what others have
-    :param scheme: of the driver that answers for bits which only other sites
-        can read; asked once requests come
-    :param limits: of what users may have stored; None: the defaults
-    :param verify: looks at each location of ours that is set
-    :param placing: what the operator says of where images are to be
-    :raises ConfigurationInvalid: the URL or the engine behind it is unusable
+    :param url: the backend's URL, such as ``sqlite:////path`` or ``memory://``
+    :param site: name of the local site, to which all writes are attributed
+    :param node: name of the local node; single-node backends reject a second
+        node
+    :param node_agent: client of this node's agent; None if no agent runs
+    :param fence_dir: directory for the fence, which is used to detect a
+        rollback of the metadata and must not be restored with it
+    :param has_peers: whether this site replicates metadata with other sites
+    :param scheme: returns the URL scheme of placeholder locations, which
+        represent image data that only other sites can read; called only while
+        requests are served
+    :param limits: limits on the metadata that users store; None selects the
+        defaults
+    :param verify: verifies each geo location before it is stored
+    :param placement_settings: the operator's default placements and replica
+        quotas
+    :param options: passed to the backend
+    :raises ConfigurationInvalid: the URL is invalid or the backend is unusable
     """
     node_agent = node_agent or NoAgent()
     records = open_records(
         url, site, node, node_agent, fence_dir, has_peers, limits, **options
     )
-    return DataAPI(records, node_agent, scheme, verify, placing)
+    return DataAPI(records, node_agent, scheme, verify, placement_settings)

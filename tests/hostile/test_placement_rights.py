@@ -119,7 +119,9 @@ def test_whom_the_rule_refuses_is_told_403_and_nothing_is_written(
 
 def test_whom_the_rule_refuses_has_images_placed_by_default(ruled):
     lines = [defaults.parse('image_type=snapshot geo_policy=local')]
-    data_api = api.load('memory://', site='paris', placing=Placing(lines))
+    data_api = api.load(
+        'memory://', site='paris', placement_settings=Placing(lines)
+    )
     refused = ruled('role:curator')
     create(data_api, refused, image_type='snapshot')
     update(data_api, refused, image_type='snapshot', os='linux')

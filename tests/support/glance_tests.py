@@ -33,7 +33,7 @@ class OnGeo:
             self.config(**{name: value}, group=options.GROUP)
         data_api = api.load(
             engines.url(self.metadata_engine, self.test_dir),
-            placing=self.placing,
+            placement_settings=self.placing,
         )
         self.records = data_api.records
         self.addCleanup(data_api.close)

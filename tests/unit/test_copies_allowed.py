@@ -35,7 +35,7 @@ class Cloud:
         self.api = api.load(
             'memory://',
             site='paris',
-            placing=Placing(
+            placement_settings=Placing(
                 [defaults.parse(line) for line in lines],
                 ReplicaQuotas(**allowances),
             ),

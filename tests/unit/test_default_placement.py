@@ -30,7 +30,7 @@ def load(site='paris', lines=LINES):
     return api.load(
         'memory://',
         site=site,
-        placing=Placing([defaults.parse(line) for line in lines]),
+        placement_settings=Placing([defaults.parse(line) for line in lines]),
     )
 
 

@@ -6,14 +6,14 @@ from glance.common.exception import InvalidImageStatusTransition as Refused
 
 from glance_geo.core.records.resolution import shown
 from glance_geo.db import api
-from glance_geo.db.calls.image_home import BINDING
+from glance_geo.db.calls.image_home import BINDING_STATUSES
 from glance_geo.replication.sync import home
 from tests.support.callers import ADMIN
 from tests.support.conflicts import ID, meet
 from tests.support.locations import FILE, create, location
 
 SITES = 'paris', 'rennes', 'nantes'
-WAYS = *BINDING, 'lock', 'location'
+WAYS = *BINDING_STATUSES, 'lock', 'location'
 
 
 class Agent(api.NoAgent):
@@ -83,7 +83,7 @@ def test_p4_each_way_to_fill_an_image_takes_its_home(sites, way):
     assert shown(sites['paris'].records.get('image', ID))['home'] == 'rennes'
 
 
-@pytest.mark.parametrize('status', BINDING)
+@pytest.mark.parametrize('status', BINDING_STATUSES)
 def test_p4_no_location_is_added_over_bits_that_were_heard_of_meanwhile(
     sites, status
 ):

@@ -121,7 +121,7 @@ def test_readers_that_have_gone_take_no_room():
     for number in range(2000):
         made.read(str(number), {0: PLACE}, until=math.inf)
         made.came([0])
-        made._stored.clear()  # as if it had been long ago
+        made._stored_columns.clear()  # as if it had been long ago
     after = len(pickle.dumps([vars(made.schedule.demand), made._read]))
     assert after < before + 10_000
 

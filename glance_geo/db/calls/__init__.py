@@ -1,15 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The functions of Glance's data API, by what they are about.
+"""The functions of Glance's data API, grouped by resource.
 
 - ``images``, ``image_lists``, ``image_properties``, ``image_locations``,
-  ``image_members``, ``image_usage``, ``image_cache``, ``tasks``
-- ``image_access``: who may see and change an image; ``image_home``: at which
-  site its bits are put; ``placing``: where they are to be; ``image_values``,
-  ``location_changes``: what is stored; ``readings``: what of it was meant
-- ``namespaces``, ``namespace_contents``, ``resource_types``: metadata
-  definitions; ``namespace_access``: who may see them; ``namespace_rows`` and
-  ``contents``: what they hold, read and changed
-- ``base``: what they share; ``rows``: records as Glance sees them
-- ``new_locations``, ``reach``: which locations are let in, and which other
-  sites need; ``answers``: what users are told when a call fails
+  ``image_members``, ``image_usage``, ``image_cache``, ``tasks``: the functions
+  for images and tasks
+- ``image_access``: permission checks for images
+- ``image_home``: restricts the upload of an image to its home site
+- ``placement``: placement validation, default placements and replica quotas
+- ``image_values``: validation and conversion of image attributes
+- ``read_snapshots``: the three-way merge that prevents lost updates
+- ``location_changes``: field changes that add, update and remove locations
+- ``new_locations``: verification of locations before they are stored
+- ``location_scope``: protects the locations that other sites depend on
+- ``namespaces``, ``namespace_contents``, ``resource_types``: the functions for
+  metadata definitions
+- ``namespace_access``, ``namespace_rows``, ``contents``: permission checks,
+  row conversion and updates for namespaces
+- ``base``: the common base class
+- ``rows``: converts image records to the rows that Glance expects
+- ``error_mapping``: converts internal errors to HTTP errors
 """

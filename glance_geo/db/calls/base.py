@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the parts of the data API share: the records and a few checks."""
+"""The base class and helpers shared by all data API functions."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -14,24 +14,25 @@ from glance_geo.db.calls.new_locations import Verify, trusting
 from glance_geo.db.calls.placement import ANYWHERE, ImagePlacement
 from glance_geo.db.records.record_store import Change, RecordStore
 
-# MySQL's utf8 can't hold 4-byte characters, so Glance's API refuses them; the
-# same requests are refused here, or moving to SQL would lose images.
+# Glance's API rejects 4-byte characters because MySQL's utf8 cannot store
+# them. Reject them here too, so that a migration to SQL loses no images.
 check_4byte = utils.no_4byte_params(lambda *arguments: None)
 
 
 def not_found(image_id: str) -> exception.ImageNotFound:
+    """Return Glance's ImageNotFound exception for an image ID."""
     return exception.ImageNotFound(f'No image found with ID {image_id}')
 
 
 def now_us() -> int:
-    """Return the time in microseconds since 1970."""
+    """Return the current time in microseconds since the Unix epoch."""
     now = image_fields.to_us(timeutils.utcnow())
     assert now is not None
     return now
 
 
-class Calls:
-    """Base of the classes that make up the data API."""
+class DataAPICalls:
+    """Base class for a group of related functions of Glance's data API."""
 
     def __init__(
         self,
@@ -41,12 +42,14 @@ class Calls:
         verify: Verify = trusting,
         placement: ImagePlacement | None = None,
     ):
-        """Bind the calls.
+        """Store the dependencies that all data API functions share.
 
-        :param scheme: of this site's driver that answers for bits which only
-            other sites can read, if there is one
-        :param verify: looks at each location of ours that is set
-        :param placement: checks and completes the placement of images
+        :param scheme: returns the URL scheme of placeholder locations, which
+            represent image data that only other sites can read; it returns
+            None if this site has no store driver for them
+        :param verify: verifies each geo location before it is stored
+        :param placement: applies the placement rules to writes; by default
+            there are no default placements and no replica quotas
         """
         self._placement = placement or ImagePlacement(records, ANYWHERE)
         self._verify = verify
@@ -57,15 +60,18 @@ class Calls:
     def _update_image(
         self, image_id: str, change: Change, entry: Entry | None = None
     ) -> Any:
-        """Change an image's record; see ``RecordStore.update``.
+        """Update an image's record; see ``RecordStore.update``.
 
-        Also what is changed of a deleted image, as a scrubber does.
+        Changes to a deleted image, such as the scrubber's, are marked as made
+        with knowledge of the deletion.
         """
 
-        def knowing(present: Any) -> Mapping[str, Any] | None:
-            changes = change(present)
-            if changes is None or present is None:
+        def acknowledged_change(stored: Any) -> Mapping[str, Any] | None:
+            changes = change(stored)
+            if changes is None or stored is None:
                 return changes
-            return resolution.acknowledged(present, changes)
+            return resolution.acknowledged(stored, changes)
 
-        return self._records.update('image', image_id, knowing, entry)
+        return self._records.update(
+            'image', image_id, acknowledged_change, entry
+        )

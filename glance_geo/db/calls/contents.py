@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Objects, properties and tags of a namespace, by one set of methods."""
+"""Shared storage code for the objects, properties and tags of a metadata
+definition namespace.
+
+Each item is the field ``KIND:NAME`` of its namespace's record.
+"""
 
 import json
 from collections.abc import Iterable, Mapping
@@ -45,11 +49,11 @@ _COLUMNS: dict[str, tuple[str, ...]] = {
 }
 
 
-class Contents:
-    """What namespaces hold of one kind.
+class NamespaceContents:
+    """Reads and writes one kind of item in metadata definition namespaces.
 
-    Each method raises ``MetadefNamespaceNotFound`` or ``MetadefForbidden``
-    where the caller may not see the namespace.
+    Every method raises ``MetadefNamespaceNotFound`` if the namespace does not
+    exist, and ``MetadefForbidden`` if the caller may not see it.
 
     :param kind: ``object``, ``property`` or ``label`` (a tag)
     """
@@ -60,9 +64,11 @@ class Contents:
         self._kind = kind
 
     def get(self, context: Any, namespace: str, name: str) -> Row:
-        """Return one by its name.
+        """Return the namespace's item (object, property or tag) with this
+        name.
 
-        :raises NotFound: the kind's own; there is none
+        :raises NotFound: no such item exists; the subclass depends on the kind
+            of item
         """
         record = self._access.find(context, namespace)
         for row in content_rows(record, self._kind):
@@ -70,11 +76,14 @@ class Contents:
                 return row
         raise _MISSING[self._kind](namespace, name)
 
-    def all(self, context: Any, namespace: str) -> list[Row]:
+    def get_all(self, context: Any, namespace: str) -> list[Row]:
+        """Return the namespace's items of this kind (objects, properties or
+        tags), oldest first.
+        """
         return content_rows(self._access.find(context, namespace), self._kind)
 
-    def _stored(self, values: Mapping[str, Any]) -> dict:
-        found = {
+    def _stored_columns(self, values: Mapping[str, Any]) -> dict:
+        columns = {
             name: values.get(name)
             for name in _COLUMNS[self._kind]
             if name in values
@@ -82,23 +91,25 @@ class Contents:
         if 'json_schema' in _COLUMNS[self._kind] and (
             'json_schema' in values or not values
         ):
-            found['json_schema'] = json.dumps(values.get('json_schema') or {})
-        return found
+            columns['json_schema'] = json.dumps(
+                values.get('json_schema') or {}
+            )
+        return columns
 
-    def _new(
-        self, namespace: str, values: Mapping[str, Any], place: int = 0
+    def _new_item_field(
+        self, namespace: str, values: Mapping[str, Any], position: int = 0
     ) -> dict[str, Any]:
-        reading = self._records.clock.next()
+        timestamp = self._records.clock.next()
         now = now_us()
         data: dict[str, Any] = dict.fromkeys(_COLUMNS[self._kind])
         if 'json_schema' in data:
             data['json_schema'] = '{}'
-        data.update(self._stored(values))
+        data.update(self._stored_columns(values))
         data.update(
             id=image_fields.stable_id(
-                self._kind, namespace, values['name'], reading
+                self._kind, namespace, values['name'], timestamp
             ),
-            order=[reading, place],
+            order=[timestamp, position],
             created_at=now,
             updated_at=now,
         )
@@ -111,17 +122,21 @@ class Contents:
         values: Iterable[Mapping[str, Any]],
         replace: bool = False,
     ) -> list[Row]:
-        """Add some, all or none of them.
+        """Atomically add items (objects, properties or tags) to a namespace,
+        and return their rows.
 
-        :param replace: whether what was there of the kind goes
-        :raises Duplicate: the kind's own; a name is taken
+        :param values: the attributes of each new item, including ``name``
+        :param replace: remove all existing items of this kind in the same
+            write
+        :raises Duplicate: a name is already in use; the subclass depends on
+            the kind of item
         """
         values = list(values)
         for value in values:
             check_4byte(dict(value))
 
-        def change(present: Any) -> dict[str, Any]:
-            current = shown(self._access.checked(context, namespace, present))
+        def change(stored: Any) -> dict[str, Any]:
+            current = shown(self._access.checked(context, namespace, stored))
             changes: dict[str, Any] = {}
             if replace:
                 changes.update(
@@ -130,38 +145,47 @@ class Contents:
                     if field.startswith(f'{self._kind}:')
                 )
             added: set[str] = set()
-            for place, value in enumerate(values):
+            for position, value in enumerate(values):
                 field = f'{self._kind}:{value["name"]}'
                 if field in added or (not replace and field in current):
                     raise _DUPLICATE[self._kind](namespace, value['name'])
                 added.add(field)
-                changes.update(self._new(namespace, value, place))
+                changes.update(
+                    self._new_item_field(namespace, value, position)
+                )
             return changes
 
         record = self._records.update('namespace', namespace, change)
         names = [value['name'] for value in values]
-        found = {row['name']: row for row in content_rows(record, self._kind)}
-        return [found[name] for name in names]
+        rows_by_name = {
+            row['name']: row for row in content_rows(record, self._kind)
+        }
+        return [rows_by_name[name] for name in names]
 
-    def change(
+    def update(
         self,
         context: Any,
         namespace: str,
         content_id: int,
         values: Mapping[str, Any],
     ) -> Row:
-        """Give one other values, and perhaps another name.
+        """Update or rename a namespace's item (object, property or tag), and
+        return its new row.
 
-        :raises NotFound, Duplicate: the kind's own
+        :param content_id: ID of the item
+        :param values: the attributes to set; a different ``name`` renames the
+            item
+        :raises NotFound: the namespace has no item with this ID
+        :raises Duplicate: the new name is already in use
         """
         check_4byte(dict(values))
         name = ''
 
-        def change(present: Any) -> dict[str, Any]:
+        def change(stored: Any) -> dict[str, Any]:
             nonlocal name
-            record = self._access.checked(context, namespace, present)
+            record = self._access.checked(context, namespace, stored)
             current = shown(record)
-            old = next(
+            old_name = next(
                 (
                     row['name']
                     for row in content_rows(record, self._kind)
@@ -169,17 +193,17 @@ class Contents:
                 ),
                 None,
             )
-            if old is None:
+            if old_name is None:
                 raise _MISSING[self._kind](namespace, content_id)
-            name = values.get('name', old)
+            name = values.get('name', old_name)
             changes: dict[str, Any] = {}
-            if name != old:
+            if name != old_name:
                 if f'{self._kind}:{name}' in current:
                     raise _DUPLICATE[self._kind](namespace, name)
-                changes[f'{self._kind}:{old}'] = REMOVED
+                changes[f'{self._kind}:{old_name}'] = REMOVED
             changes[f'{self._kind}:{name}'] = {
-                **current[f'{self._kind}:{old}'],
-                **(self._stored(values) if values else {}),
+                **current[f'{self._kind}:{old_name}'],
+                **(self._stored_columns(values) if values else {}),
                 'updated_at': now_us(),
             }
             return changes
@@ -191,33 +215,40 @@ class Contents:
             if row['name'] == name
         )
 
-    def take(
+    def remove(
         self, context: Any, namespace: str, names: Iterable[str] | None
     ) -> list[Row]:
-        """Remove those of these names (None: all); return what they were."""
-        taken: list[Row] = []
+        """Remove items (objects, properties or tags) from a namespace, and
+        return their former rows.
 
-        def change(present: Any) -> dict[str, Any] | None:
-            record = self._access.checked(context, namespace, present)
-            wanted = None if names is None else set(names)
-            taken[:] = [
+        :param names: the items to remove, or None for all items of this kind;
+            unknown names are ignored
+        """
+        removed: list[Row] = []
+
+        def change(stored: Any) -> dict[str, Any] | None:
+            record = self._access.checked(context, namespace, stored)
+            name_set = None if names is None else set(names)
+            removed[:] = [
                 row
                 for row in content_rows(record, self._kind)
-                if wanted is None or row['name'] in wanted
+                if name_set is None or row['name'] in name_set
             ]
             return {
-                f'{self._kind}:{row["name"]}': REMOVED for row in taken
+                f'{self._kind}:{row["name"]}': REMOVED for row in removed
             } or None
 
         self._records.update('namespace', namespace, change)
-        return taken
+        return removed
 
-    def take_one(self, context: Any, namespace: str, name: str) -> Row:
-        """Remove one; return what it was.
+    def remove_one(self, context: Any, namespace: str, name: str) -> Row:
+        """Remove one item (object, property or tag) from a namespace, and
+        return its former row.
 
-        :raises NotFound: the kind's own; there is none
+        :raises NotFound: no such item exists; the subclass depends on the kind
+            of item
         """
-        taken = self.take(context, namespace, [name])
-        if not taken:
+        removed = self.remove(context, namespace, [name])
+        if not removed:
             raise _MISSING[self._kind](namespace, name)
-        return taken[0]
+        return removed[0]

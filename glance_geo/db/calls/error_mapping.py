@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What Glance answers its users when a call of the data API fails."""
+"""Converts internal errors of the data API to HTTP errors for Glance's users."""
 
 import logging
 
@@ -12,8 +12,8 @@ INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 _METADATA = 'Image metadata'
 
 _RETRY_AFTER_SECONDS = '5'
-# What Glance's callers are answered; all else that fails is 500.
-_ANSWERS = {
+# The first matching class selects the HTTP error. The fallback is HTTP 500.
+_HTTP_ERRORS = {
     errors.BackendUnavailable: webob.exc.HTTPServiceUnavailable,
     errors.Unreachable: webob.exc.HTTPServiceUnavailable,
     errors.DiskFull: webob.exc.HTTPServiceUnavailable,
@@ -24,17 +24,23 @@ _ANSWERS = {
 }
 
 
-def worked() -> None:
-    """Note that the metadata answers."""
+def record_success() -> None:
+    """Record that a data API call succeeded, which ends any logged outage of
+    the metadata backend.
+    """
     INCIDENTS.worked(_METADATA)
 
 
-def refusal(
+def to_http_error(
     name: str, error: Exception, site: str | None = None
 ) -> webob.exc.HTTPException:
-    """Return what Glance answers in words for users; log the cause.
+    """Return the HTTP error to send to the user for a failed data API call.
 
-    :param name: the call of the data API that failed
+    The cause is logged unless the user's message already includes it. HTTP 503
+    errors carry a ``Retry-After`` header.
+
+    :param name: name of the data API function that failed
+    :param site: name of the local site, for use in the message
     """
     text = user_messages.told(error, site)
     if not (str(error) and text.startswith(str(error))):
@@ -45,9 +51,11 @@ def refusal(
             error,
             logging.ERROR,
         )
-    answer = next(
-        made for kind, made in _ANSWERS.items() if isinstance(error, kind)
+    response = next(
+        http_class
+        for error_class, http_class in _HTTP_ERRORS.items()
+        if isinstance(error, error_class)
     )(explanation=text)
-    if answer.code == webob.exc.HTTPServiceUnavailable.code:
-        answer.headers['Retry-After'] = _RETRY_AFTER_SECONDS
-    return answer
+    if response.code == webob.exc.HTTPServiceUnavailable.code:
+        response.headers['Retry-After'] = _RETRY_AFTER_SECONDS
+    return response

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who may see and change an image, and how its record looks to them."""
+"""Permission checks for images, following the rules of Glance's SQL data API."""
 
 import logging
 from collections.abc import Callable, Mapping
@@ -20,6 +20,7 @@ LOG = logging.getLogger(__name__)
 
 
 def is_mutable(context: Any, image: Mapping[str, Any]) -> bool:
+    """Return True if the caller is an administrator or owns the image."""
     if context.is_admin:
         return True
     if image['owner'] is None or context.owner is None:
@@ -28,9 +29,11 @@ def is_mutable(context: Any, image: Mapping[str, Any]) -> bool:
 
 
 def check_mutable(context: Any, row: Mapping[str, Any]) -> None:
-    """Refuse a change of an image by who does not own it.
+    """Check that the caller is an administrator or owns the image.
 
-    :raises Forbidden: ``ForbiddenPublicImage`` where others see the image
+    :param row: the image's columns, including ``owner`` and ``visibility``
+    :raises Forbidden: the caller may not modify the image;
+        ``ForbiddenPublicImage`` for a public or community image
     """
     if is_mutable(context, row):
         return
@@ -46,18 +49,20 @@ def _memberships(
     record: Record | None, member: str, status: str | None
 ) -> list[Row]:
     return [
-        m
-        for m in (image_fields.memberships(record) if record else ())
-        if m['member'] == member
-        and not m['deleted']
-        and status in (None, m['status'])
+        membership
+        for membership in (image_fields.memberships(record) if record else ())
+        if membership['member'] == member
+        and not membership['deleted']
+        and status in (None, membership['status'])
     ]
 
 
 class ImageAccess:
-    """A site's images, as callers may see them.
+    """Reads image records and checks that the caller may see them.
 
-    :param scheme: see ``Calls``
+    :param scheme: returns the URL scheme of placeholder locations, which
+        represent image data that only other sites can read, or None to show no
+        placeholders
     """
 
     def __init__(self, records: RecordStore, scheme: Callable[[], str | None]):
@@ -65,9 +70,9 @@ class ImageAccess:
         self._scheme = scheme
 
     def find(self, image_id: str) -> Record:
-        """Return an image's record, whoever may see it.
+        """Return an image's record without checking permissions.
 
-        :raises ImageNotFound: there is none
+        :raises ImageNotFound: no image has this ID
         """
         if image_id is not None and len(image_id) > 36:
             raise exception.ImageNotFound()
@@ -76,10 +81,10 @@ class ImageAccess:
             raise not_found(image_id)
         return record
 
-    def row(self, context: Any, record: Record, **options: Any) -> Row:
-        """Return an image as the caller sees it.
+    def to_row(self, context: Any, record: Record, **options: Any) -> Row:
+        """Convert an image record to the row that Glance shows to this caller.
 
-        :param options: see ``rows.image_row``
+        :param options: passed to ``rows.image_row``
         """
         return rows.image_row(
             record,
@@ -90,16 +95,19 @@ class ImageAccess:
             **options,
         )
 
-    def checked(
+    def require_visible(
         self,
         context: Any,
         image_id: str,
         record: Record | None,
         force_show_deleted: bool = False,
     ) -> Record:
-        """Return the record if the caller may see the image.
+        """Check that the caller may see an image, and return its record.
 
-        :raises ImageNotFound, Forbidden: it is not there, or not to be seen
+        :param record: the image's record, or None if it does not exist
+        :param force_show_deleted: also accept a deleted image
+        :raises ImageNotFound: the image does not exist or is deleted
+        :raises Forbidden: the image is not visible to the caller
         """
         if record is None:
             raise not_found(image_id)
@@ -123,9 +131,10 @@ class ImageAccess:
     def is_visible(
         self, context: Any, image: Mapping[str, Any], status: str | None
     ) -> bool:
-        """Say whether the caller may see an image.
+        """Return True if the caller may see the image.
 
-        :param status: of the membership that lets a member see it
+        :param status: the membership status that a member of a shared image
+            must have; None accepts any status
         """
         return db_utils.is_image_visible(
             context,

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The central image cache's tables: local to a site, never replicated.
+"""Data API functions for Glance's centralized image cache database.
 
-Each node is one document: its id, and its cached images by image id.
+The data is local to a site and is never replicated. Each node has one
+document, which contains the node's ID and its cached images by image ID.
 """
 
 import datetime
@@ -17,32 +18,36 @@ from glance_geo.core.interfaces.backend import Term
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
-from glance_geo.db.calls.base import Calls, check_4byte
+from glance_geo.db.calls.base import DataAPICalls, check_4byte
 from glance_geo.db.records import index_terms
 
 _INDEX = 'local.cache_nodes'
 _ATTEMPTS = 100
 
 
-def _us(value: datetime.datetime | None) -> int:
+def _to_microseconds(value: datetime.datetime | None) -> int:
     return image_fields.to_us(value or timeutils.utcnow()) or 0
 
 
-def _seconds(at_us: int) -> float:
-    """Return a time as Glance's cache has it: naive, though it is UTC."""
+def _to_cache_timestamp(at_us: int) -> float:
+    """Convert microseconds to a timestamp as Glance's cache does: the naive
+    UTC time is interpreted as local time.
+    """
     at = image_fields.from_us(at_us)
     assert at is not None
     return at.timestamp()
 
 
-class ImageCacheCalls(Calls):
-    """``node_reference_*``, ``*cached_image*``, ``*hit_count*``."""
+class ImageCacheCalls(DataAPICalls):
+    """Data API functions that track which images each node has in Glance's
+    image cache, and their hit counts.
+    """
 
     def _node(self, url: str) -> tuple[dict[str, Any] | None, Any]:
         entry = self._records.engine.get(f'local/cache/{url}')
         if entry is None:
             return None, None
-        # Of siblings any will do: a cache's counters are an estimate.
+        # Any sibling is acceptable, because cache counters are only estimates.
         return msgpack.unpackb(max(entry.values)), entry.token
 
     def _store(self, url: str, node: dict[str, Any], token: Any) -> None:
@@ -65,7 +70,10 @@ class ImageCacheCalls(Calls):
                 return self._store(url, node, token)
             except errors.StaleToken:
                 continue
-        raise errors.BackendUnavailable(f'cache of {url} is contended')
+        raise errors.BackendUnavailable(
+            f'cannot update the image cache entries of node {url}: too many '
+            'concurrent updates; try again'
+        )
 
     def node_reference_get_by_url(self, context, node_reference_url):
         node, _ = self._node(node_reference_url)
@@ -96,9 +104,12 @@ class ImageCacheCalls(Calls):
         node, _ = self._node(url)
         return {} if node is None else node['images']
 
-    def _deleted(self, images: Iterable[str]) -> set[str]:
-        """Return those that were deleted, of some images. Where another site
-        did, the node's agent removes the cached file, and nobody tells us."""
+    def _deleted_ids(self, images: Iterable[str]) -> set[str]:
+        """Return the IDs among ``images`` that belong to deleted images.
+
+        If another site deletes an image, the node's agent removes the cached
+        file without updating these documents.
+        """
         return {
             record.id
             for record in self._records.states(
@@ -115,13 +126,13 @@ class ImageCacheCalls(Calls):
 
     def get_cached_images(self, context, node_reference_url):
         images = self._images(node_reference_url)
-        deleted = self._deleted(images)
+        deleted = self._deleted_ids(images)
         return [
             {
                 'id': image['id'],
                 'image_id': image_id,
-                'last_accessed': _seconds(image['accessed']),
-                'last_modified': _seconds(image['modified']),
+                'last_accessed': _to_cache_timestamp(image['accessed']),
+                'last_modified': _to_cache_timestamp(image['modified']),
                 'size': image['size'],
                 'hits': image['hits'],
                 'checksum': image['checksum'],
@@ -172,14 +183,14 @@ class ImageCacheCalls(Calls):
             'id': image_fields.stable_id(node_reference_url, image_id),
             'size': filesize,
             'checksum': checksum,
-            'accessed': _us(last_accessed),
-            'modified': _us(last_modified),
+            'accessed': _to_microseconds(last_accessed),
+            'modified': _to_microseconds(last_modified),
             'hits': hits or 0,
         }
 
         def insert(images: dict[str, Any]) -> None:
-            for gone in self._deleted(images):
-                del images[gone]
+            for deleted_id in self._deleted_ids(images):
+                del images[deleted_id]
             images.setdefault(image_id, details)
 
         self._change_node(node_reference_url, insert)
@@ -188,6 +199,6 @@ class ImageCacheCalls(Calls):
         def hit(images: dict[str, Any]) -> None:
             if image_id in images:
                 images[image_id]['hits'] += 1
-                images[image_id]['accessed'] = _us(None)
+                images[image_id]['accessed'] = _to_microseconds(None)
 
         self._change_node(node_reference_url, hit)

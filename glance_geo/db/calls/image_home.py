@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bits of a queued image are put at one site only: its home.
+"""Ensures that only one site stores data for a queued image.
 
-Another site asks the home first, which gives the image up to it.
+That site is the image's home. Before another site accepts data, it asks the
+home site to hand the image over.
 """
 
 import logging
@@ -18,17 +19,18 @@ from glance_geo.core.records.resolution import FILLING, shown
 
 LOG = logging.getLogger(__name__)
 
-# Moves out of ``queued`` that put bits at this site: the home's to make.
-BINDING = (*FILLING, 'active')
+# Statuses that bind data to a queued image. Only the home site may set them.
+BINDING_STATUSES = (*FILLING, 'active')
 
 
 class _HomeElsewhere(Exception):
-    """Another site is the home of the queued image."""
+    """The image is queued and its home is another site."""
 
 
-def _of_users(record: Record | None) -> dict[str, Any]:
-    """Return what users see of an image at each site, but for where its home
-    is."""
+def _user_visible_values(record: Record | None) -> dict[str, Any]:
+    """Return the user-visible fields that are the same at all sites, except
+    ``home`` and ``updated_at``.
+    """
     return (
         {}
         if record is None
@@ -41,9 +43,15 @@ def _of_users(record: Record | None) -> dict[str, Any]:
 
 
 class HomeClaims:
-    """Updates of images which need this site to be the image's home.
+    """Runs image updates that only the image's home site may make.
 
-    :param update: changes an image's record: ``Calls._update_image``
+    The home site is the only site that accepts data for an image. If another
+    site is the home of a queued image, this class asks that site to hand the
+    image over.
+
+    :param site: name of the local site
+    :param update: applies a change function to the record with the given image
+        ID
     """
 
     def __init__(
@@ -56,9 +64,10 @@ class HomeClaims:
         self._node_agent = node_agent
         self._update = update
 
-    def _elsewhere(self, record: Record) -> tuple[str | None, str | None]:
-        """Return an image's home and the state of its data there; None for
-        both unless that is another site."""
+    def _remote_home(self, record: Record) -> tuple[str | None, str | None]:
+        """Return the image's home site and data status, or (None, None) unless
+        the home is another site.
+        """
         values = shown(record)
         home = values.get('home')
         if home in (None, self._site):
@@ -66,100 +75,123 @@ class HomeClaims:
         return home, (values.get('data') or {}).get('status')
 
     def check(self, record: Record) -> None:
-        """Let bits be put at this site only once it is the image's home.
+        """Check that a queued image's home (the site that may accept its data)
+        is not another site.
 
-        :raises _HomeElsewhere: another site must agree first
+        Call this method from a change function passed to ``update``, which
+        then claims the image and retries.
+
+        :raises _HomeElsewhere: another site must first hand the image over
         """
-        home, status = self._elsewhere(record)
+        home, status = self._remote_home(record)
         if status == 'queued':
             raise _HomeElsewhere(home)
 
-    def check_unfilled(self, record: Record) -> None:
-        """Let a caller that has read a queued image bind it, unless another
-        site has begun to since.
+    def check_no_remote_data(self, record: Record) -> None:
+        """Check that no other site has started to store data for an image that
+        the caller read as queued.
 
-        :raises InvalidImageStatusTransition: naming that site
+        :raises InvalidImageStatusTransition: another site is receiving or
+            already has the data (HTTP 409)
         """
-        home, status = self._elsewhere(record)
-        if status in BINDING:
+        home, status = self._remote_home(record)
+        if status in BINDING_STATUSES:
             raise exception.InvalidImageStatusTransition(
-                f'Image {record.id} is {status} at site {home}, and site '
-                f'{self._site} heard of it only now: it takes no other data.'
+                f'Cannot add data to image {record.id} at site {self._site}: '
+                f'the image is already {status} at site {home}.'
             )
 
     def check_lock(self, record: Record) -> None:
-        """Let an import lock an image here, unless its bits are on their way
-        at another site: staged there, nobody else can import them.
+        """Check that an import at this site may lock the image.
 
-        :raises InvalidImageStatusTransition: (409) naming that site
-        :raises _HomeElsewhere: see ``check``
+        Data that was staged at another site can be imported only there.
+
+        :raises InvalidImageStatusTransition: another site is receiving the
+            image's data (HTTP 409)
+        :raises _HomeElsewhere: the image is queued, and another site must
+            first hand it over
         """
         self.check(record)
-        home, status = self._elsewhere(record)
+        home, status = self._remote_home(record)
         if status in FILLING:
             raise exception.InvalidImageStatusTransition(
-                f'Image {record.id} is {status} at site {home}, which has its '
-                f'data: import it there. Or delete it, and create it anew.'
+                f'Image {record.id} is {status} at site {home}, which has '
+                'its data. Import the image at that site, or delete it and '
+                'create it again.'
             )
 
     def update(
-        self, image_id: str, change: Callable[[Any], Any], whole: bool = False
+        self,
+        image_id: str,
+        change: Callable[[Any], Any],
+        full_save: bool = False,
     ) -> Any:
-        """Update an image; where its home must agree first, ask it to.
+        """Update an image's record, first making this site the image's home if
+        ``change`` requires it.
 
-        :param whole: the caller writes all that it has read of the image
-        :raises InvalidImageStatusTransition: (409) the home is cut off; or it
-            had changes of which the caller knows nothing; or another site
-            asked for the image at the same time
+        :param change: receives the stored record and returns the field
+            changes; it calls ``check`` to require that this site is the home
+        :param full_save: the caller writes back everything that it read, so
+            the update must fail if the handover brings in newer values
+        :returns: the updated record
+        :raises InvalidImageStatusTransition: (HTTP 409) the home site is
+            unreachable or refuses, the handover revealed changes that the
+            caller has not seen, or a third site claimed the image at the same
+            time
         """
         claimed = False
-        known: dict[str, Any] = {}
+        first_values: dict[str, Any] = {}
 
-        def read(present: Any) -> Any:
-            seen = _of_users(present)
-            if claimed and whole and seen != known:
+        def checked_change(stored: Any) -> Any:
+            values = _user_visible_values(stored)
+            if claimed and full_save and values != first_values:
                 raise exception.InvalidImageStatusTransition(
-                    f'Image {image_id} was changed at site {home}, and site '
-                    f'{self._site} heard of it only now: look at the '
-                    f'image, and try again.'
+                    f'Image {image_id} was changed at site {home}, and the '
+                    f'change reached site {self._site} only during this '
+                    'request. Check the image and try again.'
                 )
-            known.update(seen)
-            return change(present)
+            first_values.update(values)
+            return change(stored)
 
         try:
-            return self._update(image_id, read)
-        except _HomeElsewhere as elsewhere:
-            home = elsewhere.args[0]
+            return self._update(image_id, checked_change)
+        except _HomeElsewhere as error:
+            home = error.args[0]
         self._claim(image_id, home)
         claimed = True
         try:
-            return self._update(image_id, read)
-        except _HomeElsewhere as elsewhere:
-            # Until this write the image is queued, so the agent hands it to
-            # any site that asks.
+            return self._update(image_id, checked_change)
+        except _HomeElsewhere as error:
+            # The image stays queued until this write, so the agent hands it
+            # over to any site that asks in the meantime.
             raise exception.InvalidImageStatusTransition(
-                f'Site {elsewhere.args[0]} began to give image {image_id} its '
-                f'data at the same time as site {self._site}: look at the '
-                f'image, and try again if it is still queued.'
+                f'Site {error.args[0]} started to add data to image '
+                f'{image_id} at the same time as site {self._site}. Check '
+                'the image, and try again if it is still queued.'
             ) from None
 
     def _claim(self, image_id: str, home: str) -> None:
-        """Have an image's home hand it over to this site.
+        """Ask the image's home site to hand the image over to this site.
 
-        :raises InvalidImageStatusTransition: (409) it does not
+        :raises InvalidImageStatusTransition: the home site is unreachable or
+            refuses (HTTP 409)
         """
         try:
             self._node_agent.claim_home(image_id)
         except (errors.HomeUnreachable, errors.PeerRefused) as error:
-            LOG.warning('Image %s: %s', image_id, error)
-            says = (
-                'does not'
+            LOG.warning(
+                'Cannot take over image %s from its home site: %s',
+                image_id,
+                error,
+            )
+            outcome = (
+                'refused'
                 if isinstance(error, errors.PeerRefused)
-                else 'can not be asked now'
+                else 'is unreachable'
             )
             raise exception.InvalidImageStatusTransition(
                 f'Image {image_id} was created at site {home}, which must '
-                f'agree before it is given data at site '
-                f'{self._site}, and {says}. Do it at {home}, or try '
-                f'again later.'
+                f'agree before site {self._site} can accept its data, but '
+                f'that site {outcome}. Upload or import the data at {home}, or '
+                'try again later.'
             ) from error

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Image lists and tags."""
+"""Data API functions that list images and manage image tags."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -14,7 +14,7 @@ from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.db.calls import read_snapshots
-from glance_geo.db.calls.base import Calls, check_4byte, not_found
+from glance_geo.db.calls.base import DataAPICalls, check_4byte, not_found
 from glance_geo.db.calls.image_access import ImageAccess
 from glance_geo.db.lists import planner
 from glance_geo.db.lists.filters import (
@@ -27,11 +27,11 @@ from glance_geo.db.lists.search import Accept, ImageSearch
 from glance_geo.db.records import index_terms
 
 
-class ImageListCalls(Calls):
-    """``image_get_all`` and what it needs."""
+class ImageListCalls(DataAPICalls):
+    """Implements ``image_get_all``, the data API function that lists images."""
 
-    def __init__(self, *given: Any):
-        super().__init__(*given)
+    def __init__(self, *dependencies: Any):
+        super().__init__(*dependencies)
         self._access = ImageAccess(self._records, self._scheme)
 
     def image_get_all(
@@ -48,48 +48,53 @@ class ImageListCalls(Calls):
         return_tag=False,
         v1_mode=False,
     ):
-        filters, also = single(filters or {})
+        filters, repeated_filters = single(filters or {})
         visibility = filters.pop('visibility', None)
         show_deleted = bool(
             'changes-since' in filters or filters.get('deleted', False)
         )
         checks = compile_filters(filters, is_public)
-        for name, value in also:
+        for name, value in repeated_filters:
             checks += compile_filters({name: value}, None)
         order = Order.of(sort_key, sort_dir)
-        regular = not context.is_admin or admin_as_user
+        is_regular_user = not context.is_admin or admin_as_user
         members: dict[str, list[Row]] = {}
-        listed = visibility_check(
+        is_listed = visibility_check(
             context.owner,
-            regular,
+            is_regular_user,
             visibility,
             member_status,
             lambda row: members[row['id']],
         )
 
         def accept(record: Record) -> Row | None:
-            row = self._access.row(
+            row = self._access.to_row(
                 context, record, show_deleted=show_deleted, with_tags=True
             )
             members[record.id] = [
-                m for m in image_fields.memberships(record) if not m['deleted']
+                membership
+                for membership in image_fields.memberships(record)
+                if not membership['deleted']
             ]
-            if listed(row) and all(check(row) for check in checks):
+            if is_listed(row) and all(check(row) for check in checks):
                 return row
             return None
 
         def check_marker(record: Record | None) -> Row:
-            return self._access.row(
+            return self._access.to_row(
                 context,
-                self._access.checked(context, marker, record, show_deleted),
+                self._access.require_visible(
+                    context, marker, record, show_deleted
+                ),
             )
 
-        # Without a filter on it Glance lists deleted images too.
+        # Glance includes deleted images unless the "deleted" filter excludes
+        # them.
         if (
             filters.get('deleted', True) is not False
             or order.keys[0] not in index_terms.IMAGE_SORT_KEYS
         ):
-            found = self._unindexed(
+            page = self._list_by_scan(
                 filters, order, accept, marker, check_marker
             )[:limit]
         else:
@@ -97,10 +102,10 @@ class ImageListCalls(Calls):
                 filters,
                 order,
                 planner.scopes(
-                    context.owner, regular, visibility, member_status
+                    context.owner, is_regular_user, visibility, member_status
                 ),
             )
-            found = ImageSearch(
+            page = ImageSearch(
                 self._records,
                 plan,
                 order,
@@ -108,9 +113,9 @@ class ImageListCalls(Calls):
                 limit,
                 None if marker is None else f'image/{marker}',
             ).run(check_marker)
-        return [self._finished(row, return_tag, v1_mode) for row in found]
+        return [self._format_row(row, return_tag, v1_mode) for row in page]
 
-    def _unindexed(
+    def _list_by_scan(
         self,
         filters: Mapping[str, Any],
         order: Order,
@@ -118,12 +123,15 @@ class ImageListCalls(Calls):
         marker: str | None,
         check_marker: Any,
     ) -> list[Row]:
-        """Return a list that shows deleted images, or in the order of a
-        column without an index, which nobody pages fast: neither the API
-        nor an operator's tool asks for one regularly."""
-        behind = None
+        """List images with a full scan.
+
+        This slow path serves lists that include deleted images or are sorted
+        by a column without an index. Neither the API nor the operator's tools
+        request such lists regularly.
+        """
+        marker_row = None
         if marker is not None:
-            behind = check_marker(self._records.get('image', marker))
+            marker_row = check_marker(self._records.get('image', marker))
 
         def candidates() -> Iterator[Record]:
             if not filters.get('deleted'):
@@ -131,24 +139,27 @@ class ImageListCalls(Calls):
             if filters.get('deleted', True) is not False:
                 yield from self._records.walk('image.deleted')
 
-        found = [
+        matches = [
             row
             for record in green.giving_way(candidates())
             if (row := accept(record)) is not None
-            and (behind is None or order.past(row, behind))
+            and (marker_row is None or order.past(row, marker_row))
         ]
-        order.sort(found)
-        return found
+        order.sort(matches)
+        return matches
 
     @staticmethod
-    def _finished(row: Row, return_tag: bool, v1_mode: bool) -> Any:
+    def _format_row(row: Row, return_tag: bool, v1_mode: bool) -> Any:
         if not return_tag:
             del row['tags']
         return db_utils.mutate_image_dict_to_v1(row) if v1_mode else row
 
 
-class TagCalls(Calls):
-    """``image_tag_*``: tags merge add-wins."""
+class TagCalls(DataAPICalls):
+    """Data API functions for image tags (``image_tag_*``).
+
+    If one site adds a tag while another site removes it, the addition wins.
+    """
 
     def _tags(self, image_id: str) -> list[str]:
         if len(image_id) > 36:
@@ -162,7 +173,9 @@ class TagCalls(Calls):
     def _with_placement(
         self, record: Record, changes: dict[str, Any]
     ) -> dict[str, Any]:
-        """Add the default placement that the changed tags select."""
+        """Add the default placement that the changed tags select to
+        ``changes``.
+        """
         return changes | self._placement.follows(
             None, record.id, shown(record), changes
         )
@@ -173,39 +186,39 @@ class TagCalls(Calls):
         return tags
 
     def image_tag_set_all(self, context, image_id, tags):
-        reading, tags = read_snapshots.of_tags_saved(image_id), list(tags)
+        snapshot, tags = read_snapshots.of_tags_saved(image_id), list(tags)
 
-        def change(present: Any) -> dict[str, Any] | None:
-            if present is None:
+        def change(stored: Any) -> dict[str, Any] | None:
+            if stored is None:
                 raise not_found(image_id)
-            current, now = shown(present), self._records.clock.next()
-            wanted = reading.merged_tags(tags, image_fields.tags(current))
-            changes = image_fields.tag_changes(current, wanted, now)
-            return self._with_placement(present, changes) if changes else None
+            current, now = shown(stored), self._records.clock.next()
+            merged = snapshot.merged_tags(tags, image_fields.tags(current))
+            changes = image_fields.tag_changes(current, merged, now)
+            return self._with_placement(stored, changes) if changes else None
 
         self._update_image(image_id, change)
-        reading.tags = set(tags)
+        snapshot.tags = set(tags)
 
     def image_tag_create(self, context, image_id, value):
         check_4byte(value)
         read_snapshots.saved(None)
 
-        def change(present: Any) -> dict[str, Any] | None:
-            if present is None:
+        def change(stored: Any) -> dict[str, Any] | None:
+            if stored is None:
                 raise not_found(image_id)
-            if TAGS.field(value) in present.fields:
+            if TAGS.field(value) in stored.fields:
                 return None
             return self._with_placement(
-                present, {TAGS.field(value): [self._records.clock.next(), 0]}
+                stored, {TAGS.field(value): [self._records.clock.next(), 0]}
             )
 
         self._update_image(image_id, change)
         return value
 
     def image_tag_delete(self, context, image_id, value):
-        def change(present: Any) -> dict[str, Any]:
-            if present is None or TAGS.field(value) not in present.fields:
+        def change(stored: Any) -> dict[str, Any]:
+            if stored is None or TAGS.field(value) not in stored.fields:
                 raise exception.NotFound()
-            return self._with_placement(present, {TAGS.field(value): REMOVED})
+            return self._with_placement(stored, {TAGS.field(value): REMOVED})
 
         self._update_image(image_id, change)

@@ -1,29 +1,31 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Image locations, one at a time."""
+"""Data API functions that add, update or delete a single image location."""
 
 from typing import Any
 
 from glance.common import exception
 
 from glance_geo.db.calls import location_scope
-from glance_geo.db.calls.base import Calls, check_4byte, not_found
+from glance_geo.db.calls.base import DataAPICalls, check_4byte, not_found
 from glance_geo.db.calls.location_changes import LocationChanges
 
 
-class LocationCalls(Calls):
-    """``image_location_*``."""
+class LocationCalls(DataAPICalls):
+    """Data API functions that add, update and delete one location of an image
+    (``image_location_*``).
+    """
 
-    def __init__(self, *given: Any):
-        super().__init__(*given)
+    def __init__(self, *dependencies: Any):
+        super().__init__(*dependencies)
         self._changes = LocationChanges(self._records, self._verify)
 
     def image_location_add(self, context, image_id, location):
         check_4byte(dict(location))
 
-        def change(present: Any) -> dict[str, Any]:
-            if present is None:
+        def change(stored: Any) -> dict[str, Any]:
+            if stored is None:
                 raise not_found(image_id)
-            return self._changes.added(image_id, location, record=present)
+            return self._changes.added(image_id, location, record=stored)
 
         self._update_image(image_id, change)
 
@@ -34,14 +36,14 @@ class LocationCalls(Calls):
                 'The location data has an invalid ID: None'
             )
 
-        def change(present: Any) -> dict[str, Any] | None:
-            if present is None:
+        def change(stored: Any) -> dict[str, Any] | None:
+            if stored is None:
                 raise exception.NotFound(
                     f'No location found with ID {location["id"]} from image '
                     f'{image_id}'
                 )
-            changes = self._changes.updated(present, location)
-            self._changes.check_reach(present, changes)
+            changes = self._changes.updated(stored, location)
+            self._changes.check_reach(stored, changes)
             return changes or None
 
         self._update_image(image_id, change)
@@ -49,11 +51,17 @@ class LocationCalls(Calls):
     def image_location_delete(
         self, context, image_id, location_id, status, delete_time=None
     ):
-        """Remove a location, unless it is for others to remove.
+        """Mark an image location as deleted, unless it must be kept for now.
 
-        Glance calls this before it deletes the image, and before it saves it
-        without the location: that is where a location goes by which other
-        sites have the image, or where its removal is refused.
+        Nothing changes if the location is in another site's local store, is
+        the last location of an active image, or is needed by other sites.
+        Glance next deletes the image or saves it without the location. That
+        later call removes the location or rejects the removal.
+
+        :param status: ``deleted`` or ``pending_delete``
+        :param delete_time: ignored
+        :raises Invalid: ``status`` has another value
+        :raises NotFound: the image or the location does not exist
         """
         if status not in ('deleted', 'pending_delete'):
             raise exception.Invalid(
@@ -61,22 +69,22 @@ class LocationCalls(Calls):
                 "'pending_delete' or 'deleted'"
             )
 
-        def change(present: Any) -> dict[str, Any] | None:
-            if present is None:
+        def change(stored: Any) -> dict[str, Any] | None:
+            if stored is None:
                 raise exception.NotFound(
                     f'No location found with ID {location_id} from image '
                     f'{image_id}'
                 )
-            changes = self._changes.gone(present, location_id, status)
-            ((_, gone),) = changes.items()
-            if gone['site'] not in (None, self._records.site):
-                return None  # that site frees it
+            changes = self._changes.gone(stored, location_id, status)
+            ((_, removed),) = changes.items()
+            if removed['site'] not in (None, self._records.site):
+                return None  # only the owning site frees its data
             if location_scope.removes_last(
-                present, changes, self._records.site
+                stored, changes, self._records.site
             ):
-                # If Glance dies before it deletes the image, the image must
+                # If Glance crashes before it deletes the image, the image must
                 # still have its data.
                 return None
-            return None if self._changes.needed(present, changes) else changes
+            return None if self._changes.needed(stored, changes) else changes
 
         self._update_image(image_id, change)

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Image members: memberships merge remove-wins.
+"""Data API functions for image members.
 
-A membership is one act of sharing an image with a project. Its status is kept
-under the membership's id, so that an answer to an old membership never
-applies to a new one.
+A membership represents one act of sharing an image with a project. Its status
+is stored under the membership's ID, so that accepting or rejecting an old
+membership never affects a new one. If a removal is concurrent with another
+change, the removal wins.
 """
 
 from collections.abc import Iterator
@@ -17,12 +18,12 @@ from glance_geo.core.records.families import ANSWERS, MEMBERS
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.calls.base import Calls, check_4byte, now_us
+from glance_geo.db.calls.base import DataAPICalls, check_4byte, now_us
 from glance_geo.db.records import index_terms
 
 
 def _format(member: Row | None) -> Row:
-    assert member is not None  # it was written just now
+    assert member is not None  # the caller has just written it
     return Row(
         (name, member[name])
         for name in (
@@ -39,42 +40,49 @@ def _format(member: Row | None) -> Row:
 
 
 def _member_id(value: Any) -> str:
-    """Return a member id as SQL stores it; Glance passes any JSON value on.
+    """Convert a member ID to the string that SQL would store. Glance passes on
+    any JSON value.
 
     :raises Invalid: the value is a list or an object
     """
     if isinstance(value, list | dict):
-        raise exception.Invalid('The member must be a project id.')
+        raise exception.Invalid(
+            'The member must be a project ID, not a list or an object.'
+        )
     return str(int(value) if isinstance(value, bool) else value)
 
 
-class MemberCalls(Calls):
-    """``image_member_*``."""
+class MemberCalls(DataAPICalls):
+    """Data API functions that share images with other projects
+    (``image_member_*``).
+    """
 
     def _membership(self, record: Record, member: str) -> Row | None:
         return next(
             (
-                m
-                for m in image_fields.memberships(record)
-                if m['member'] == member
+                membership
+                for membership in image_fields.memberships(record)
+                if membership['member'] == member
             ),
             None,
         )
 
-    def _fresh(self, image_id: str, member: str, values: dict) -> dict:
-        """Return the field changes of a new membership."""
+    def _new_membership(
+        self, image_id: str, member: str, values: dict
+    ) -> dict:
+        """Return the field changes that create a membership."""
         now = now_us()
-        identity = image_fields.stable_id(
+        membership_id = image_fields.stable_id(
             image_id, member, self._records.clock.next()
         )
         return {
             MEMBERS.field(member): {
-                'id': identity,
+                'id': membership_id,
                 'removed': False,
                 'created_at': now,
                 'can_share': bool(values.get('can_share', False)),
             },
-            ANSWERS.field(identity): {
+            ANSWERS.field(membership_id): {
                 'status': values.get('status') or 'pending',
                 'updated_at': now,
             },
@@ -84,22 +92,22 @@ class MemberCalls(Calls):
         check_4byte(dict(values))
         image_id, member = values['image_id'], _member_id(values['member'])
 
-        def change(present: Any) -> dict[str, Any]:
-            if present is None:
+        def change(stored: Any) -> dict[str, Any]:
+            if stored is None:
                 raise exception.ImageNotFound(
                     f'No image found with ID {image_id}'
                 )
-            existing = self._membership(present, member)
+            existing = self._membership(stored, member)
             if existing is not None and not existing['deleted']:
                 raise exception.Duplicate(
                     f'Image {image_id} is already shared with {member}'
                 )
-            return self._fresh(image_id, member, values)
+            return self._new_membership(image_id, member, values)
 
         record = self._update_image(image_id, change)
         return _format(self._membership(record, member))
 
-    def _by_id(self, memb_id: int) -> tuple[Entry, Record, Row]:
+    def _find_by_id(self, memb_id: int) -> tuple[Entry, Record, Row]:
         for entry, record in self._records.found(
             'image.member_id', index_terms.ordered(memb_id)
         ):
@@ -109,17 +117,17 @@ class MemberCalls(Calls):
         raise exception.NotFound(f'No membership with ID {memb_id}')
 
     def image_member_update(self, context, memb_id, values):
-        entry, record, known = self._by_id(memb_id)
-        member = known['member']
+        entry, record, membership = self._find_by_id(memb_id)
+        member = membership['member']
 
-        def change(present: Any) -> dict[str, Any] | None:
+        def change(stored: Any) -> dict[str, Any] | None:
             existing = (
-                None if present is None else self._membership(present, member)
+                None if stored is None else self._membership(stored, member)
             )
             if existing is None:
                 raise exception.NotFound(f'No membership with ID {memb_id}')
             if existing['deleted']:
-                return self._fresh(record.id, member, values)
+                return self._new_membership(record.id, member, values)
             changes: dict[str, Any] = {
                 ANSWERS.field(existing['id']): {
                     'status': values.get('status', existing['status']),
@@ -129,7 +137,7 @@ class MemberCalls(Calls):
             can_share = bool(values.get('can_share', False))
             if can_share != existing['can_share']:
                 changes[MEMBERS.field(member)] = {
-                    **shown(present)[MEMBERS.field(member)],
+                    **shown(stored)[MEMBERS.field(member)],
                     'can_share': can_share,
                 }
             return changes
@@ -138,15 +146,15 @@ class MemberCalls(Calls):
         return _format(self._membership(updated, member))
 
     def image_member_delete(self, context, memb_id):
-        entry, record, known = self._by_id(memb_id)
-        field = MEMBERS.field(known['member'])
+        entry, record, membership = self._find_by_id(memb_id)
+        field = MEMBERS.field(membership['member'])
 
-        def change(present: Any) -> dict[str, Any]:
-            return {field: {**shown(present)[field], 'removed': True}}
+        def change(stored: Any) -> dict[str, Any]:
+            return {field: {**shown(stored)[field], 'removed': True}}
 
         self._update_image(record.id, change, entry)
 
-    def _sharing(
+    def _candidate_images(
         self, image_id: str | None, member: str | None
     ) -> Iterator[Record]:
         if image_id is not None:
@@ -172,8 +180,8 @@ class MemberCalls(Calls):
         status=None,
         include_deleted=False,
     ):
-        found = []
-        for record in self._sharing(image_id, member):
+        members = []
+        for record in self._candidate_images(image_id, member):
             columns = image_fields.image_columns(record.id, shown(record))
             for row in image_fields.memberships(record):
                 if row['deleted'] and not include_deleted:
@@ -187,8 +195,8 @@ class MemberCalls(Calls):
                     None,
                     row['status'],
                 ):
-                    found.append(_format(row))
-        return found
+                    members.append(_format(row))
+        return members
 
     def image_member_count(self, context, image_id):
         if not image_id:
@@ -196,4 +204,7 @@ class MemberCalls(Calls):
         record = self._records.get('image', str(image_id))
         if record is None:
             return 0
-        return sum(not m['deleted'] for m in image_fields.memberships(record))
+        return sum(
+            not membership['deleted']
+            for membership in image_fields.memberships(record)
+        )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An image's properties, one at a time."""
+"""Data API functions that set or delete a single image property."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import COMPUTED, shown
 from glance_geo.core.records.site_properties import IMPORT_LOCK, property_field
 from glance_geo.db.calls import rows
-from glance_geo.db.calls.base import Calls, not_found
+from glance_geo.db.calls.base import DataAPICalls, not_found
 from glance_geo.db.calls.image_home import HomeClaims
 
 
@@ -20,11 +20,13 @@ def _check_settable(name: str) -> None:
         raise exception.ReservedProperty(property=name)
 
 
-class ImagePropertyCalls(Calls):
-    """``image_property_*`` and ``image_*_property_atomic``."""
+class ImagePropertyCalls(DataAPICalls):
+    """Data API functions that create or delete one image property, including
+    the atomic variants that Glance uses for its import lock.
+    """
 
-    def __init__(self, *given: Any):
-        super().__init__(*given)
+    def __init__(self, *dependencies: Any):
+        super().__init__(*dependencies)
         self._home = HomeClaims(
             self._records.site, self._node_agent, self._update_image
         )
@@ -32,14 +34,14 @@ class ImagePropertyCalls(Calls):
     def image_set_property_atomic(self, image_id, name, value):
         _check_settable(name)
 
-        def change(present: Any) -> dict[str, Any]:
-            if present is None:
+        def change(stored: Any) -> dict[str, Any]:
+            if stored is None:
                 raise not_found(image_id)
             if name == IMPORT_LOCK:
-                self._placement.check_upload(present)
-            self._home.check_lock(present)
+                self._placement.check_upload(stored)
+            self._home.check_lock(stored)
             field = self._field(name)
-            current = shown(present).get(field)
+            current = shown(stored).get(field)
             if current is not None and not current['removed']:
                 raise exception.Duplicate()
             return {field: {'value': value, 'removed': False}}
@@ -49,10 +51,8 @@ class ImagePropertyCalls(Calls):
     def image_delete_property_atomic(self, image_id, name, value):
         field = self._field(name)
 
-        def change(present: Any) -> dict[str, Any]:
-            current = (
-                shown(present).get(field) if present is not None else None
-            )
+        def change(stored: Any) -> dict[str, Any]:
+            current = shown(stored).get(field) if stored is not None else None
             if current != {'value': value, 'removed': False}:
                 raise exception.NotFound()
             return {field: image_fields.removed(value)}
@@ -64,8 +64,8 @@ class ImagePropertyCalls(Calls):
         _check_settable(name)
         new = {'value': values.get('value'), 'removed': False}
 
-        def change(present: Any) -> dict[str, Any]:
-            if present is None:
+        def change(stored: Any) -> dict[str, Any]:
+            if stored is None:
                 raise not_found(image_id)
             return {self._field(name): new}
 
@@ -75,10 +75,8 @@ class ImagePropertyCalls(Calls):
     def image_property_delete(self, context, prop_ref, image_ref):
         field = self._field(prop_ref)
 
-        def change(present: Any) -> dict[str, Any]:
-            current = (
-                shown(present).get(field) if present is not None else None
-            )
+        def change(stored: Any) -> dict[str, Any]:
+            current = shown(stored).get(field) if stored is not None else None
             if current is None:
                 raise exception.NotFound()
             return {field: image_fields.removed(current['value'])}

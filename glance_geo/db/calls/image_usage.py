@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What projects use, for quotas."""
+"""Data API functions that report a project's usage for Glance's quotas."""
 
 import itertools
 from collections.abc import Iterator
@@ -12,25 +12,35 @@ from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.db.calls import rows
-from glance_geo.db.calls.base import Calls
+from glance_geo.db.calls.base import DataAPICalls
 from glance_geo.db.records import index_terms
 
-_GONE = ('killed', 'deleted', 'pending_delete')
+_UNCOUNTED_STATUSES = ('killed', 'deleted', 'pending_delete')
 
 
-class UsageCalls(Calls):
-    """``user_get_*``."""
+class UsageCalls(DataAPICalls):
+    """Data API functions that report the bytes and the number of images that a
+    project uses, for Glance's quotas (``user_get_*``).
+    """
 
     def user_get_storage_usage(self, context, owner_id, image_id=None):
-        """Count an image's locations at all sites: where a site has a copy of
-        its own, that takes room as well."""
+        """Return the bytes of storage that a project's images use.
+
+        An image counts once per location. Locations at all sites are included,
+        because a replica in a site-local store also uses space.
+
+        :param image_id: an image to exclude from the sum
+        """
         if image_id is not None and len(image_id) > 36:
             raise exception.ImageNotFound()
         used = 0
         for record in self._walk(owner_id):
             values = shown(record)
             columns = image_fields.image_columns(record.id, values)
-            if record.id != image_id and columns['status'] not in _GONE:
+            if (
+                record.id != image_id
+                and columns['status'] not in _UNCOUNTED_STATUSES
+            ):
                 used += max(0, columns['size'] or 0) * sum(
                     not data['removed'] for _, data in LOCATIONS.of(values)
                 )
@@ -41,15 +51,17 @@ class UsageCalls(Calls):
             f'image.created_at/{index_terms.owner_scope(owner_id)}'
         )
 
-    def _owned(self, owner_id: str) -> list[Row]:
-        found = (
+    def _owned_images(self, owner_id: str) -> list[Row]:
+        images = (
             rows.image_row(record, self._records.site, True)
             for record in self._walk(owner_id)
         )
-        return [row for row in found if row['status'] not in _GONE]
+        return [
+            row for row in images if row['status'] not in _UNCOUNTED_STATUSES
+        ]
 
     @staticmethod
-    def _copying(row: Row) -> bool:
+    def _is_copying(row: Row) -> bool:
         return any(
             prop['name'] == 'os_glance_importing_to_stores' and prop['value']
             for prop in row['properties']
@@ -57,12 +69,14 @@ class UsageCalls(Calls):
         )
 
     def user_get_staging_usage(self, context, owner_id):
-        owned = self._owned(owner_id)
+        owned = self._owned_images(owner_id)
         importing = [
             row for row in owned if row['status'] in ('uploading', 'importing')
         ]
         copying = [
-            row for row in owned if row not in importing and self._copying(row)
+            row
+            for row in owned
+            if row not in importing and self._is_copying(row)
         ]
         return sum(
             row['size']
@@ -71,12 +85,12 @@ class UsageCalls(Calls):
         )
 
     def user_get_image_count(self, context, owner_id):
-        return len(self._owned(owner_id))
+        return len(self._owned_images(owner_id))
 
     def user_get_uploading_count(self, context, owner_id):
-        owned = self._owned(owner_id)
+        owned = self._owned_images(owner_id)
         return sum(
             row['status'] in ('saving', 'uploading', 'importing')
-            or self._copying(row)
+            or self._is_copying(row)
             for row in owned
         )

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What callers give as an image's values: checked, and as it is stored."""
+"""Validates the image attributes that Glance passes in, and converts them for
+storage.
+"""
 
 from collections.abc import Mapping
 from typing import Any
@@ -25,9 +27,11 @@ _MAX_DB_INT = 2**31 - 1
 
 
 def check_values(values: Mapping[str, Any], status_required: bool) -> None:
-    """Refuse a status that there is not, and numbers that SQL can't hold.
+    """Validate an image's status, ``min_disk`` and ``min_ram``.
 
-    :raises Invalid: saying which
+    :param status_required: if False, the status is not checked
+    :raises Invalid: the status is missing or unknown, or a number exceeds the
+        range of a 32-bit SQL integer
     """
     if status_required:
         status = values.get('status')
@@ -45,7 +49,9 @@ def check_values(values: Mapping[str, Any], status_required: bool) -> None:
 
 
 def stored_properties(properties: Mapping[str, Any]) -> dict[str, Any]:
-    """Leave out what a client got from a read, and sends back."""
+    """Return the image properties to store, omitting computed properties that
+    a client read and sent back.
+    """
     return {
         name: value
         for name, value in properties.items()
@@ -54,20 +60,26 @@ def stored_properties(properties: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def stored_locations(locations: list | None) -> list | None:
-    """Leave out what stands for bits at other sites: it is not stored."""
+    """Return the image locations to store, omitting placeholder locations.
+
+    A placeholder represents image data that only other sites can read, and is
+    generated on each read. Returns None if ``locations`` is None.
+    """
     return locations and [
-        each
-        for each in locations
-        if not geo_location.is_elsewhere(each['url'])
+        location
+        for location in locations
+        if not geo_location.is_elsewhere(location['url'])
     ]
 
 
 def column_values(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the values that are columns, times as integers."""
-    found = {
+    """Return the entries of ``values`` that are image columns, with times
+    converted to microseconds since the Unix epoch.
+    """
+    columns = {
         name: values[name] for name in image_fields.COLUMNS if name in values
     }
     for name in image_fields.TIMES:
-        if name in found:
-            found[name] = image_fields.to_us(found[name])
-    return found
+        if name in columns:
+            columns[name] = image_fields.to_us(columns[name])
+    return columns

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images: read, created, changed, deleted.
+"""Data API functions that read, create, update and delete images.
 
-Semantics are those of ``glance.db.sqlalchemy.api``; docstrings say only what
-is not to be read there.
+The functions behave like those of ``glance.db.sqlalchemy.api``. Comments
+describe only the differences.
 """
 
 import uuid
@@ -17,13 +17,13 @@ from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.records.site_properties import property_fields
 from glance_geo.db.calls import read_snapshots, rows
-from glance_geo.db.calls.base import Calls, check_4byte, now_us
+from glance_geo.db.calls.base import DataAPICalls, check_4byte, now_us
 from glance_geo.db.calls.image_access import (
     ImageAccess,
     check_mutable,
     is_mutable,
 )
-from glance_geo.db.calls.image_home import BINDING, HomeClaims
+from glance_geo.db.calls.image_home import BINDING_STATUSES, HomeClaims
 from glance_geo.db.calls.image_values import (
     check_values,
     column_values,
@@ -33,11 +33,13 @@ from glance_geo.db.calls.image_values import (
 from glance_geo.db.calls.location_changes import LocationChanges
 
 
-class ImageCalls(Calls):
-    """``image_*`` but for lists, locations, members, properties and tags."""
+class ImageCalls(DataAPICalls):
+    """Data API functions that get, create, update, restore and delete one
+    image.
+    """
 
-    def __init__(self, *given: Any):
-        super().__init__(*given)
+    def __init__(self, *dependencies: Any):
+        super().__init__(*dependencies)
         self._access = ImageAccess(self._records, self._scheme)
         self._locations = LocationChanges(self._records, self._verify)
         self._home = HomeClaims(
@@ -48,10 +50,10 @@ class ImageCalls(Calls):
     def image_get(
         self, context, image_id, force_show_deleted=False, v1_mode=False
     ):
-        record = self._access.checked(
+        record = self._access.require_visible(
             context, image_id, self._access.find(image_id), force_show_deleted
         )
-        image = self._access.row(
+        image = self._access.to_row(
             context, record, show_deleted=force_show_deleted
         )
         read_snapshots.attach(image)
@@ -84,20 +86,20 @@ class ImageCalls(Calls):
         values.setdefault('visibility', 'shared')
         check_values(values, True)
         now = now_us()
-        wanted: dict[str, Any] = dict.fromkeys(
+        columns: dict[str, Any] = dict.fromkeys(
             (*image_fields.PLAIN, *image_fields.DATA)
         )
-        wanted.update(column_values(values))
+        columns.update(column_values(values))
         for name in ('created_at', 'updated_at'):
-            if wanted.get(name) is None:
-                wanted[name] = now
+            if columns.get(name) is None:
+                columns[name] = now
 
-        def create(present: Record | None) -> dict[str, Any]:
-            if present is not None or self._records.is_displaced(values['id']):
+        def create(stored: Record | None) -> dict[str, Any]:
+            if stored is not None or self._records.is_displaced(values['id']):
                 raise exception.Duplicate(
                     f'Image ID {values["id"]} already exists!'
                 )
-            changes = image_fields.image_changes({}, wanted)
+            changes = image_fields.image_changes({}, columns)
             changes['home'] = self._records.site
             changes.update(
                 image_fields.property_changes(
@@ -107,9 +109,9 @@ class ImageCalls(Calls):
             changes.update(
                 self._placement.follows(context, values['id'], {}, changes)
             )
-            for place, location in enumerate(locations):
+            for position, location in enumerate(locations):
                 changes.update(
-                    self._locations.added(values['id'], location, place)
+                    self._locations.added(values['id'], location, position)
                 )
             return changes
 
@@ -119,10 +121,10 @@ class ImageCalls(Calls):
             raise exception.Duplicate(
                 f'Image ID {values["id"]} already exists!'
             ) from error
-        image = self._access.row(context, record)
-        reading = read_snapshots.Reading(record.id)
-        reading.tags = set()
-        read_snapshots.saved(reading)
+        image = self._access.to_row(context, record)
+        snapshot = read_snapshots.Reading(record.id)
+        snapshot.tags = set()
+        read_snapshots.saved(snapshot)
         return db_utils.mutate_image_dict_to_v1(image) if v1_mode else image
 
     def image_update(
@@ -141,80 +143,95 @@ class ImageCalls(Calls):
         values = db_utils.ensure_image_dict_v2_compliant(dict(values))
         properties = stored_properties(values.pop('properties', {}))
         locations = stored_locations(values.pop('locations', None))
-        reading = read_snapshots.behind(image_id, values)
+        snapshot = read_snapshots.behind(image_id, values)
         if 'owner' in values and not values['owner']:
             values['owner'] = None
         for name in ('created_at', 'updated_at', 'deleted_at', 'deleted'):
             values.pop(name, None)
         check_values(values, bool(values.get('status')))
-        wanted = column_values(values)
-        wanted['updated_at'] = now_us()
-        # Glance names no state to come from when a user adds a location.
-        was = from_state or reading.status
-        binds = was == 'queued' and wanted.get('status') in BINDING
+        new_columns = column_values(values)
+        new_columns['updated_at'] = now_us()
+        # Glance passes no from_state when a user adds a location.
+        previous_status = from_state or snapshot.status
+        binds_data = (
+            previous_status == 'queued'
+            and new_columns.get('status') in BINDING_STATUSES
+        )
         site = self._records.site
-        ends = wanted.get('status') in ('deleted', 'pending_delete')
-        # Glance deletes an image with this call and then ``image_destroy``.
-        # The whole deletion is written now, so that a crash between the two
-        # calls leaves no image that is listed and cannot be deleted.
-        destroys = ends and purge_props and values.keys() == {'status'}
+        sets_deleted_status = new_columns.get('status') in (
+            'deleted',
+            'pending_delete',
+        )
+        # Glance deletes an image with this call followed by ``image_destroy``.
+        # Write the complete deletion now, so that a crash between the two
+        # calls leaves no image that is listed but cannot be deleted.
+        destroys = (
+            sets_deleted_status and purge_props and values.keys() == {'status'}
+        )
 
-        def change(present: Any) -> dict[str, Any]:
-            record = self._access.checked(context, image_id, present)
-            if binds:
+        def change(stored: Any) -> dict[str, Any]:
+            record = self._access.require_visible(context, image_id, stored)
+            if binds_data:
                 self._placement.check_upload(record)
                 self._home.check(record)
-            if binds and not from_state:
-                self._home.check_unfilled(record)
+            if binds_data and not from_state:
+                self._home.check_no_remote_data(record)
             current = shown(record)
             columns = image_fields.image_columns(image_id, current)
             check_mutable(context, columns)
             if from_state and columns['status'] != from_state:
                 raise exception.Conflict(
                     f'cannot transition from {columns["status"]} to '
-                    f'{wanted.get("status")} in update '
+                    f'{new_columns.get("status")} in update '
                     f'(wanted from_state={from_state})'
                 )
             changes = image_fields.image_changes(
-                current, reading.changed(wanted)
+                current, snapshot.changed(new_columns)
             )
             names = (name for _, name, _ in property_fields(current, site))
-            left = {
+            preserved = {
                 *(atomic_props or ()),
-                *reading.untouched(properties, names),
+                *snapshot.untouched(properties, names),
             }
             changes.update(
                 image_fields.property_changes(
-                    current, properties, site, purge_props, left, keep=ends
+                    current,
+                    properties,
+                    site,
+                    purge_props,
+                    preserved,
+                    keep=sets_deleted_status,
                 )
             )
-            if not ends:
+            if not sets_deleted_status:
                 changes.update(
                     self._placement.follows(
                         context, image_id, current, changes
                     )
                 )
             if locations:
-                there = rows.locations(current, site, False, False)
-                merged = reading.locations(locations, there)
+                stored_location_rows = rows.locations(
+                    current, site, False, False
+                )
+                merged = snapshot.locations(locations, stored_location_rows)
                 changes.update(self._locations.replacing(record, merged))
                 self._locations.check_reach(record, changes)
             return _with_deletion(record, changes) if destroys else changes
 
         try:
-            record = self._home.update(image_id, change, whole=True)
+            record = self._home.update(image_id, change, full_save=True)
         except errors.BackendUnavailable:
-            reading.forget()
+            snapshot.forget()
             raise
-        reading.knows(wanted, properties, locations)
-        reading.is_destroyed = destroys
-        read_snapshots.saved(reading)
-        image = self._access.row(context, record)
+        snapshot.knows(new_columns, properties, locations)
+        snapshot.is_destroyed = destroys
+        read_snapshots.saved(snapshot)
+        image = self._access.to_row(context, record)
         return db_utils.mutate_image_dict_to_v1(image) if v1_mode else image
 
     def image_restore(self, context, image_id):
-        def change(present: Any) -> dict[str, Any]:
-            record = self._access.checked(context, image_id, present)
+        def change(stored: Any) -> dict[str, Any]:
+            record = self._access.require_visible(context, image_id, stored)
             status = image_fields.image_columns(image_id, shown(record))[
                 'status'
             ]
@@ -235,21 +252,21 @@ class ImageCalls(Calls):
 
     def image_destroy(self, context, image_id):
         if read_snapshots.just_destroyed(image_id):
-            return self._access.row(context, self._access.find(image_id))
+            return self._access.to_row(context, self._access.find(image_id))
 
-        def change(present: Any) -> dict[str, Any]:
-            record = self._access.checked(context, image_id, present)
+        def change(stored: Any) -> dict[str, Any]:
+            record = self._access.require_visible(context, image_id, stored)
             check_mutable(
                 context, image_fields.image_columns(image_id, shown(record))
             )
             return _with_deletion(record, {})
 
         record = self._update_image(image_id, change)
-        return self._access.row(context, record)
+        return self._access.to_row(context, record)
 
 
 def _with_deletion(record: Record, changes: dict[str, Any]) -> dict[str, Any]:
-    """Return field changes together with those that delete the image."""
+    """Return ``changes`` plus the field changes that delete the image."""
     now = now_us()
     deletion = changes.get('deletion') or shown(record).get('deletion') or {}
     return {

@@ -5,20 +5,20 @@ from typing import Any
 
 from glance.common import exception
 
-from glance_geo.db.calls.base import Calls
-from glance_geo.db.calls.contents import Contents
+from glance_geo.db.calls.base import DataAPICalls
+from glance_geo.db.calls.contents import NamespaceContents
 from glance_geo.db.calls.namespace_rows import page, sort_rows
 
 
-class ObjectCalls(Calls):
+class ObjectCalls(DataAPICalls):
     """``metadef_object_*``."""
 
     def __init__(self, *given: Any):
         super().__init__(*given)
-        self._contents = Contents(self._records, 'object')
+        self._contents = NamespaceContents(self._records, 'object')
 
     def metadef_object_get_all(self, context, namespace_name):
-        return self._contents.all(context, namespace_name)
+        return self._contents.get_all(context, namespace_name)
 
     def metadef_object_get(self, context, namespace_name, object_name):
         return self._contents.get(context, namespace_name, object_name)
@@ -29,29 +29,29 @@ class ObjectCalls(Calls):
     def metadef_object_update(
         self, context, namespace_name, object_id, object_dict
     ):
-        return self._contents.change(
+        return self._contents.update(
             context, namespace_name, object_id, object_dict
         )
 
     def metadef_object_delete(self, context, namespace_name, object_name):
-        return self._contents.take_one(context, namespace_name, object_name)
+        return self._contents.remove_one(context, namespace_name, object_name)
 
     def metadef_object_delete_namespace_content(self, context, namespace_name):
-        return len(self._contents.take(context, namespace_name, None))
+        return len(self._contents.remove(context, namespace_name, None))
 
     def metadef_object_count(self, context, namespace_name):
         return len(self.metadef_object_get_all(context, namespace_name))
 
 
-class PropertyCalls(Calls):
+class PropertyCalls(DataAPICalls):
     """``metadef_property_*``."""
 
     def __init__(self, *given: Any):
         super().__init__(*given)
-        self._contents = Contents(self._records, 'property')
+        self._contents = NamespaceContents(self._records, 'property')
 
     def metadef_property_get_all(self, context, namespace_name):
-        return self._contents.all(context, namespace_name)
+        return self._contents.get_all(context, namespace_name)
 
     def metadef_property_get(self, context, namespace_name, property_name):
         return self._contents.get(context, namespace_name, property_name)
@@ -62,28 +62,30 @@ class PropertyCalls(Calls):
     def metadef_property_update(
         self, context, namespace_name, property_id, property_dict
     ):
-        return self._contents.change(
+        return self._contents.update(
             context, namespace_name, property_id, property_dict
         )
 
     def metadef_property_delete(self, context, namespace_name, property_name):
-        return self._contents.take_one(context, namespace_name, property_name)
+        return self._contents.remove_one(
+            context, namespace_name, property_name
+        )
 
     def metadef_property_delete_namespace_content(
         self, context, namespace_name
     ):
-        return len(self._contents.take(context, namespace_name, None))
+        return len(self._contents.remove(context, namespace_name, None))
 
     def metadef_property_count(self, context, namespace_name):
         return len(self.metadef_property_get_all(context, namespace_name))
 
 
-class LabelCalls(Calls):
+class LabelCalls(DataAPICalls):
     """``metadef_tag_*``."""
 
     def __init__(self, *given: Any):
         super().__init__(*given)
-        self._contents = Contents(self._records, 'label')
+        self._contents = NamespaceContents(self._records, 'label')
 
     def metadef_tag_get_all(
         self,
@@ -95,7 +97,7 @@ class LabelCalls(Calls):
         sort_key='created_at',
         sort_dir='desc',
     ):
-        found = self._contents.all(context, namespace_name)
+        found = self._contents.get_all(context, namespace_name)
         sort_rows(found, sort_key, sort_dir, ('namespace_id', 'name'))
         if marker is not None and not any(
             row['id'] == marker for row in found
@@ -121,13 +123,13 @@ class LabelCalls(Calls):
         )
 
     def metadef_tag_update(self, context, namespace_name, id, tag_dict):
-        return self._contents.change(context, namespace_name, id, tag_dict)
+        return self._contents.update(context, namespace_name, id, tag_dict)
 
     def metadef_tag_delete(self, context, namespace_name, name):
-        return self._contents.take_one(context, namespace_name, name)
+        return self._contents.remove_one(context, namespace_name, name)
 
     def metadef_tag_delete_namespace_content(self, context, namespace_name):
-        return len(self._contents.take(context, namespace_name, None))
+        return len(self._contents.remove(context, namespace_name, None))
 
     def metadef_tag_count(self, context, namespace_name):
-        return len(self._contents.all(context, namespace_name))
+        return len(self._contents.get_all(context, namespace_name))

@@ -15,7 +15,7 @@ from glance.common import exception
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.calls.base import Calls, check_4byte, now_us
+from glance_geo.db.calls.base import DataAPICalls, check_4byte, now_us
 from glance_geo.db.calls.namespace_access import NamespaceAccess
 from glance_geo.db.calls.namespace_rows import (
     COLUMNS,
@@ -37,7 +37,7 @@ def _fields(values: dict[str, Any]) -> dict[str, Any]:
     return fields
 
 
-class NamespaceCalls(Calls):
+class NamespaceCalls(DataAPICalls):
     """``metadef_namespace_*``."""
 
     def __init__(self, *given: Any):

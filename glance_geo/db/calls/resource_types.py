@@ -10,7 +10,7 @@ from glance_geo.core.records import image_fields
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.calls.base import Calls, now_us
+from glance_geo.db.calls.base import DataAPICalls, now_us
 from glance_geo.db.calls.namespace_access import NamespaceAccess
 from glance_geo.db.calls.namespace_rows import content_rows
 from glance_geo.db.records import index_terms
@@ -27,7 +27,7 @@ def _type_row(record: Record) -> Row:
     )
 
 
-class ResourceTypeCalls(Calls):
+class ResourceTypeCalls(DataAPICalls):
     """``metadef_resource_type_*`` and the associations."""
 
     def __init__(self, *given: Any):

@@ -16,7 +16,7 @@ from glance_geo.core.records import image_fields, lifetimes
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
-from glance_geo.db.calls.base import Calls, now_us
+from glance_geo.db.calls.base import DataAPICalls, now_us
 from glance_geo.db.records import index_terms
 
 _COLUMNS = (
@@ -73,7 +73,7 @@ def _row(record: Record, with_info: bool = True) -> Row:
     return row
 
 
-class TaskCalls(Calls):
+class TaskCalls(DataAPICalls):
     """``task_*``."""
 
     def task_create(self, context, values):

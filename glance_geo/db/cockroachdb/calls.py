@@ -135,7 +135,7 @@ def unavailable(error: Exception) -> webob.exc.HTTPException:
     if isinstance(error, database_errors.AmbiguousCommit):
         plain = 'it is unknown whether the change was stored'
         line = f'{plain} ({line})'
-    return error_mapping.refusal(
+    return error_mapping.to_http_error(
         'database', errors.BackendUnavailable(line, plain)
     )
 
@@ -174,7 +174,7 @@ class _Call:
             )
             try:
                 answer = self._attempt(allowed, arguments, options)
-                error_mapping.worked()
+                error_mapping.record_success()
                 if allowed.single:
                     self._singles = min(self._singles + 1, _TRIES)
                 return answer
