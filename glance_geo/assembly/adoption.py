@@ -11,7 +11,7 @@ from oslo_config import cfg
 from glance_geo.assembly import metadata, site_local_stores, stores
 from glance_geo.conf import location_keys, placement_options, store_options
 from glance_geo.core import errors
-from glance_geo.db.calls.placement import ImagePlacement, Placing
+from glance_geo.db.calls.placement import ImagePlacement, PlacementSettings
 from glance_geo.operations.adoption.cleanup import Deleter
 from glance_geo.operations.adoption.copier import Copier
 from glance_geo.operations.adoption.source_store import NotAdopted, State
@@ -96,7 +96,7 @@ def opened(conf: cfg.ConfigOpts, old: str) -> Iterator[tuple[Copier, Deleter]]:
     source = GlanceStore(conf, old)
     records = metadata.installed_data_api(conf).records
     signing = location_keys.of(conf).signing
-    placing = Placing(
+    placing = PlacementSettings(
         placement_options.default_placement(conf),
         placement_options.allowances(conf),
     )

@@ -180,14 +180,14 @@ def _open_records(conf: cfg.ConfigOpts) -> RecordStore:
 def _data_api_over(records: RecordStore, conf: cfg.ConfigOpts) -> DataAPI:
     from glance_geo.assembly.local import local_agent
     from glance_geo.db.api import DataAPI
-    from glance_geo.db.calls.placement import Placing
+    from glance_geo.db.calls.placement import PlacementSettings
 
     return DataAPI(
         records,
         local_agent(conf),
         lambda: store_options.answering_scheme(conf),
         location_keys.of(conf).verify,
-        Placing(
+        PlacementSettings(
             placement_options.default_placement(conf),
             placement_options.allowances(conf),
         ),

@@ -64,18 +64,18 @@ def open_data_api(conf: cfg.ConfigOpts) -> Any:
     and repeated safely on CockroachDB."""
     from glance.db.sqlalchemy import api as stock
 
-    from glance_geo.db.calls.new_locations import CheckedAPI
+    from glance_geo.db.calls.new_locations import LocationCheckingAPI
     from glance_geo.db.glance_sql.bounds import BoundedAPI
 
     verify = location_keys.of(conf).verify
     if not on_cockroachdb(conf):
-        return BoundedAPI(CheckedAPI(stock, verify))
+        return BoundedAPI(LocationCheckingAPI(stock, verify))
     from glance_geo.db.cockroachdb.calls import RetryingAPI
 
     count_events(conf)
     group = conf[options.GROUP]
     return BoundedAPI(
-        CheckedAPI(
+        LocationCheckingAPI(
             RetryingAPI(stock, group.sql_retry_time, group.sql_follower_reads),
             verify,
         )

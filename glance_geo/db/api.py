@@ -25,13 +25,20 @@ from glance_geo.db.calls.image_properties import ImagePropertyCalls
 from glance_geo.db.calls.image_usage import UsageCalls
 from glance_geo.db.calls.images import ImageCalls
 from glance_geo.db.calls.namespace_contents import (
-    LabelCalls,
-    ObjectCalls,
-    PropertyCalls,
+    MetadefObjectCalls,
+    MetadefPropertyCalls,
+    MetadefTagCalls,
 )
 from glance_geo.db.calls.namespaces import NamespaceCalls
-from glance_geo.db.calls.new_locations import Verify, trusting
-from glance_geo.db.calls.placement import ANYWHERE, ImagePlacement, Placing
+from glance_geo.db.calls.new_locations import (
+    LocationVerifier,
+    skip_verification,
+)
+from glance_geo.db.calls.placement import (
+    NO_PLACEMENT_SETTINGS,
+    ImagePlacement,
+    PlacementSettings,
+)
 from glance_geo.db.calls.resource_types import ResourceTypeCalls
 from glance_geo.db.calls.tasks import TaskCalls
 from glance_geo.db.records.record_store import RecordStore
@@ -94,9 +101,9 @@ _CALL_CLASSES = (
     MemberCalls,
     TaskCalls,
     NamespaceCalls,
-    ObjectCalls,
-    PropertyCalls,
-    LabelCalls,
+    MetadefObjectCalls,
+    MetadefPropertyCalls,
+    MetadefTagCalls,
     ResourceTypeCalls,
     ImageCacheCalls,
 )
@@ -118,8 +125,8 @@ class DataAPI:
         records: RecordStore,
         node_agent: NodeAgent,
         scheme: Callable[[], str | None] = lambda: None,
-        verify: Verify = trusting,
-        placement_settings: Placing = ANYWHERE,
+        verify: LocationVerifier = skip_verification,
+        placement_settings: PlacementSettings = NO_PLACEMENT_SETTINGS,
     ):
         self.records = records
         self.placement = ImagePlacement(records, placement_settings)
@@ -172,8 +179,8 @@ def load(
     has_peers: bool = False,
     scheme: Callable[[], str | None] = lambda: None,
     limits: Limits | None = None,
-    verify: Verify = trusting,
-    placement_settings: Placing = ANYWHERE,
+    verify: LocationVerifier = skip_verification,
+    placement_settings: PlacementSettings = NO_PLACEMENT_SETTINGS,
     **options: Any,
 ) -> DataAPI:
     """Open a metadata backend and return Glance's data API on top of it.

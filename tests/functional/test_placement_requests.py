@@ -11,7 +11,7 @@ from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import defaults
 from glance_geo.core.placement.quota import ReplicaQuotas
 from glance_geo.core.records.resolution import COMPUTED
-from glance_geo.db.calls.placement import Placing
+from glance_geo.db.calls.placement import PlacementSettings
 from tests.support.agents import wait
 from tests.support.glance_tests import OnGeo
 
@@ -31,7 +31,7 @@ class Placed(OnGeo, functional.SynchronousAPIBase):
 
     __test__ = False
     metadata_engine = 'memory'
-    placing = Placing(
+    placing = PlacementSettings(
         [defaults.parse('image_type=snapshot geo_policy=everywhere')],
         ReplicaQuotas(10),
     )

@@ -12,7 +12,7 @@ from glance_geo.core.placement import defaults
 from glance_geo.core.placement.policy import PROPERTIES, decide
 from glance_geo.core.placement.rules import parse_rule
 from glance_geo.db import api, policies
-from glance_geo.db.calls.placement import Placing
+from glance_geo.db.calls.placement import PlacementSettings
 from tests.histories.world import ADMIN
 from tests.support.locations import announce
 
@@ -120,7 +120,7 @@ def test_whom_the_rule_refuses_is_told_403_and_nothing_is_written(
 def test_whom_the_rule_refuses_has_images_placed_by_default(ruled):
     lines = [defaults.parse('image_type=snapshot geo_policy=local')]
     data_api = api.load(
-        'memory://', site='paris', placement_settings=Placing(lines)
+        'memory://', site='paris', placement_settings=PlacementSettings(lines)
     )
     refused = ruled('role:curator')
     create(data_api, refused, image_type='snapshot')

@@ -15,7 +15,11 @@ from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import defaults
 from glance_geo.db import api
-from glance_geo.db.calls.placement import ANYWHERE, ImagePlacement, Placing
+from glance_geo.db.calls.placement import (
+    NO_PLACEMENT_SETTINGS,
+    ImagePlacement,
+    PlacementSettings,
+)
 from glance_geo.db.migration.sources import open_source
 from glance_geo.operations.adoption.cleanup import Deleter
 from glance_geo.operations.adoption.copier import Copier, migrate
@@ -40,7 +44,7 @@ class Site:
         self.data, self.file = data, folder / 'old'
         self.file.write_bytes(data)
         parts = self.records, Files(), GeoStore('geo', self.chunks, False)
-        placement = ImagePlacement(self.records, ANYWHERE)
+        placement = ImagePlacement(self.records, NO_PLACEMENT_SETTINGS)
         self.copier = Copier(*parts, lambda: ('k1', KEY), placement)
         self.deleter = Deleter(*parts)
 
@@ -230,7 +234,9 @@ def test_copies_that_guests_are_cloned_from_stay(site):
 
 def test_an_adopted_image_gets_the_default_placement(site):
     image = site.image()
-    placing = Placing([defaults.parse('owner=demo geo_policy=everywhere')])
+    placing = PlacementSettings(
+        [defaults.parse('owner=demo geo_policy=everywhere')]
+    )
     site.copier = dataclasses.replace(
         site.copier, placement=ImagePlacement(site.records, placing)
     )

@@ -8,7 +8,7 @@ from glance.common import exception
 from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.db import api
-from glance_geo.db.calls.new_locations import CheckedAPI
+from glance_geo.db.calls.new_locations import LocationCheckingAPI
 from tests.support import beside_stock, glance_programs
 from tests.support.beside_stock import clear
 from tests.support.callers import ADMIN
@@ -41,7 +41,7 @@ def data_api(request, keys):
     else:
         sql = request.getfixturevalue('stock')
         clear(sql)
-        yield CheckedAPI(sql, keys.verify)
+        yield LocationCheckingAPI(sql, keys.verify)
 
 
 def geo(image=IMAGE, key_id='k1', key=b'1' * 32, nonce='0' * 16):

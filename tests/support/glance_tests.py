@@ -8,7 +8,7 @@ from oslo_config import cfg
 
 from glance_geo.conf import options, registration, store_options
 from glance_geo.db import api
-from glance_geo.db.calls.placement import ANYWHERE
+from glance_geo.db.calls.placement import NO_PLACEMENT_SETTINGS
 from tests.support import engines
 
 CONF = cfg.CONF
@@ -18,7 +18,7 @@ class OnGeo:
     """Overrides the two hooks of Glance's base class, and nothing else."""
 
     metadata_engine = 'sqlite'
-    placing = ANYWHERE
+    placing = NO_PLACEMENT_SETTINGS
 
     def setup_database(self):
         registration.register(CONF)

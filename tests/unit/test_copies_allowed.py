@@ -13,7 +13,7 @@ from glance_geo.core.placement.quota import DemandCounter, ReplicaQuotas
 from glance_geo.core.records import validation
 from glance_geo.core.records.families import STAGED
 from glance_geo.db import api
-from glance_geo.db.calls.placement import Placing
+from glance_geo.db.calls.placement import PlacementSettings
 from glance_geo.replication.placement.quota import Allower
 from glance_geo.replication.placement.under_replication import missing
 from tests.histories.world import user
@@ -35,7 +35,7 @@ class Cloud:
         self.api = api.load(
             'memory://',
             site='paris',
-            placement_settings=Placing(
+            placement_settings=PlacementSettings(
                 [defaults.parse(line) for line in lines],
                 ReplicaQuotas(**allowances),
             ),

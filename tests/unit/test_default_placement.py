@@ -12,7 +12,7 @@ from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import defaults
 from glance_geo.core.records import validation
 from glance_geo.db import api
-from glance_geo.db.calls.placement import Placing
+from glance_geo.db.calls.placement import PlacementSettings
 from glance_geo.operations import trash
 from glance_geo.operations.images import places_of
 from tests.support import locations
@@ -30,7 +30,9 @@ def load(site='paris', lines=LINES):
     return api.load(
         'memory://',
         site=site,
-        placement_settings=Placing([defaults.parse(line) for line in lines]),
+        placement_settings=PlacementSettings(
+            [defaults.parse(line) for line in lines]
+        ),
     )
 
 

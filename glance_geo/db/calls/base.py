@@ -10,8 +10,11 @@ from oslo_utils import timeutils
 from glance_geo.core.interfaces.agent import NodeAgent
 from glance_geo.core.interfaces.backend import Entry
 from glance_geo.core.records import image_fields, resolution
-from glance_geo.db.calls.new_locations import Verify, trusting
-from glance_geo.db.calls.placement import ANYWHERE, ImagePlacement
+from glance_geo.db.calls.new_locations import (
+    LocationVerifier,
+    skip_verification,
+)
+from glance_geo.db.calls.placement import NO_PLACEMENT_SETTINGS, ImagePlacement
 from glance_geo.db.records.record_store import Change, RecordStore
 
 # Glance's API rejects 4-byte characters because MySQL's utf8 cannot store
@@ -39,7 +42,7 @@ class DataAPICalls:
         records: RecordStore,
         node_agent: NodeAgent,
         scheme: Callable[[], str | None] = lambda: None,
-        verify: Verify = trusting,
+        verify: LocationVerifier = skip_verification,
         placement: ImagePlacement | None = None,
     ):
         """Store the dependencies that all data API functions share.
@@ -51,7 +54,9 @@ class DataAPICalls:
         :param placement: applies the placement rules to writes; by default
             there are no default placements and no replica quotas
         """
-        self._placement = placement or ImagePlacement(records, ANYWHERE)
+        self._placement = placement or ImagePlacement(
+            records, NO_PLACEMENT_SETTINGS
+        )
         self._verify = verify
         self._records = records
         self._node_agent = node_agent

@@ -136,7 +136,9 @@ class NamespaceContents:
             check_4byte(dict(value))
 
         def change(stored: Any) -> dict[str, Any]:
-            current = shown(self._access.checked(context, namespace, stored))
+            current = shown(
+                self._access.require_visible(context, namespace, stored)
+            )
             changes: dict[str, Any] = {}
             if replace:
                 changes.update(
@@ -183,7 +185,7 @@ class NamespaceContents:
 
         def change(stored: Any) -> dict[str, Any]:
             nonlocal name
-            record = self._access.checked(context, namespace, stored)
+            record = self._access.require_visible(context, namespace, stored)
             current = shown(record)
             old_name = next(
                 (
@@ -227,7 +229,7 @@ class NamespaceContents:
         removed: list[Row] = []
 
         def change(stored: Any) -> dict[str, Any] | None:
-            record = self._access.checked(context, namespace, stored)
+            record = self._access.require_visible(context, namespace, stored)
             name_set = None if names is None else set(names)
             removed[:] = [
                 row

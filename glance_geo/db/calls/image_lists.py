@@ -176,17 +176,17 @@ class TagCalls(DataAPICalls):
         """Add the default placement that the changed tags select to
         ``changes``.
         """
-        return changes | self._placement.follows(
+        return changes | self._placement.derive_changes(
             None, record.id, shown(record), changes
         )
 
     def image_tag_get_all(self, context, image_id):
         tags = self._tags(image_id)
-        read_snapshots.of_tags_read(image_id).tags = set(tags)
+        read_snapshots.pop_last_read(image_id).tags = set(tags)
         return tags
 
     def image_tag_set_all(self, context, image_id, tags):
-        snapshot, tags = read_snapshots.of_tags_saved(image_id), list(tags)
+        snapshot, tags = read_snapshots.pop_last_save(image_id), list(tags)
 
         def change(stored: Any) -> dict[str, Any] | None:
             if stored is None:
@@ -201,7 +201,7 @@ class TagCalls(DataAPICalls):
 
     def image_tag_create(self, context, image_id, value):
         check_4byte(value)
-        read_snapshots.saved(None)
+        read_snapshots.remember_save(None)
 
         def change(stored: Any) -> dict[str, Any] | None:
             if stored is None:

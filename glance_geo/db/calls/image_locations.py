@@ -25,7 +25,7 @@ class LocationCalls(DataAPICalls):
         def change(stored: Any) -> dict[str, Any]:
             if stored is None:
                 raise not_found(image_id)
-            return self._changes.added(image_id, location, record=stored)
+            return self._changes.for_add(image_id, location, record=stored)
 
         self._update_image(image_id, change)
 
@@ -42,8 +42,8 @@ class LocationCalls(DataAPICalls):
                     f'No location found with ID {location["id"]} from image '
                     f'{image_id}'
                 )
-            changes = self._changes.updated(stored, location)
-            self._changes.check_reach(stored, changes)
+            changes = self._changes.for_update(stored, location)
+            self._changes.check_removal(stored, changes)
             return changes or None
 
         self._update_image(image_id, change)
@@ -75,7 +75,7 @@ class LocationCalls(DataAPICalls):
                     f'No location found with ID {location_id} from image '
                     f'{image_id}'
                 )
-            changes = self._changes.gone(stored, location_id, status)
+            changes = self._changes.for_remove(stored, location_id, status)
             ((_, removed),) = changes.items()
             if removed['site'] not in (None, self._records.site):
                 return None  # only the owning site frees its data
@@ -85,6 +85,10 @@ class LocationCalls(DataAPICalls):
                 # If Glance crashes before it deletes the image, the image must
                 # still have its data.
                 return None
-            return None if self._changes.needed(stored, changes) else changes
+            return (
+                None
+                if self._changes.removal_error(stored, changes)
+                else changes
+            )
 
         self._update_image(image_id, change)

@@ -107,11 +107,13 @@ class ImageCalls(DataAPICalls):
                 )
             )
             changes.update(
-                self._placement.follows(context, values['id'], {}, changes)
+                self._placement.derive_changes(
+                    context, values['id'], {}, changes
+                )
             )
             for position, location in enumerate(locations):
                 changes.update(
-                    self._locations.added(values['id'], location, position)
+                    self._locations.for_add(values['id'], location, position)
                 )
             return changes
 
@@ -122,9 +124,9 @@ class ImageCalls(DataAPICalls):
                 f'Image ID {values["id"]} already exists!'
             ) from error
         image = self._access.to_row(context, record)
-        snapshot = read_snapshots.Reading(record.id)
+        snapshot = read_snapshots.ImageSnapshot(record.id)
         snapshot.tags = set()
-        read_snapshots.saved(snapshot)
+        read_snapshots.remember_save(snapshot)
         return db_utils.mutate_image_dict_to_v1(image) if v1_mode else image
 
     def image_update(
@@ -143,7 +145,7 @@ class ImageCalls(DataAPICalls):
         values = db_utils.ensure_image_dict_v2_compliant(dict(values))
         properties = stored_properties(values.pop('properties', {}))
         locations = stored_locations(values.pop('locations', None))
-        snapshot = read_snapshots.behind(image_id, values)
+        snapshot = read_snapshots.snapshot_for_save(image_id, values)
         if 'owner' in values and not values['owner']:
             values['owner'] = None
         for name in ('created_at', 'updated_at', 'deleted_at', 'deleted'):
@@ -186,12 +188,12 @@ class ImageCalls(DataAPICalls):
                     f'(wanted from_state={from_state})'
                 )
             changes = image_fields.image_changes(
-                current, snapshot.changed(new_columns)
+                current, snapshot.changed_columns(new_columns)
             )
             names = (name for _, name, _ in property_fields(current, site))
             preserved = {
                 *(atomic_props or ()),
-                *snapshot.untouched(properties, names),
+                *snapshot.untouched_properties(properties, names),
             }
             changes.update(
                 image_fields.property_changes(
@@ -205,7 +207,7 @@ class ImageCalls(DataAPICalls):
             )
             if not sets_deleted_status:
                 changes.update(
-                    self._placement.follows(
+                    self._placement.derive_changes(
                         context, image_id, current, changes
                     )
                 )
@@ -213,19 +215,21 @@ class ImageCalls(DataAPICalls):
                 stored_location_rows = rows.locations(
                     current, site, False, False
                 )
-                merged = snapshot.locations(locations, stored_location_rows)
-                changes.update(self._locations.replacing(record, merged))
-                self._locations.check_reach(record, changes)
+                merged = snapshot.merged_locations(
+                    locations, stored_location_rows
+                )
+                changes.update(self._locations.for_replace(record, merged))
+                self._locations.check_removal(record, changes)
             return _with_deletion(record, changes) if destroys else changes
 
         try:
             record = self._home.update(image_id, change, full_save=True)
         except errors.BackendUnavailable:
-            snapshot.forget()
+            snapshot.invalidate()
             raise
-        snapshot.knows(new_columns, properties, locations)
+        snapshot.remember(new_columns, properties, locations)
         snapshot.is_destroyed = destroys
-        read_snapshots.saved(snapshot)
+        read_snapshots.remember_save(snapshot)
         image = self._access.to_row(context, record)
         return db_utils.mutate_image_dict_to_v1(image) if v1_mode else image
 
@@ -251,7 +255,7 @@ class ImageCalls(DataAPICalls):
         self._update_image(image_id, change)
 
     def image_destroy(self, context, image_id):
-        if read_snapshots.just_destroyed(image_id):
+        if read_snapshots.was_just_destroyed(image_id):
             return self._access.to_row(context, self._access.find(image_id))
 
         def change(stored: Any) -> dict[str, Any]:

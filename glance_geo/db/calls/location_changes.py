@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The field changes by which an image gets, keeps and loses locations.
+"""Computes the field changes that add, update and remove image locations.
 
-Geo locations mean the same at every site; those of other stores are kept with
-the name of the site that wrote them, and shown only there.
+A geo location is valid at every site. A location in any other store is saved
+with the name of the site that wrote it, and is visible only at that site.
 """
 
 from collections.abc import Mapping
@@ -18,38 +18,46 @@ from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.db.calls import location_scope, new_locations, rows
 from glance_geo.db.calls.base import now_us
-from glance_geo.db.calls.new_locations import Verify
+from glance_geo.db.calls.new_locations import LocationVerifier
 from glance_geo.db.records.record_store import RecordStore
 
 
 class LocationChanges:
-    """Changes of image records; who asks for them writes them.
+    """Computes the record changes that add, update or remove an image's
+    locations.
 
-    :param verify: looks at each location of ours that is set
+    The methods return a mapping from field name to new value. The caller
+    writes the changes.
+
+    :param verify: verifies each geo location before it is stored
     """
 
-    def __init__(self, records: RecordStore, verify: Verify):
+    def __init__(self, records: RecordStore, verify: LocationVerifier):
         self._records = records
         self._verify = verify
 
-    def added(
+    def for_add(
         self,
         image_id: str,
         location: Mapping[str, Any],
-        place: int = 0,
+        position: int = 0,
         record: Record | None = None,
     ) -> dict[str, Any]:
-        """Return the changes that add a location.
+        """Return the field changes that add a location to an image.
 
-        :param record: of the image, if there is one
-        :raises BadStoreUri: (400) it was not issued for the image
+        :param position: orders the locations that are added in one write
+        :param record: the image's record; None for a new image
+        :raises BadStoreUri: the location is a geo location that was not issued
+            for this image (HTTP 400)
         """
         self._check_issued(image_id, location['url'], record)
-        reading = self._records.clock.next()
-        field = image_fields.location_field(image_id, location['url'], reading)
+        timestamp = self._records.clock.next()
+        field = image_fields.location_field(
+            image_id, location['url'], timestamp
+        )
         return {
             field: image_fields.new_location(
-                location, [reading, place], self._records.site, now_us()
+                location, [timestamp, position], self._records.site, now_us()
             )
         }
 
@@ -62,8 +70,8 @@ class LocationChanges:
             self._verify,
             lambda: (
                 {
-                    each['url']
-                    for each in rows.locations(
+                    location['url']
+                    for location in rows.locations(
                         shown(record), self._records.site, False, False
                     )
                 }
@@ -72,14 +80,19 @@ class LocationChanges:
             ),
         )
 
-    def updated(
+    def for_update(
         self, record: Record, location: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Return the changes that give a location other values.
+        """Return the field changes that update an image's location; empty if
+        nothing differs.
 
-        :raises NotFound: the image has no location of that id
-        :raises BadStoreUri: (400) the new URL was not issued for the image
-        :raises HTTPConflict: ``store adopt`` has deleted its bits
+        :param location: Glance's location dictionary, whose ``id`` selects the
+            location
+        :raises NotFound: the image has no location with this ID
+        :raises BadStoreUri: the new URL was not issued for this image (HTTP
+            400)
+        :raises HTTPConflict: ``store adopt`` has moved the image and deleted
+            the data at this location
         """
         field = LOCATIONS.field(location['id'])
         current = shown(record).get(field)
@@ -90,7 +103,7 @@ class LocationChanges:
             )
         if location['status'] == 'active' and is_superseded(current):
             # Glance saves the locations that it read. A slow request would
-            # trade the new location for one whose bits are gone.
+            # replace the new location with one whose data has been deleted.
             raise webob.exc.HTTPConflict(
                 explanation=f'Image {record.id} was moved to another store '
                 f'during this request. Try again.'
@@ -100,36 +113,50 @@ class LocationChanges:
         new = image_fields.new_location(
             location, current['order'], self._records.site, now_us()
         )
-        if new['site'] is not None:  # a row of an import may become global
+        # an import may turn a site-local location global
+        if new['site'] is not None:
             new['site'] = current['site'] or self._records.site
         if {**new, 'deleted_at': None} == {**current, 'deleted_at': None}:
             return {}
         return {field: new}
 
-    def replacing(self, record: Record, wanted: list) -> dict:
-        """Return the changes that make these its locations at this site.
+    def for_replace(self, record: Record, locations: list) -> dict:
+        """Return the field changes that replace the image's locations visible
+        at this site.
 
-        Locations that mean nothing here are not the caller's to remove: it
-        never saw them.
+        Locations that are not visible at this site are kept, because the
+        caller never saw them.
+
+        :param locations: Glance's location dictionaries; those without an
+            ``id`` are added
         """
         changes: dict[str, Any] = {}
-        keep = {location['id'] for location in wanted if location.get('id')}
+        kept_ids = {
+            location['id'] for location in locations if location.get('id')
+        }
         for location in rows.locations(
             shown(record), self._records.site, False, False
         ):
-            if keep and location['id'] not in keep or not keep:
-                changes.update(self.gone(record, location['id'], 'deleted'))
-        for place, location in enumerate(wanted):
+            if kept_ids and location['id'] not in kept_ids or not kept_ids:
+                changes.update(
+                    self.for_remove(record, location['id'], 'deleted')
+                )
+        for position, location in enumerate(locations):
             if location.get('id') is None:
-                changes.update(self.added(record.id, location, place, record))
+                changes.update(
+                    self.for_add(record.id, location, position, record)
+                )
             else:
-                changes.update(self.updated(record, location))
+                changes.update(self.for_update(record, location))
         return changes
 
-    def gone(self, record: Record, location_id: int, status: str) -> dict:
-        """Return the change that removes a location.
+    def for_remove(
+        self, record: Record, location_id: int, status: str
+    ) -> dict:
+        """Return the field change that marks an image's location as removed.
 
-        :raises NotFound: the image has no location of that id
+        :param status: ``deleted`` or ``pending_delete``
+        :raises NotFound: the image has no location with this ID
         """
         current = shown(record).get(LOCATIONS.field(location_id))
         if current is None:
@@ -146,20 +173,28 @@ class LocationChanges:
             }
         }
 
-    def needed(self, record: Record, changes: Mapping[str, Any]) -> str | None:
-        """Say why other sites need a location that changes take away."""
-        return location_scope.needed(
+    def removal_error(
+        self, record: Record, changes: Mapping[str, Any]
+    ) -> str | None:
+        """Return an error message if the changes remove an image location that
+        other sites need, otherwise None.
+        """
+        return location_scope.removal_error(
             record,
             changes,
             self._records.site,
             lambda: self._records.list('site'),
         )
 
-    def check_reach(self, record: Record, changes: Mapping[str, Any]) -> None:
-        """Refuse to take away what other sites need.
+    def check_removal(
+        self, record: Record, changes: Mapping[str, Any]
+    ) -> None:
+        """Check that the changes remove no image location that other sites
+        need.
 
-        :raises HTTPConflict: saying why, and what to do
+        :raises HTTPConflict: they do; the message gives the reason and the
+            remedy
         """
-        why = self.needed(record, changes)
-        if why is not None:
-            raise webob.exc.HTTPConflict(explanation=why)
+        reason = self.removal_error(record, changes)
+        if reason is not None:
+            raise webob.exc.HTTPConflict(explanation=reason)

@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which locations of an image other sites need.
+"""Protects the image locations that other sites depend on.
 
-A site sees the locations that mean the same everywhere, and those in its own
-stores. What it sees can't decide for the others: the last location that they
-can read stays while the image does, and of several only the image's home
-takes one away, or two sites would each leave the one that the other removes.
+A site sees the global locations, which are valid at all sites, and the
+locations in its own stores. Two rules keep a site from removing another site's
+access to an image:
+
+- The last global location stays as long as the image exists.
+- Only the image's home site removes one of several global locations. Otherwise
+  two sites could each remove the location that the other keeps.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -18,13 +21,14 @@ from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
 
 _UNKNOWN = '*'
-"""Stands for a site that this one has not heard of; no site has the name."""
+('Placeholder for a site that is not known here yet. No site has this name.')
 
 
-def shared(values: Mapping[str, Any]) -> set[str]:
-    """Return the fields of the locations that all sites can use.
+def global_location_fields(values: Mapping[str, Any]) -> set[str]:
+    """Return the field names of an image's active locations that all sites can
+    use.
 
-    :param values: the record's shown values
+    :param values: the resolved field values of the image's record
     """
     return {
         field
@@ -36,43 +40,51 @@ def shared(values: Mapping[str, Any]) -> set[str]:
     }
 
 
-def _bound(values: Mapping[str, Any]) -> bool:
-    """Say whether an image's data is bound, and stays."""
+def _has_active_data(values: Mapping[str, Any]) -> bool:
+    """Return True if the image has active data and is not being deleted."""
     deletion = values.get('deletion') or {}
     return (values.get('data') or {}).get('status') == 'active' and not (
         deletion.get('deleted') or deletion.get('status')
     )
 
 
-def _just_added(
+def _added_by_running_import(
     record: Record, values: Mapping[str, Any], site: str
 ) -> set[str]:
-    """Return the locations that the import which is under way at a site added:
-    it takes back what it added if it fails."""
+    """Return the location fields added by the import that is running at
+    ``site``.
+
+    The import removes these locations again if it fails.
+    """
     if not site_properties.is_locked(values, site):
         return set()
     lock = site_properties.property_field(site_properties.IMPORT_LOCK, site)
     since = max(sibling.hlc for sibling in record.fields[lock].values())
     return {
         field
-        for field in shared(values)
+        for field in global_location_fields(values)
         if values[field]['order'][0] > since
         and all(fields.is_of(dot, site) for dot in record.fields[field])
     }
 
 
-def _members(found: Iterable[Record]) -> tuple[set[str], set[str]]:
-    """Return the sites that take part, and those that were retired."""
-    sites = {record.id: bool(shown(record).get('retired')) for record in found}
-    gone = {site for site, retired in sites.items() if retired}
-    return sites.keys() - gone, gone
+def _members(site_records: Iterable[Record]) -> tuple[set[str], set[str]]:
+    """Return the names of the member sites and of the retired sites."""
+    sites = {
+        record.id: bool(shown(record).get('retired'))
+        for record in site_records
+    }
+    retired_sites = {site for site, retired in sites.items() if retired}
+    return sites.keys() - retired_sites, retired_sites
 
 
-def _readers(values: Mapping[str, Any], site: str, members: set[str]) -> bool:
-    """Say whether a site other than this may read an image."""
+def _has_remote_readers(
+    values: Mapping[str, Any], site: str, members: set[str]
+) -> bool:
+    """Return True if a site other than ``site`` may read the image."""
     if members == {site}:
-        return False  # this site has announced itself, and is alone
-    # A site that can read it may come to the zones that may have it.
+        return False  # the local site is registered and has no peers
+    # Ignore geo_zones, because a site may later move into an allowed zone.
     properties = {
         name: value
         for name, value in defaults.apply_default(
@@ -80,56 +92,66 @@ def _readers(values: Mapping[str, Any], site: str, members: set[str]) -> bool:
         ).items()
         if name != 'geo_zones'
     }
-    named = policy.parse_list(properties.get('geo_sites'))
+    listed_sites = policy.parse_list(properties.get('geo_sites'))
     home = values.get('home')
     return any(
-        policy.decide(properties, home, other, members).allowed
-        for other in {*members, *named, home or site, _UNKNOWN} - {site}
+        policy.decide(properties, home, other_site, members).allowed
+        for other_site in {*members, *listed_sites, home or site, _UNKNOWN}
+        - {site}
     )
 
 
 def removes_last(
     record: Record, changes: Mapping[str, Any], site: str
 ) -> bool:
-    """Return True if changes remove the last location of an active image.
+    """Return True if the changes remove the last location of an active image.
 
     Only locations that all sites can use count, because Glance has already
     deleted the data of a site-local one. Reverting an import does not count.
+
+    :param site: the site that makes the changes
     """
     before = shown(record)
     after = {**before, **changes}
     return (
-        _bound(before)
-        and all(each['removed'] for _, each in LOCATIONS.of(after))
-        and bool(shared(before) - _just_added(record, before, site))
+        _has_active_data(before)
+        and all(location['removed'] for _, location in LOCATIONS.of(after))
+        and bool(
+            global_location_fields(before)
+            - _added_by_running_import(record, before, site)
+        )
     )
 
 
-def needed(
+def removal_error(
     record: Record,
     changes: Mapping[str, Any],
     site: str,
     sites: Callable[[], Iterable[Record]],
 ) -> str | None:
-    """Say why other sites need a location that changes take away.
+    """Return an error message if the changes remove an image location that
+    other sites need.
 
     :param site: the site that makes the changes
-    :param sites: the records of all sites
-    :returns: what to tell the user; None if nobody needs it
+    :param sites: returns the records of all sites
+    :returns: the reason and the remedy, for the user; None if the changes are
+        allowed
     """
     before = shown(record)
     after = {**before, **changes}
-    left = shared(after)
-    gone = shared(before) - left
-    if not gone or not (_bound(before) and _bound(after)):
+    remaining = global_location_fields(after)
+    removed = global_location_fields(before) - remaining
+    if not removed or not (
+        _has_active_data(before) and _has_active_data(after)
+    ):
         return None
-    if not gone - _just_added(record, before, site):
+    if not removed - _added_by_running_import(record, before, site):
         return None
     members, retired = _members(sites())
-    if not _readers(after, site, members):
+    if not _has_remote_readers(after, site, members):
         return None
-    if not left:
-        own = sorted(
+    if not remaining:
+        owning_sites = sorted(
             {
                 data['site']
                 for _, data in LOCATIONS.of(after)
@@ -137,23 +159,25 @@ def needed(
             }
         )
         return (
-            f'Image {record.id} would be left without data at other '
-            f'sites: no location would remain that they can read'
+            f'Image {record.id} would be left without data at other sites: '
+            'none of its remaining locations could be read by them'
             + (
-                f', only what is in stores of site {", ".join(own)} alone'
-                if own
+                f' (only the site-local stores of {", ".join(owning_sites)} would '
+                'have the data)'
+                if owning_sites
                 else ''
             )
-            + '. Delete the image instead; or, to have it at its home '
-            'alone, set its property geo_policy to local first'
+            + '. Delete the image instead. To keep it only at its home '
+            'site, first set its property geo_policy to local'
         )
     home = before.get('home')
     if home in retired:
         home = min(members, default=site)
     if home not in (None, site):
         return (
-            f'Image {record.id} may lose a location that all sites use '
-            f'only at its home, site {home}, or two sites could each '
-            f'remove what the other leaves. Remove it at {home}'
+            f'A location of image {record.id} that all sites use can be '
+            f"removed only at the image's home site, {home}. Otherwise two "
+            'sites could each remove the location that the other keeps. '
+            f'Remove the location at {home}'
         )
     return None

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who may see a namespace of metadata definitions."""
+"""Permission checks for metadata definition namespaces."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -24,18 +24,22 @@ def _is_visible(context: Any, row: Mapping[str, Any]) -> bool:
 
 
 class NamespaceAccess:
-    """A site's namespaces, as callers may see them."""
+    """Reads metadata definition namespaces and checks that the caller may see
+    them.
+    """
 
     def __init__(self, records: RecordStore):
         self._records = records
 
-    def checked(
+    def require_visible(
         self, context: Any, name: str, record: Record | None
     ) -> Record:
-        """Return the record if the caller may see the namespace.
+        """Check that the caller may see a namespace, and return its record.
 
-        :param record: as it was read; None: there is none
-        :raises MetadefNamespaceNotFound, MetadefForbidden:
+        :param record: the namespace's record, or None if it does not exist
+        :raises MetadefNamespaceNotFound: the namespace does not exist or is
+            deleted
+        :raises MetadefForbidden: the namespace is not visible to the caller
         """
         if record is None or shown(record).get('deleted'):
             raise exception.MetadefNamespaceNotFound(namespace_name=name)
@@ -47,22 +51,32 @@ class NamespaceAccess:
         return record
 
     def find(self, context: Any, name: str) -> Record:
-        """Return the record of a namespace that the caller may see.
+        """Return the record of the metadata definition namespace with this
+        name.
 
-        :raises MetadefNamespaceNotFound, MetadefForbidden:
+        :raises MetadefNamespaceNotFound: the namespace does not exist or is
+            deleted
+        :raises MetadefForbidden: the namespace is not visible to the caller
         """
-        return self.checked(
+        return self.require_visible(
             context, name, self._records.get('namespace', name)
         )
 
     def find_by_id(
         self, context: Any, namespace_id: int
     ) -> tuple[Entry, Record]:
+        """Return the backend entry and the decoded record of the namespace
+        with this ID.
+
+        :raises MetadefNamespaceNotFound: the namespace does not exist or is
+            deleted
+        :raises MetadefForbidden: the namespace is not visible to the caller
+        """
         for entry, record in self._records.found(
             'namespace.id', index_terms.ordered(namespace_id)
         ):
             if not shown(record).get('deleted'):
-                return entry, self.checked(context, record.id, record)
+                return entry, self.require_visible(context, record.id, record)
         raise exception.MetadefNamespaceNotFound(
             f'Metadata definition namespace not found for id={namespace_id}'
         )

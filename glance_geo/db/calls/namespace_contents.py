@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The data API's functions on what namespaces hold."""
+"""Data API functions for the objects, properties and tags of metadata
+definition namespaces.
+"""
 
 from typing import Any
 
@@ -10,11 +12,13 @@ from glance_geo.db.calls.contents import NamespaceContents
 from glance_geo.db.calls.namespace_rows import page, sort_rows
 
 
-class ObjectCalls(DataAPICalls):
-    """``metadef_object_*``."""
+class MetadefObjectCalls(DataAPICalls):
+    """Data API functions for the objects of a metadata definition namespace
+    (``metadef_object_*``).
+    """
 
-    def __init__(self, *given: Any):
-        super().__init__(*given)
+    def __init__(self, *dependencies: Any):
+        super().__init__(*dependencies)
         self._contents = NamespaceContents(self._records, 'object')
 
     def metadef_object_get_all(self, context, namespace_name):
@@ -43,11 +47,13 @@ class ObjectCalls(DataAPICalls):
         return len(self.metadef_object_get_all(context, namespace_name))
 
 
-class PropertyCalls(DataAPICalls):
-    """``metadef_property_*``."""
+class MetadefPropertyCalls(DataAPICalls):
+    """Data API functions for the properties of a metadata definition namespace
+    (``metadef_property_*``).
+    """
 
-    def __init__(self, *given: Any):
-        super().__init__(*given)
+    def __init__(self, *dependencies: Any):
+        super().__init__(*dependencies)
         self._contents = NamespaceContents(self._records, 'property')
 
     def metadef_property_get_all(self, context, namespace_name):
@@ -80,11 +86,13 @@ class PropertyCalls(DataAPICalls):
         return len(self.metadef_property_get_all(context, namespace_name))
 
 
-class LabelCalls(DataAPICalls):
-    """``metadef_tag_*``."""
+class MetadefTagCalls(DataAPICalls):
+    """Data API functions for the tags of a metadata definition namespace
+    (``metadef_tag_*``).
+    """
 
-    def __init__(self, *given: Any):
-        super().__init__(*given)
+    def __init__(self, *dependencies: Any):
+        super().__init__(*dependencies)
         self._contents = NamespaceContents(self._records, 'label')
 
     def metadef_tag_get_all(
@@ -97,15 +105,13 @@ class LabelCalls(DataAPICalls):
         sort_key='created_at',
         sort_dir='desc',
     ):
-        found = self._contents.get_all(context, namespace_name)
-        sort_rows(found, sort_key, sort_dir, ('namespace_id', 'name'))
-        if marker is not None and not any(
-            row['id'] == marker for row in found
-        ):
+        tags = self._contents.get_all(context, namespace_name)
+        sort_rows(tags, sort_key, sort_dir, ('namespace_id', 'name'))
+        if marker is not None and not any(row['id'] == marker for row in tags):
             raise exception.MetadefTagNotFound(
                 message=f'Metadata tag not found for id {marker}'
             )
-        return page(found, marker, limit)
+        return page(tags, marker, limit)
 
     def metadef_tag_get(self, context, namespace_name, name):
         return self._contents.get(context, namespace_name, name)

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Namespaces and what they hold, as Glance sees them: sorted, and paged."""
+"""Converts namespace records to the rows that Glance expects, and sorts and
+pages these rows.
+"""
 
 import json
 from collections.abc import Iterable
@@ -16,11 +18,16 @@ COLUMNS = ('display_name', 'description', 'visibility', 'protected', 'owner')
 
 
 def sort_rows(
-    found: list[Row], sort_key: str, sort_dir: str, columns: Iterable[str]
+    rows: list[Row], sort_key: str, sort_dir: str, columns: Iterable[str]
 ) -> None:
-    """Sort rows in place, as a list of the API asks.
+    """Sort metadata definition rows in place, breaking ties by creation time
+    and ID.
 
-    :raises HTTPBadRequest: no such column; Glance knows no error for it here
+    :param sort_dir: ``asc`` or ``desc``
+    :param columns: the valid sort keys besides ``id``, ``created_at`` and
+        ``updated_at``
+    :raises HTTPBadRequest: the sort key is invalid; Glance handles no
+        exception of its own for this case
     """
     if sort_key not in ('id', 'created_at', 'updated_at', *columns):
         raise webob.exc.HTTPBadRequest(
@@ -30,7 +37,7 @@ def sort_rows(
     if sort_key not in keys:
         keys.insert(0, sort_key)
     for key in reversed(keys):
-        found.sort(
+        rows.sort(
             key=lambda row, key=key: (  # type: ignore[misc]
                 row.get(key) is not None,
                 row.get(key),
@@ -39,18 +46,24 @@ def sort_rows(
         )
 
 
-def page(found: list[Row], marker: Any, limit: int | None) -> list[Row]:
-    """Return so many rows behind the one whose id is the marker."""
+def page(rows: list[Row], marker: Any, limit: int | None) -> list[Row]:
+    """Return up to ``limit`` rows that follow the row whose ID is ``marker``.
+
+    :param marker: ID of one of the rows, or None to start at the first row
+    :param limit: None returns all remaining rows
+    """
     if marker is not None:
-        place = next(
-            index for index, row in enumerate(found) if row['id'] == marker
+        marker_index = next(
+            index for index, row in enumerate(rows) if row['id'] == marker
         )
-        found = found[place + 1 :]
-    return found[:limit]
+        rows = rows[marker_index + 1 :]
+    return rows[:limit]
 
 
 def namespace_row(record: Record) -> Row:
-    """Return a namespace without what it holds."""
+    """Convert a namespace's record to a Glance row, without its objects,
+    properties, tags and associations.
+    """
     values = shown(record)
     row = Row((name, values.get(name)) for name in COLUMNS)
     row.update(
@@ -63,9 +76,13 @@ def namespace_row(record: Record) -> Row:
 
 
 def content_rows(record: Record, kind: str) -> list[Row]:
-    """Return the things of one kind that a namespace holds, oldest first."""
+    """Return a namespace's items of one kind as Glance rows, oldest first.
+
+    :param kind: ``object``, ``property``, ``label`` (a tag) or ``type`` (a
+        resource type association)
+    """
     values = shown(record)
-    found = []
+    ordered_rows = []
     for field, data in values.items():
         if not field.startswith(f'{kind}:'):
             continue
@@ -77,5 +94,5 @@ def content_rows(record: Record, kind: str) -> list[Row]:
         order = row.pop('order')
         for name in ('created_at', 'updated_at'):
             row[name] = image_fields.from_us(row[name])
-        found.append((order, row))
-    return [row for _, row in sorted(found, key=lambda item: item[0])]
+        ordered_rows.append((order, row))
+    return [row for _, row in sorted(ordered_rows, key=lambda item: item[0])]

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata definitions. A namespace with all that it holds is one record,
-keyed by its name; a resource type is one record too.
+"""Data API functions for metadata definition namespaces.
 
-Fields of a namespace: its columns, and for each thing that it holds
-``object:NAME``, ``property:NAME``, ``label:NAME`` (a tag), ``type:NAME`` (an
-association with a resource type).
+A namespace and all its contents are stored as one record, keyed by name. The
+record has one field per column and one field per item: ``object:NAME``,
+``property:NAME``, ``label:NAME`` (a tag) or ``type:NAME`` (an association with
+a resource type). Each resource type is a separate record.
 """
 
 from collections.abc import Callable
@@ -30,7 +30,9 @@ _KINDS = ('object', 'property', 'label', 'type')
 
 
 def _fields(values: dict[str, Any]) -> dict[str, Any]:
-    """Return the given columns; SQL would convert 0 and 1 to a boolean."""
+    """Return the namespace columns in ``values``, with ``protected`` converted
+    to a boolean as in SQL.
+    """
     fields = {name: values[name] for name in COLUMNS if name in values}
     if fields.get('protected') is not None:
         fields['protected'] = bool(fields['protected'])
@@ -38,10 +40,12 @@ def _fields(values: dict[str, Any]) -> dict[str, Any]:
 
 
 class NamespaceCalls(DataAPICalls):
-    """``metadef_namespace_*``."""
+    """Data API functions for metadata definition namespaces
+    (``metadef_namespace_*``).
+    """
 
-    def __init__(self, *given: Any):
-        super().__init__(*given)
+    def __init__(self, *dependencies: Any):
+        super().__init__(*dependencies)
         self._access = NamespaceAccess(self._records)
 
     def metadef_namespace_get(self, context, namespace_name):
@@ -58,18 +62,19 @@ class NamespaceCalls(DataAPICalls):
     ):
         filters = (filters or {}).copy()
         types = filters.get('resource_types')
-        # The query may name it several times: a stock Glance pops the first.
+        # The query may repeat this filter. Stock Glance pops the first value.
         visibility = filters.pop('visibility', None)
-        wanted = None if types is None else set(types.split(','))
-        found, linked = [], wanted is None
+        type_names = None if types is None else set(types.split(','))
+        namespaces, has_type_match = [], type_names is None
         for record in self._records.walk(index_terms.live_index('namespace')):
             if shown(record).get('deleted'):
                 continue
-            if wanted is not None and not any(
-                link['name'] in wanted for link in content_rows(record, 'type')
+            if type_names is not None and not any(
+                association['name'] in type_names
+                for association in content_rows(record, 'type')
             ):
                 continue
-            linked = True
+            has_type_match = True
             row = namespace_row(record)
             if not (
                 context.is_admin
@@ -81,16 +86,18 @@ class NamespaceCalls(DataAPICalls):
                 continue
             if visibility is not None and row['visibility'] != visibility:
                 continue
-            found.append(row)
-        if not linked:
-            return []  # as Glance, before it looks at the rest
-        if marker is not None and all(row['id'] != marker for row in found):
-            # One that the filters leave out marks a place all the same.
-            found.append(
+            namespaces.append(row)
+        if not has_type_match:
+            return []  # like Glance, skip the marker and sort checks
+        if marker is not None and all(
+            row['id'] != marker for row in namespaces
+        ):
+            # A marker is valid even if the filters exclude its row.
+            namespaces.append(
                 namespace_row(self._access.find_by_id(context, marker)[1])
             )
-        sort_rows(found, sort_key, sort_dir, ('namespace', *COLUMNS))
-        return page(found, marker, limit)
+        sort_rows(namespaces, sort_key, sort_dir, ('namespace', *COLUMNS))
+        return page(namespaces, marker, limit)
 
     def metadef_namespace_create(self, context, values):
         check_4byte(dict(values))
@@ -103,12 +110,12 @@ class NamespaceCalls(DataAPICalls):
     def _put_namespace(self, name: str, fields: dict[str, Any]) -> Record:
         now = now_us()
 
-        def create(present: Record | None) -> dict[str, Any]:
-            if present is not None and not shown(present).get('deleted'):
+        def create(stored: Record | None) -> dict[str, Any]:
+            if stored is not None and not shown(stored).get('deleted'):
                 raise exception.MetadefDuplicateNamespace(namespace_name=name)
-            reading = self._records.clock.next()
+            timestamp = self._records.clock.next()
             return {
-                'id': image_fields.stable_id('namespace', name, reading),
+                'id': image_fields.stable_id('namespace', name, timestamp),
                 'created_at': now,
                 'updated_at': now,
                 'deleted': False,
@@ -125,8 +132,10 @@ class NamespaceCalls(DataAPICalls):
         if name != record.id:
             return namespace_row(self._rename(record, name, fields))
 
-        def change(present: Any) -> dict[str, Any]:
-            current = shown(self._access.checked(context, name, present))
+        def change(stored: Any) -> dict[str, Any]:
+            current = shown(
+                self._access.require_visible(context, name, stored)
+            )
             return {
                 'updated_at': now_us(),
                 **{
@@ -141,8 +150,8 @@ class NamespaceCalls(DataAPICalls):
         )
 
     def _rename(self, record: Record, name: str, fields: dict) -> Record:
-        # The new record is there before the old one goes: a crash in between
-        # leaves both, never none.
+        # Create the new record before deleting the old one, so that a crash in
+        # between leaves both namespaces instead of none.
         values = {**shown(record), **fields, 'updated_at': now_us()}
         try:
             renamed = self._put_namespace(name, values)
@@ -151,15 +160,15 @@ class NamespaceCalls(DataAPICalls):
                 'Invalid update. It would result in a duplicate metadata '
                 f'definition namespace with the same name of {name}'
             ) from None
-        self._bury(record.id)
+        self._mark_deleted(record.id)
         return renamed
 
-    def _bury(
-        self, name: str, check: Callable[[Any], Any] = lambda present: None
+    def _mark_deleted(
+        self, name: str, check: Callable[[Any], Any] = lambda stored: None
     ) -> Record:
-        def change(present: Any) -> dict[str, Any]:
-            check(present)
-            current = shown(present)
+        def change(stored: Any) -> dict[str, Any]:
+            check(stored)
+            current = shown(stored)
             return {
                 'deleted': True,
                 'updated_at': now_us(),
@@ -174,10 +183,10 @@ class NamespaceCalls(DataAPICalls):
 
     def metadef_namespace_delete(self, context, namespace_name):
         return namespace_row(
-            self._bury(
+            self._mark_deleted(
                 namespace_name,
-                lambda present: self._access.checked(
-                    context, namespace_name, present
+                lambda stored: self._access.require_visible(
+                    context, namespace_name, stored
                 ),
             )
         )

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What lets a location of ours into an image's metadata.
+"""Verifies geo locations before they are stored in an image's metadata.
 
-From then on the record counts: bits are read, copied and freed by what it
-lists. So every location that is set is checked here, whoever sets it, and
-whatever Glance has checked before.
+A stored location is trusted: image data is read, replicated and freed
+according to the image's record. Every new location is therefore verified here,
+regardless of the caller and of Glance's own checks.
 """
 
 from __future__ import annotations
@@ -20,57 +20,68 @@ from glance_geo.core.images import location
 
 LOG = logging.getLogger(__name__)
 
-Verify = Callable[[location.Location], None]
-"""Raises LocationInvalid for a location that no store of ours has issued."""
+LocationVerifier = Callable[[location.Location], None]
+('A function that raises LocationInvalid if no geo store issued the location.')
 
 
-def trusting(found: location.Location) -> None:
-    """Verify nothing: where no user sets locations."""
+def skip_verification(geo_location: location.Location) -> None:
+    """Accept any location. Use this verifier only where users cannot set
+    locations.
+    """
 
 
 def check(
     image_id: str | None,
     url: str,
-    verify: Verify,
-    listed: Callable[[], Collection[str]],
+    verify: LocationVerifier,
+    existing_urls: Callable[[], Collection[str]],
 ) -> None:
-    """Refuse a location of ours that was not issued for an image.
+    """Check that a geo location was issued for this image. URLs of other
+    stores are accepted.
 
-    Where users may set locations, a copied one would give its bits to
-    whoever has seen it, and a made-up one to whoever knows a hash.
+    Without this check, a user who may set locations could read another image's
+    data by copying its location or by forging one from a known hash.
 
-    :param listed: returns the locations that the image has: these stay,
-        whichever key signed them
-    :raises BadStoreUri: (400)
+    :param verify: raises LocationInvalid if the location's signature is
+        invalid
+    :param existing_urls: returns the URLs that the image already has; these
+        are accepted whichever key signed them
+    :raises BadStoreUri: the location is invalid, or is a placeholder for data
+        at other sites (HTTP 400)
     """
     if location.is_elsewhere(url):
         raise exception.BadStoreUri(
-            message='this only stands for bits at other sites'
+            message='this location cannot be set: it is only a placeholder '
+            'for image data at other sites'
         )
     if url.partition(':')[0] not in location.SCHEMES:
         return
     try:
-        found = location.parse(url)
-        if found.image != image_id:
+        geo_location = location.parse(url)
+        if geo_location.image != image_id:
             raise errors.LocationInvalid(
-                f'the location belongs to another image than {image_id}'
+                f'the location belongs to an image other than {image_id}'
             )
-        verify(found)
+        verify(geo_location)
     except errors.LocationInvalid as error:
-        if url not in listed():
-            LOG.warning('Image %s: a location is refused: %s', image_id, error)
+        if url not in existing_urls():
+            LOG.warning(
+                'Rejected a new location for image %s: %s', image_id, error
+            )
             raise exception.BadStoreUri(
                 message=user_messages.told(error, image=image_id)
             ) from error
 
 
-class CheckedAPI:
-    """Glance's own SQL data API, with locations checked as they are set.
+class LocationCheckingAPI:
+    """Proxy for Glance's SQL data API that verifies geo locations before they
+    are stored.
 
-    :param api: Glance's, or what repeats it
+    :param api: Glance's SQL data API, or a wrapper around it
+    :param verify: raises LocationInvalid if no geo store issued a location
     """
 
-    def __init__(self, api: Any, verify: Verify):
+    def __init__(self, api: Any, verify: LocationVerifier):
         self._api = api
         self._verify = verify
 
@@ -80,31 +91,31 @@ class CheckedAPI:
     def _check(
         self, image_id: str, locations: Iterable[Mapping[str, Any]]
     ) -> None:
-        def listed() -> Collection[str]:
+        def existing_urls() -> Collection[str]:
             image = self._api.image_get(get_admin_context(), image_id)
-            return {each['url'] for each in image['locations']}
+            return {entry['url'] for entry in image['locations']}
 
-        for each in locations:
-            check(image_id, each['url'], self._verify, listed)
+        for entry in locations:
+            check(image_id, entry['url'], self._verify, existing_urls)
 
     def image_create(
-        self, context: Any, values: Any, *others: Any, **options: Any
+        self, context: Any, values: Any, *arguments: Any, **options: Any
     ) -> Any:
-        for each in values.get('locations') or ():
-            check(values.get('id'), each['url'], self._verify, tuple)
-        return self._api.image_create(context, values, *others, **options)
+        for entry in values.get('locations') or ():
+            check(values.get('id'), entry['url'], self._verify, tuple)
+        return self._api.image_create(context, values, *arguments, **options)
 
     def image_update(
         self,
         context: Any,
         image_id: str,
         values: Any,
-        *others: Any,
+        *arguments: Any,
         **options: Any,
     ) -> Any:
         self._check(image_id, values.get('locations') or ())
         return self._api.image_update(
-            context, image_id, values, *others, **options
+            context, image_id, values, *arguments, **options
         )
 
     def image_location_add(

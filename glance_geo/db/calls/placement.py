@@ -1,6 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a user's write does to where an image is to be: it is refused, or the
-operator's own rules are added to it."""
+"""Applies the placement rules to users' image writes.
+
+A write with invalid or forbidden placement properties is rejected. Other
+writes are extended with the operator's default placement and the result of the
+replica quota check.
+"""
 
 import dataclasses
 from collections.abc import Mapping, Sequence
@@ -25,41 +29,45 @@ from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.db.records.usage import Tally
 
-# A default that asks for them is looked for again when they change: images
-# are often made public once they have been tried.
-_ASKED_AGAIN = ('owner', 'visibility')
+# The default placement is selected again when these fields change, because
+# images are often made public after they have been tested.
+_DEFAULT_TRIGGERS = ('owner', 'visibility')
 
 
 @dataclasses.dataclass(frozen=True)
-class Placing:
-    """What a site's operator says of where users' images are to be.
+class PlacementSettings:
+    """The operator's configuration for the placement of users' images.
 
-    :ivar defaults: for those that do not say it; the first that fits counts
-    :ivar allowances: how much projects may ask of other sites
+    :ivar defaults: placements for images that specify none; the first matching
+        rule applies
+    :ivar quotas: limits on the bytes of replicas that each project may request
+        at other sites
     """
 
     defaults: Sequence[DefaultPlacement] = ()
-    allowances: ReplicaQuotas = ReplicaQuotas()
+    quotas: ReplicaQuotas = ReplicaQuotas()
 
 
-ANYWHERE = Placing()
-"""The operator says nothing."""
+NO_PLACEMENT_SETTINGS = PlacementSettings()
+'Settings without default placements and without replica quotas.'
 
 
-class _TooMuch(Exception):
-    """A project's images would ask for more copies than it may have.
+class _ReplicaQuotaExceeded(Exception):
+    """A project's images request more replica bytes than its quota allows.
 
-    :ivar is_new: this write asks for them, and not one before
+    :ivar is_new: the current write, not an earlier one, increased the request
     """
 
-    def __init__(self, why: str, is_new: bool):
-        super().__init__(why)
+    def __init__(self, reason: str, is_new: bool):
+        super().__init__(reason)
         self.is_new = is_new
 
 
 def _triggers(rules: Sequence[DefaultPlacement]) -> set[str]:
-    """Return the fields whose change selects an image's default again."""
-    fields = set(_ASKED_AGAIN)
+    """Return the fields whose change causes an image's default placement to be
+    selected again.
+    """
+    fields = set(_DEFAULT_TRIGGERS)
     for rule in rules:
         fields.update(rule.conditions.keys() & {'protected', 'os_hidden'})
         if defaults.TAG in rule.conditions:
@@ -68,45 +76,59 @@ def _triggers(rules: Sequence[DefaultPlacement]) -> set[str]:
 
 
 class ImagePlacement:
-    """Looks at the writes of one site's users."""
+    """Validates the placement properties in image writes, and applies default
+    placements and replica quotas.
+    """
 
-    def __init__(self, records: RecordStore, placing: Placing):
+    def __init__(self, records: RecordStore, settings: PlacementSettings):
         self._records = records
-        self._placing = placing
-        self._copies = Tally(self._asked)
-        self._triggers = _triggers(placing.defaults)
+        self._settings = settings
+        self._quota_usage = Tally(self._requested_bytes)
+        self._triggers = _triggers(settings.defaults)
 
-    def follows(
+    def derive_changes(
         self,
         context: Any,
         image_id: str,
         current: Mapping[str, Any],
         changes: Mapping[str, Any],
     ) -> dict[str, Any]:
-        """Return the changes that follow from a write.
+        """Validate an image write, and return the extra field changes for its
+        default placement and replica quota status.
 
-        :param current: the record's shown values; empty for a new image
-        :param changes: the write's
-        :raises HTTPBadRequest, HTTPForbidden: saying why it can't be
+        :param context: Glance's request context; used only if the write
+            changes placement properties
+        :param current: the image's resolved field values; empty for a new
+            image
+        :param changes: the field changes of the write
+        :raises HTTPBadRequest: a placement property is invalid
+        :raises HTTPForbidden: the caller may not set the placement, or the new
+            placement exceeds the project's replica quota
         """
-        placed = {
+        placement_changes = {
             PROPERTIES.name(field): data
             for field, data in changes.items()
             if field.startswith(PROPERTIES.field(policy.PREFIX))
         }
-        if placed:
+        if placement_changes:
             image = image_columns(image_id, current or changes)
-            self._check(context, image, placed)
-        found = self._by_default(image_id, current, changes)
+            self._check(context, image, placement_changes)
+        default_changes = self._default_changes(image_id, current, changes)
         try:
-            return {**found, **self._refused(current, {**changes, **found})}
-        except _TooMuch as error:
-            # What nobody asked for now is not refused, but not followed. So is
-            # an image that comes with its bits, as from the trash.
-            if not (current and placed and error.is_new):
-                return {**found, quota.FIELD: str(error)}
+            return {
+                **default_changes,
+                **self._check_quota(current, {**changes, **default_changes}),
+            }
+        except _ReplicaQuotaExceeded as error:
+            # Reject only a write that explicitly requests more replicas of an
+            # existing image. Otherwise, for example for an image restored from
+            # the trash, accept the write and record that its placement is over
+            # quota.
+            if not (current and placement_changes and error.is_new):
+                return {**default_changes, quota.FIELD: str(error)}
             raise webob.exc.HTTPForbidden(
-                explanation=f'Image {image_id}: {error}. Ask for fewer copies'
+                explanation=f'Image {image_id}: {error}. Request fewer '
+                'replicas'
             ) from error
 
     def check_upload(self, record: Record) -> None:
@@ -121,44 +143,49 @@ class ImagePlacement:
             raise webob.exc.HTTPForbidden(explanation=str(error)) from error
 
     def _check(
-        self, context: Any, image: Mapping[str, Any], placed: Mapping[str, Any]
+        self,
+        context: Any,
+        image: Mapping[str, Any],
+        placement_changes: Mapping[str, Any],
     ) -> None:
-        """Refuse a placement that can't be meant, or is not for the caller.
+        """Check that the placement properties are valid and that the caller
+        may set them.
 
-        :param image: as it was, or is to be
-        :param placed: property -> what the write makes of it
+        :param image: the image's columns before the write, or those of a new
+            image
+        :param placement_changes: property name -> its new field value
         """
-        wrong = policy.validate_properties(
+        problem = policy.validate_properties(
             {
                 name: data['value']
-                for name, data in placed.items()
+                for name, data in placement_changes.items()
                 if not data['removed']
             },
-            self._sites(),
+            self._site_zones(),
         )
-        if wrong is not None:
+        if problem is not None:
             raise webob.exc.HTTPBadRequest(
-                explanation=f'Image {image["id"]}: {wrong}'
+                explanation=f'Image {image["id"]}: {problem}'
             )
         policies.check_placement(
             context,
             {name: image.get(name) for name in ('id', 'owner', 'visibility')},
         )
 
-    def _sites(self) -> dict[str, str]:
-        """Return the sites that take part -> their zones."""
+    def _site_zones(self) -> dict[str, str]:
+        """Return the zone of each member site, by site name."""
         return {
             self._records.site: '',
             **decisions.zones(self._records.list('site')),
         }
 
-    def _by_default(
+    def _default_changes(
         self,
         image_id: str,
         current: Mapping[str, Any],
         changes: Mapping[str, Any],
     ) -> dict[str, Any]:
-        if not self._placing.defaults or (
+        if not self._settings.defaults or (
             current and self._triggers.isdisjoint(changes)
         ):
             return {}
@@ -167,8 +194,8 @@ class ImagePlacement:
             for name, value in {**current, **changes}.items()
             if value is not REMOVED
         }
-        found = defaults.select_default(
-            self._placing.defaults,
+        default = defaults.select_default(
+            self._settings.defaults,
             {
                 **present_properties(after),
                 **image_columns(image_id, after),
@@ -177,45 +204,54 @@ class ImagePlacement:
             self._records.site,
         )
         before = current.get(defaults.FIELD) or {}
-        if (found or {}).get('sets') == before.get('sets'):
+        if (default or {}).get('sets') == before.get('sets'):
             return {}
-        return {defaults.FIELD: found}
+        return {defaults.FIELD: default}
 
-    def _refused(
+    def _check_quota(
         self, current: Mapping[str, Any], changes: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Return the change by which an image gets the copies that it was
-        refused before, if it was.
+        """Check the replica quota, and return the change that clears an
+        earlier over-quota mark, if any.
 
-        :raises _TooMuch: it asks for more than its project may have
+        :raises _ReplicaQuotaExceeded: the image requests more replicas than
+            its project's quota allows
         """
-        before = current.get(quota.FIELD)
-        if not (before or self._placing.allowances.is_enabled):
+        earlier_rejection = current.get(quota.FIELD)
+        if not (earlier_rejection or self._settings.quotas.is_enabled):
             return {}
         after = {**current, **changes, quota.FIELD: None}
         owner = after.get('owner')
-        had = (
+        old_demand = (
             decisions.asked(current) if current.get('owner') == owner else None
         )
-        wanted = decisions.asked(after)
-        limit = self._placing.allowances.of(owner)
-        if owner and limit and wanted != had:
-            counted = DemandCounter(self._sites())
-            more = counted.bytes(wanted) - counted.bytes(had)
-            used = self._copies.add(owner, more, limit) if more > 0 else None
+        new_demand = decisions.asked(after)
+        limit = self._settings.quotas.of(owner)
+        if owner and limit and new_demand != old_demand:
+            counter = DemandCounter(self._site_zones())
+            extra_bytes = counter.bytes(new_demand) - counter.bytes(old_demand)
+            used = (
+                self._quota_usage.add(owner, extra_bytes, limit)
+                if extra_bytes > 0
+                else None
+            )
             if used is not None:
-                earlier = decisions.asked({**current, quota.FIELD: None})
-                raise _TooMuch(
-                    quota.quota_exceeded_message(limit, used, more),
-                    counted.bytes(wanted) > counted.bytes(earlier),
+                earlier_demand = decisions.asked(
+                    {**current, quota.FIELD: None}
                 )
-        return {quota.FIELD: REMOVED} if before else {}
+                raise _ReplicaQuotaExceeded(
+                    quota.quota_exceeded_message(limit, used, extra_bytes),
+                    counter.bytes(new_demand) > counter.bytes(earlier_demand),
+                )
+        return {quota.FIELD: REMOVED} if earlier_rejection else {}
 
-    def _asked(self, owner: str) -> int:
-        """Return the bytes that a project's images ask for at other sites."""
-        counted = DemandCounter(self._sites())
+    def _requested_bytes(self, owner: str) -> int:
+        """Return the bytes of replicas that a project's images request at
+        other sites.
+        """
+        counter = DemandCounter(self._site_zones())
         return sum(
-            counted.bytes(quota.from_term(term))
+            counter.bytes(quota.from_term(term))
             for term, _ in self._records.engine.scan(
                 index_terms.copies_index(owner)
             )

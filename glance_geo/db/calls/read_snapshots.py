@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a caller has read of an image, so that its save undoes nothing.
+"""Prevents lost updates when Glance saves an image.
 
-Glance reads an image, changes some of it, and saves all of it. What came in
-between, from another request or another site, would be written over by values
-that nobody meant (P4). A save is therefore a three-way merge: only what
-differs from what its caller read is written. See decision 0056.
+Glance reads an image, changes some values and saves all of them. A plain save
+would overwrite changes that another request or site made in between (promise
+P4). This module remembers a snapshot of each read, so that a save becomes a
+three-way merge: only values that differ from the snapshot are written. See
+decision 0056.
 """
 
 import contextvars
@@ -19,153 +20,228 @@ _MERGED = (*image_fields.PLAIN, *image_fields.DATA, 'status')
 _ABSENT = object()
 
 
-class Reading:
-    """An image as one caller knows it: as it read it, or saved it last.
+class ImageSnapshot:
+    """An image's values as one caller last read or saved them: the base of a
+    three-way merge.
 
-    What is None is not known, and is written whole, as Glance's SQL does.
+    If the snapshot lacks a part of the image (None), a save overwrites that
+    part completely, as Glance's SQL data API does.
     """
 
     def __init__(self, image_id: str):
         self.image_id = image_id
         self.tags: set[str] | None = None
-        # The last save has deleted the image; see ``image_update``.
+        # True if the last save deleted the image; see ``image_update``.
         self.is_destroyed = False
-        self.forget()
+        self.invalidate()
 
-    def forget(self) -> None:
-        """Note that a save may or may not have been stored."""
+    def invalidate(self) -> None:
+        """Discard the remembered columns, properties and locations.
+
+        Call this method after a failed save that may or may not have been
+        stored.
+        """
         self._columns: dict[str, Any] = {}
         self._properties: dict[str, Any] | None = None
         self._locations: dict[int, Any] | None = None
 
-    def knows(
+    def remember(
         self,
         columns: Mapping[str, Any],
         properties: Mapping[str, Any],
         locations: list | None,
     ) -> None:
-        """Note what the caller has now."""
-        self._columns = {n: columns[n] for n in _MERGED if n in columns}
+        """Remember the image values that the caller has just read or saved, as
+        the base for its next save.
+        """
+        self._columns = {
+            name: columns[name] for name in _MERGED if name in columns
+        }
         self._properties = dict(properties)
-        by_id = {its.get('id'): copy.deepcopy(its) for its in locations or ()}
-        # The caller is not told the id of a location that it has added.
+        by_id = {
+            location.get('id'): copy.deepcopy(location)
+            for location in locations or ()
+        }
+        # The caller does not learn the ID of a location that it has added, so
+        # the locations become unknown.
         self._locations = None if None in by_id else by_id
 
     @property
     def status(self) -> str | None:
-        """The status that the caller knows."""
+        """The image status that the caller last read or saved; None if
+        unknown.
+        """
         return self._columns.get('status')
 
-    def changed(self, columns: Mapping[str, Any]) -> dict[str, Any]:
-        """Return those of some columns that the caller has changed."""
+    def changed_columns(self, columns: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the entries of ``columns`` that differ from the values that
+        the caller last read or saved.
+        """
         return {
             name: value
             for name, value in columns.items()
             if self._columns.get(name, _ABSENT) != value
         }
 
-    def untouched(
-        self, wanted: Mapping[str, Any], present: Iterable[str]
+    def untouched_properties(
+        self, to_save: Mapping[str, Any], stored: Iterable[str]
     ) -> set[str]:
-        """Return the properties that the caller neither set nor removed."""
+        """Return the names of the image properties that the caller neither set
+        nor removed since its read.
+
+        :param to_save: all properties that the caller is saving
+        :param stored: names of the properties that are stored now
+        """
         if (read := self._properties) is None:
             return set()
         return {
             name
-            for name in (*wanted, *present)
-            if wanted.get(name, _ABSENT) == read.get(name, _ABSENT)
+            for name in (*to_save, *stored)
+            if to_save.get(name, _ABSENT) == read.get(name, _ABSENT)
         }
 
-    def locations(self, wanted: list, present: list) -> list:
-        """Return the locations that there are, with the caller's changes."""
+    def merged_locations(self, to_save: list, stored: list) -> list:
+        """Return the stored image locations with the caller's changes since
+        its read applied.
+
+        If the read is unknown, ``to_save`` is returned unchanged.
+
+        :param to_save: all locations that the caller is saving
+        :param stored: the locations that are stored now
+        """
         if (read := self._locations) is None:
-            return wanted
-        now = {its['id']: its for its in present}
-        urls = {its['url'] for its in wanted}
-        own = [
-            now.get(its['id']) if its == read.get(its.get('id')) else its
-            for its in wanted
+            return to_save
+        stored_by_id = {location['id']: location for location in stored}
+        urls = {location['url'] for location in to_save}
+        merged = [
+            stored_by_id.get(location['id'])
+            if location == read.get(location.get('id'))
+            else location
+            for location in to_save
         ]
-        return [*filter(None, own)] + [
-            its
-            for its in present
-            if its['id'] not in read
-            and its['status'] == 'active'
-            and its['url'] not in urls
+        return [*filter(None, merged)] + [
+            location
+            for location in stored
+            if location['id'] not in read
+            and location['status'] == 'active'
+            and location['url'] not in urls
         ]
 
-    def merged_tags(self, wanted: list[str], present: list[str]) -> list[str]:
-        """Return the tags that there are, with the caller's changes."""
+    def merged_tags(self, to_save: list[str], stored: list[str]) -> list[str]:
+        """Return the stored image tags with the caller's additions and
+        removals since its read applied.
+
+        If the read is unknown, ``to_save`` is returned unchanged.
+
+        :param to_save: all tags that the caller is saving
+        :param stored: the tags that are stored now
+        """
         if (read := self.tags) is None:
-            return wanted
-        removed = read - {*wanted}
-        kept = [tag for tag in present if tag not in removed]
-        return kept + [tag for tag in wanted if tag not in read]
+            return to_save
+        removed = read - {*to_save}
+        remaining = [tag for tag in stored if tag not in removed]
+        return remaining + [tag for tag in to_save if tag not in read]
 
 
-class _Carrier(datetime.datetime):
-    """An image's ``created_at``: the one object that Glance hands back in a
-    save as it got it, and so tells which of a request's reads is saved."""
+class _SnapshotCarrier(datetime.datetime):
+    """An image's ``created_at`` value with the snapshot of the read attached.
 
-    reading: Reading | None = None
+    It is the only object that Glance passes back unchanged in a save, so it
+    identifies which of a request's reads is being saved.
+    """
+
+    reading: ImageSnapshot | None = None
 
 
-# Tags are read and saved by calls of their own, which Glance makes right after
-# those for the image.
-_just_read: contextvars.ContextVar[Reading | None]
-_just_saved: contextvars.ContextVar[Reading | None]
+# Glance reads and saves tags in separate calls, directly after the calls for
+# the image. These variables pass the snapshot on to the tag calls.
+_just_read: contextvars.ContextVar[ImageSnapshot | None]
+_just_saved: contextvars.ContextVar[ImageSnapshot | None]
 _just_read = contextvars.ContextVar('just_read', default=None)
 _just_saved = contextvars.ContextVar('just_saved', default=None)
 
 
 def attach(image: dict[str, Any]) -> None:
-    """Let an image that is about to be returned remember what it is."""
-    reading, at = Reading(image['id']), image['created_at']
+    """Take a snapshot of an image row that is about to be returned to Glance,
+    and attach it to the row.
+
+    The snapshot travels in the row's ``created_at`` value. A later save uses
+    it to detect which values the caller changed.
+    """
+    snapshot, created_at = ImageSnapshot(image['id']), image['created_at']
     properties = {
-        its['name']: its['value']
-        for its in image['properties']
-        if not its['deleted']
+        prop['name']: prop['value']
+        for prop in image['properties']
+        if not prop['deleted']
     }
-    reading.knows(image, properties, image['locations'])
-    if at is not None:
-        image['created_at'] = _Carrier.combine(at, at.timetz())
-        image['created_at'].reading = reading
-    _just_read.set(reading)
-    saved(None)
+    snapshot.remember(image, properties, image['locations'])
+    if created_at is not None:
+        image['created_at'] = _SnapshotCarrier.combine(
+            created_at, created_at.timetz()
+        )
+        image['created_at'].reading = snapshot
+    _just_read.set(snapshot)
+    remember_save(None)
 
 
-def _of(image_id: str, reading: Reading | None) -> Reading:
-    if reading is None or reading.image_id != image_id:
-        return Reading(image_id)
-    return reading
+def _matching_or_empty(
+    image_id: str, snapshot: ImageSnapshot | None
+) -> ImageSnapshot:
+    if snapshot is None or snapshot.image_id != image_id:
+        return ImageSnapshot(image_id)
+    return snapshot
 
 
-def behind(image_id: str, values: Mapping[str, Any]) -> Reading:
-    """Return the reading that a save comes from, or one that knows nothing."""
-    return _of(image_id, getattr(values.get('created_at'), 'reading', None))
+def snapshot_for_save(
+    image_id: str, values: Mapping[str, Any]
+) -> ImageSnapshot:
+    """Return the snapshot of the read on which an image save is based; an
+    empty snapshot if none is attached.
+
+    :param values: the values that Glance passed to ``image_update``
+    """
+    return _matching_or_empty(
+        image_id, getattr(values.get('created_at'), 'reading', None)
+    )
 
 
-def saved(reading: Reading | None) -> None:
-    """Note whose tags are saved next; None: nobody's that is known."""
-    _just_saved.set(reading)
+def remember_save(snapshot: ImageSnapshot | None) -> None:
+    """Remember the snapshot of the image that was just saved, for the tag
+    update or deletion that Glance calls next.
+
+    :param snapshot: None clears the remembered snapshot
+    """
+    _just_saved.set(snapshot)
 
 
-def _take(which: contextvars.ContextVar, image_id: str) -> Reading:
-    reading = which.get()
-    which.set(None)
-    return _of(image_id, reading)
+def _take(variable: contextvars.ContextVar, image_id: str) -> ImageSnapshot:
+    snapshot = variable.get()
+    variable.set(None)
+    return _matching_or_empty(image_id, snapshot)
 
 
-def of_tags_read(image_id: str) -> Reading:
-    """Return the reading that tags belong to which are read now."""
+def pop_last_read(image_id: str) -> ImageSnapshot:
+    """Return the snapshot of the image read that preceded this tag read, and
+    clear it from the context.
+
+    Returns an empty snapshot if the preceding read was not for this image.
+    """
     return _take(_just_read, image_id)
 
 
-def of_tags_saved(image_id: str) -> Reading:
-    """Return the reading that tags come from which are saved now."""
+def pop_last_save(image_id: str) -> ImageSnapshot:
+    """Return the snapshot of the image save that preceded this tag update, and
+    clear it from the context.
+
+    Returns an empty snapshot if the preceding save was not for this image.
+    """
     return _take(_just_saved, image_id)
 
 
-def just_destroyed(image_id: str) -> bool:
-    """Return True if the caller's last save has deleted the image."""
+def was_just_destroyed(image_id: str) -> bool:
+    """Return True if the caller's last ``image_update`` already deleted this
+    image.
+
+    The remembered save is cleared, so a second call returns False.
+    """
     return _take(_just_saved, image_id).is_destroyed

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The data API's functions on resource types."""
+"""Data API functions for the resource types of metadata definitions."""
 
 from typing import Any
 
@@ -28,10 +28,12 @@ def _type_row(record: Record) -> Row:
 
 
 class ResourceTypeCalls(DataAPICalls):
-    """``metadef_resource_type_*`` and the associations."""
+    """Data API functions for metadata definition resource types and their
+    associations with namespaces (``metadef_resource_type_*``).
+    """
 
-    def __init__(self, *given: Any):
-        super().__init__(*given)
+    def __init__(self, *dependencies: Any):
+        super().__init__(*dependencies)
         self._access = NamespaceAccess(self._records)
 
     def metadef_resource_type_get(self, context, resource_type_name):
@@ -52,17 +54,17 @@ class ResourceTypeCalls(DataAPICalls):
         ]
 
     def metadef_resource_type_create(self, context, values):
-        # No check for characters of four bytes: a stock Glance has none here,
-        # and its controller would answer the refusal with 500.
+        # Do not check for 4-byte characters. Stock Glance has no check here,
+        # and its controller would turn the rejection into HTTP 500.
         name, now = values['name'], now_us()
 
-        def create(present: Record | None) -> dict[str, Any]:
-            if present is not None and not shown(present).get('deleted'):
+        def create(stored: Record | None) -> dict[str, Any]:
+            if stored is not None and not shown(stored).get('deleted'):
                 raise exception.MetadefDuplicateResourceType(
                     resource_type_name=name
                 )
-            # A resource type is its name: sites that create it apart create
-            # the same one.
+            # The ID depends only on the name, so that sites that create a
+            # resource type concurrently create the same one.
             return {
                 'id': image_fields.stable_id('resource_type', name),
                 'protected': bool(values.get('protected')),
@@ -87,7 +89,7 @@ class ResourceTypeCalls(DataAPICalls):
         self._records.update(
             'resource_type',
             resource_type_name,
-            lambda present: {'deleted': True, 'updated_at': now_us()},
+            lambda stored: {'deleted': True, 'updated_at': now_us()},
         )
         return row
 
@@ -104,25 +106,27 @@ class ResourceTypeCalls(DataAPICalls):
             )
         )
 
-    def _linked(
+    def _read_namespace_and_type(
         self, context: Any, namespace_name: str, type_name: str
     ) -> tuple[Entry | None, Record, bool]:
         """Read a namespace and a resource type in one round trip.
 
-        :returns: the namespace's entry and record, and whether the type is
-            there
+        :returns: the namespace's entry and record, and whether the resource
+            type exists
         """
         keys = [f'namespace/{namespace_name}', f'resource_type/{type_name}']
-        found = self._records.engine.get_many(keys)
-        record, kind = (
-            self._records.read(key, found[key]) if key in found else None
+        entries = self._records.engine.get_many(keys)
+        record, type_record = (
+            self._records.read(key, entries[key]) if key in entries else None
             for key in keys
         )
-        checked = self._access.checked(context, namespace_name, record)
+        namespace_record = self._access.require_visible(
+            context, namespace_name, record
+        )
         return (
-            found.get(keys[0]),
-            checked,
-            kind is not None and not shown(kind).get('deleted'),
+            entries.get(keys[0]),
+            namespace_record,
+            type_record is not None and not shown(type_record).get('deleted'),
         )
 
     def _association_in(self, record: Record, type_name: str) -> Row:
@@ -136,10 +140,10 @@ class ResourceTypeCalls(DataAPICalls):
     def metadef_resource_type_association_get(
         self, context, namespace_name, resource_type_name
     ):
-        _, record, known = self._linked(
+        _, record, type_exists = self._read_namespace_and_type(
             context, namespace_name, resource_type_name
         )
-        if not known:
+        if not type_exists:
             raise exception.MetadefResourceTypeNotFound(
                 resource_type_name=resource_type_name
             )
@@ -159,16 +163,18 @@ class ResourceTypeCalls(DataAPICalls):
         self, context, namespace_name, values
     ):
         name = values['name']
-        entry, _, known = self._linked(context, namespace_name, name)
-        if not known:
+        entry, _, type_exists = self._read_namespace_and_type(
+            context, namespace_name, name
+        )
+        if not type_exists:
             self.metadef_resource_type_create(
                 context, {'name': name, 'protected': False}
             )
         now = now_us()
 
-        def change(present: Any) -> dict[str, Any]:
+        def change(stored: Any) -> dict[str, Any]:
             current = shown(
-                self._access.checked(context, namespace_name, present)
+                self._access.require_visible(context, namespace_name, stored)
             )
             if f'type:{name}' in current:
                 raise exception.MetadefDuplicateResourceTypeAssociation(
@@ -192,10 +198,10 @@ class ResourceTypeCalls(DataAPICalls):
     def metadef_resource_type_association_delete(
         self, context, namespace_name, resource_type_name
     ):
-        entry, record, known = self._linked(
+        entry, record, type_exists = self._read_namespace_and_type(
             context, namespace_name, resource_type_name
         )
-        if not known:
+        if not type_exists:
             raise exception.MetadefResourceTypeNotFound(
                 resource_type_name=resource_type_name
             )
@@ -203,7 +209,7 @@ class ResourceTypeCalls(DataAPICalls):
         self._records.update(
             'namespace',
             namespace_name,
-            lambda present: {f'type:{resource_type_name}': REMOVED},
+            lambda stored: {f'type:{resource_type_name}': REMOVED},
             entry,
         )
         return row

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records as Glance sees them, and Glance's values as record fields.
+"""Pure functions that convert image records to the rows that Glance expects.
 
-Pure functions. Times are stored as integers, microseconds since 1970 UTC;
-Glance gets naive UTC datetimes.
+Records store times as integer microseconds since the Unix epoch. Glance
+receives naive UTC datetimes.
 """
 
 from __future__ import annotations
@@ -34,31 +34,36 @@ from glance_geo.core.records.resolution import (
 from glance_geo.core.records.site_properties import property_fields
 from glance_geo.core.topology import incarnation_site
 
-_CONFLICT_SHOWN = 256
+_MAX_CONFLICT_VALUE_LENGTH = 256
 # Cinder copies image properties into a column of 64 KiB.
-_CONFLICTS_BYTES = 16 * 1024
+_MAX_CONFLICTS_BYTES = 16 * 1024
 _OMITTED = 'geo_omitted'
 
 
 def properties(
     image_id: str, values: Mapping[str, Any], site: str, deleted: bool
 ) -> list[Row]:
-    """Return an image's properties at a site, deleted ones marked."""
-    found = []
-    changed = from_us(values.get('updated_at'))
+    """Return an image's property rows as seen at a site, sorted by name and
+    including deleted properties.
+
+    :param values: the resolved field values of the image's record
+    :param deleted: the image is deleted, so mark all its properties as deleted
+    """
+    property_rows = []
+    updated_at = from_us(values.get('updated_at'))
     for field, name, data in property_fields(values, site):
-        gone = deleted or data['removed']
-        found.append(
+        is_deleted = deleted or data['removed']
+        property_rows.append(
             Row(
                 id=stable_id(image_id, field),
                 image_id=image_id,
                 name=name,
                 value=data['value'],
-                deleted=gone,
-                deleted_at=changed if gone else None,
+                deleted=is_deleted,
+                deleted_at=updated_at if is_deleted else None,
             )
         )
-    return sorted(found, key=lambda row: row['name'])
+    return sorted(property_rows, key=lambda row: row['name'])
 
 
 def _status(values: Mapping[str, Any]) -> str | None:
@@ -71,13 +76,19 @@ def locations(
     show_deleted: bool,
     image_deleted: bool,
 ) -> list[dict[str, Any]]:
-    """Return the locations that mean something at a site, oldest first.
+    """Return the image's locations that are visible at a site, oldest first.
 
-    While an image gets its bits, only the site where it does sees them: they
-    may be taken back.
+    Locations in a site-local store are visible only at that site. During an
+    upload or import, global locations are visible only at the receiving site,
+    because a failure removes them again.
+
+    :param values: the resolved field values of the image's record
+    :param show_deleted: include removed locations
+    :param image_deleted: the image is deleted, so treat all its locations as
+        removed
     """
-    found = []
-    shared = (
+    ordered_locations = []
+    show_global = (
         image_deleted
         or _status(values) not in FILLING
         or values.get('home') in (None, site)
@@ -85,21 +96,22 @@ def locations(
     for field, data in values.items():
         if not LOCATIONS.has(field):
             continue
-        if not (shared if data['site'] is None else data['site'] == site):
+        if not (show_global if data['site'] is None else data['site'] == site):
             continue
-        gone = data['removed'] or image_deleted
-        if gone and not show_deleted:
+        is_removed = data['removed'] or image_deleted
+        if is_removed and not show_deleted:
             continue
         status = data['status']
         if image_deleted and not data['removed']:
-            # A scrubber frees what waits for it, whoever deleted the image.
+            # Report pending_delete so that this site's scrubber frees the
+            # data, whichever site deleted the image.
             status = (
                 'pending_delete'
                 if (values.get('deletion') or {}).get('status')
                 == 'pending_delete'
                 else 'deleted'
             )
-        found.append(
+        ordered_locations.append(
             (
                 tuple(data['order']),
                 {
@@ -110,55 +122,73 @@ def locations(
                 },
             )
         )
-    return [location for _, location in sorted(found, key=lambda i: i[0])]
+    return [
+        location
+        for _, location in sorted(ordered_locations, key=lambda item: item[0])
+    ]
 
 
-def elsewhere(
+def placeholder_locations(
     image_id: str, values: Mapping[str, Any], site: str, scheme: str
 ) -> list[dict[str, Any]]:
-    """Return what stands for an image's bits where only other sites can read
-    them: a location that names those sites, or nothing.
+    """Return a placeholder location for an active image whose data is in other
+    sites' local stores.
 
-    Without a location Glance would answer 204 and no data.
+    The placeholder's URL names those sites and stores. Without any location,
+    Glance would answer a download with HTTP 204 and no data.
+
+    :param values: the resolved field values of the image's record
+    :param scheme: URL scheme of the placeholder
+    :returns: a list with one location; empty if the image is not active or has
+        no site-local locations
     """
-    own = own_locations(values)
-    if not own or _status(values) != 'active':
+    site_local = own_locations(values)
+    if not site_local or _status(values) != 'active':
         return []
-    places = dict.fromkeys(f'{each.site}/{each.store or ""}' for each in own)
-    # No store of this site: nobody takes it for one that has the bits.
+    stores = dict.fromkeys(
+        f'{location.site}/{location.store or ""}' for location in site_local
+    )
+    # Name no store, so that no local store is assumed to have the data.
     return [
         {
-            'id': int(LOCATIONS.name(own[0].field)),
+            'id': int(LOCATIONS.name(site_local[0].field)),
             'metadata': {'store': None},
             'status': 'active',
-            'url': RemoteLocation(scheme, image_id, tuple(places)).uri,
+            'url': RemoteLocation(scheme, image_id, tuple(stores)).uri,
         }
     ]
 
 
-def _short(value: Any) -> dict[str, Any]:
-    """Return a value of a conflict as it is shown with an image: of a long
-    one its beginning, since every list would carry it."""
+def _truncate(value: Any) -> dict[str, Any]:
+    """Return a conflicting value for display, truncated because every image
+    list includes it.
+    """
     text = (
         value
         if isinstance(value, str)
         else json.dumps(value, sort_keys=True, default=repr)
     )
-    if len(text) <= _CONFLICT_SHOWN:
+    if len(text) <= _MAX_CONFLICT_VALUE_LENGTH:
         return {'value': value}
-    return {'value': f'{text[:_CONFLICT_SHOWN]}…', 'length': len(text)}
+    return {
+        'value': f'{text[:_MAX_CONFLICT_VALUE_LENGTH]}…',
+        'length': len(text),
+    }
 
 
 def conflicts_text(record: Record) -> str | None:
-    """Return an image's open conflicts as JSON; None if there is none.
+    """Return an image's unresolved write conflicts as JSON text, or None if
+    there are none.
 
-    The text has at most 16 KiB. ``geo_omitted`` counts the fields left out.
+    The JSON object maps each conflicting field to its concurrent values and
+    the sites that wrote them. The text is limited to 16 KiB; the key
+    ``geo_omitted`` counts the fields that did not fit.
     """
-    found: dict[str, Any] = {
+    by_field: dict[str, Any] = {
         PROPERTIES.name(field): [
             {
                 'site': incarnation_site(value['incarnation']),
-                **_short(outcome(value['value'])),
+                **_truncate(outcome(value['value'])),
                 'shown': value['shown'],
             }
             for value in values
@@ -166,17 +196,26 @@ def conflicts_text(record: Record) -> str | None:
         for field, values in conflicts(record).items()
     }
     if is_aside(record):
-        found = {'id': {'moved_from': record.extra['moved_from']}, **found}
-    kept: dict[str, Any] = {}
-    free = _CONFLICTS_BYTES - len(json.dumps({_OMITTED: len(found)}))
-    for name, values in found.items():
+        by_field = {
+            'id': {'moved_from': record.extra['moved_from']},
+            **by_field,
+        }
+    included: dict[str, Any] = {}
+    free_bytes = _MAX_CONFLICTS_BYTES - len(
+        json.dumps({_OMITTED: len(by_field)})
+    )
+    for name, values in by_field.items():
         size = len(json.dumps({name: values}, default=repr))
-        if size <= free:
-            kept[name] = values
-            free -= size
-    if len(kept) < len(found):
-        kept[_OMITTED] = len(found) - len(kept)
-    return json.dumps(kept, sort_keys=True, default=repr) if kept else None
+        if size <= free_bytes:
+            included[name] = values
+            free_bytes -= size
+    if len(included) < len(by_field):
+        included[_OMITTED] = len(by_field) - len(included)
+    return (
+        json.dumps(included, sort_keys=True, default=repr)
+        if included
+        else None
+    )
 
 
 def image_row(
@@ -188,12 +227,16 @@ def image_row(
     viewer: str | None = None,
     scheme: str | None = None,
 ) -> Row:
-    """Return an image as Glance's data API returns it.
+    """Convert an image record to the row that Glance's data API returns at a
+    site.
 
-    :param scheme: of the driver that answers for bits which only other sites
-        can read; None: nothing stands for them
-    :param viewer: the project that looks: its owner is shown what an
-        administrator is shown of conflicts
+    :param is_admin: administrators also see write conflicts and the locations
+        of deactivated images
+    :param show_deleted: include removed locations
+    :param viewer: ID of the caller's project; the image's owner also sees
+        write conflicts
+    :param scheme: URL scheme of the placeholder location that is added if only
+        other sites can read the image data; None adds no placeholder
     """
     values = shown(record)
     row = Row(image_columns(record.id, values))
@@ -223,7 +266,9 @@ def image_row(
         or deleted
         or any(location['status'] == 'active' for location in row['locations'])
     ):
-        row['locations'] += elsewhere(record.id, values, site, scheme)
+        row['locations'] += placeholder_locations(
+            record.id, values, site, scheme
+        )
     if with_tags:
         row['tags'] = [] if deleted else tags(values)
     return row

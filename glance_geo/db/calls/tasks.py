@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tasks. Expiry is derived when a task is read: nothing is written by a
-list. One that never finished expires too, when nobody can work on it any more
-(``core/records/lifetimes.py``)."""
+"""Data API functions for Glance's tasks.
+
+Expiry is computed when a task is read, so listing tasks writes nothing. A task
+that never finished also expires once no worker can still be running it; see
+``core/records/lifetimes.py``.
+"""
 
 import functools
 import json
@@ -37,8 +40,8 @@ _TIMES = ('expires_at', *image_fields.TIMES)
 _JSON = ('input', 'result')
 
 
-def _stored(values: Mapping[str, Any]) -> dict[str, Any]:
-    found = {}
+def _to_fields(values: Mapping[str, Any]) -> dict[str, Any]:
+    fields = {}
     for name in (*_COLUMNS, *_INFO):
         if name in values:
             value = values[name]
@@ -46,12 +49,12 @@ def _stored(values: Mapping[str, Any]) -> dict[str, Any]:
                 value = image_fields.to_us(value)
             elif name in _JSON and value is not None:
                 value = json.dumps(value)
-            found[name] = value
-    return found
+            fields[name] = value
+    return fields
 
 
-def _place(key: str, row: Mapping[str, Any]) -> tuple[bool, Any]:
-    """Return where a task is among others; without a value, it is first."""
+def _sort_key(key: str, row: Mapping[str, Any]) -> tuple[bool, Any]:
+    """Return a task's sort key for one column. None sorts first."""
     return row[key] is not None, row[key]
 
 
@@ -74,7 +77,7 @@ def _row(record: Record, with_info: bool = True) -> Row:
 
 
 class TaskCalls(DataAPICalls):
-    """``task_*``."""
+    """Data API functions for Glance's asynchronous tasks (``task_*``)."""
 
     def task_create(self, context, values):
         values = dict(values)
@@ -87,12 +90,12 @@ class TaskCalls(DataAPICalls):
         }
         fields.update(
             (name, value)
-            for name, value in _stored(values).items()
+            for name, value in _to_fields(values).items()
             if not (name in ('created_at', 'updated_at') and value is None)
         )
 
-        def create(present: Record | None) -> dict[str, Any]:
-            if present is not None:
+        def create(stored: Record | None) -> dict[str, Any]:
+            if stored is not None:
                 raise exception.Duplicate(f'Task {task_id} already exists')
             return fields
 
@@ -104,7 +107,7 @@ class TaskCalls(DataAPICalls):
             ) from error
 
     @staticmethod
-    def _visible(context: Any, row: Row) -> bool:
+    def _is_visible(context: Any, row: Row) -> bool:
         return (
             context.is_admin
             or row['owner'] is None
@@ -113,11 +116,11 @@ class TaskCalls(DataAPICalls):
 
     @staticmethod
     def _expire(record: Record, row: Row, now: int) -> Row:
-        """Mark a task that has expired."""
-        at = lifetimes.expiry(record)
-        if not row['deleted'] and at is not None and at <= now:
+        """Mark the row as deleted if the task has expired."""
+        expires_at = lifetimes.expiry(record)
+        if not row['deleted'] and expires_at is not None and expires_at <= now:
             row['deleted'] = True
-            row['deleted_at'] = image_fields.from_us(at)
+            row['deleted_at'] = image_fields.from_us(expires_at)
         return row
 
     def _task(
@@ -134,7 +137,7 @@ class TaskCalls(DataAPICalls):
             and not context.can_see_deleted
         ):
             raise exception.TaskNotFound(task_id=task_id)
-        if not self._visible(context, row):
+        if not self._is_visible(context, row):
             raise exception.Forbidden(
                 f'Forbidding request, task {task_id} is not visible'
             )
@@ -149,7 +152,7 @@ class TaskCalls(DataAPICalls):
         )
 
     def task_update(self, context, task_id, values):
-        fields = _stored(
+        fields = _to_fields(
             {
                 name: value
                 for name, value in values.items()
@@ -165,9 +168,9 @@ class TaskCalls(DataAPICalls):
         )
         fields['deleted'] = False
 
-        def change(present: Any) -> dict[str, Any]:
-            self._task(context, task_id, present)
-            current = shown(present)
+        def change(stored: Any) -> dict[str, Any]:
+            self._task(context, task_id, stored)
+            current = shown(stored)
             changes = {
                 name: value
                 for name, value in fields.items()
@@ -179,8 +182,8 @@ class TaskCalls(DataAPICalls):
         return _row(self._records.update('task', task_id, change))
 
     def task_delete(self, context, task_id):
-        def change(present: Any) -> dict[str, Any]:
-            self._task(context, task_id, present)
+        def change(stored: Any) -> dict[str, Any]:
+            self._task(context, task_id, stored)
             now = now_us()
             return {'deleted': True, 'deleted_at': now, 'updated_at': now}
 
@@ -189,19 +192,19 @@ class TaskCalls(DataAPICalls):
     def tasks_get_by_image(self, context, image_id):
         prefix = index_terms.ordered(image_id)
         now = now_us()
-        found = []
+        tasks = []
         for record in self._records.walk(
             'task.image', prefix, index_terms.after(prefix)
         ):
             row = self._expire(record, _row(record), now)
-            at = lifetimes.expiry(record)
-            expired = at is not None and at < now
+            expires_at = lifetimes.expiry(record)
+            expired = expires_at is not None and expires_at < now
             if expired or (row['deleted'] and not context.can_see_deleted):
                 continue
-            if self._visible(context, row):
-                found.append(row)
-        # As SQL gives them: the oldest first.
-        return sorted(found, key=lambda row: (row['created_at'], row['id']))
+            if self._is_visible(context, row):
+                tasks.append(row)
+        # Oldest first, like Glance's SQL data API.
+        return sorted(tasks, key=lambda row: (row['created_at'], row['id']))
 
     def task_get_all(
         self,
@@ -213,41 +216,44 @@ class TaskCalls(DataAPICalls):
         sort_dir='desc',
         admin_as_user=False,
     ):
-        # Of a webob MultiDict: all that a client gave, also by one name.
-        wanted = list((filters or {}).items())
-        deleted = [bool(value) for name, value in wanted if name == 'deleted']
-        everyone = context.is_admin or admin_as_user or context.owner is None
+        # A webob MultiDict yields every value of a repeated filter.
+        filter_items = list((filters or {}).items())
+        deleted = [
+            bool(value) for name, value in filter_items if name == 'deleted'
+        ]
+        all_owners = context.is_admin or admin_as_user or context.owner is None
         now = now_us()
-        found = []
+        tasks = []
         for record in self._records.list('task'):
             row = self._expire(record, _row(record, with_info=False), now)
-            if not everyone and row['owner'] != context.owner:
+            if not all_owners and row['owner'] != context.owner:
                 continue
             if all(row['deleted'] == value for value in deleted) and all(
                 row[name] == value
-                for name, value in wanted
+                for name, value in filter_items
                 if name != 'deleted' and value is not None and name in row
             ):
-                found.append(row)
+                tasks.append(row)
         if marker is not None:
-            behind = self.task_get(
+            marker_row = self.task_get(
                 context, marker, force_show_deleted=any(deleted[:1])
             )
-            if all(row['id'] != marker for row in found):
-                # One that the filters leave out marks a place all the same.
-                found.append(behind)
+            if all(row['id'] != marker for row in tasks):
+                # A marker is valid even if the filters exclude its row.
+                tasks.append(marker_row)
         if sort_key not in ('id', *_COLUMNS):
             raise exception.InvalidSortKey()
         keys = ['created_at', 'id']
         if sort_key not in keys:
             keys.insert(0, sort_key)
         for key in reversed(keys):
-            found.sort(
-                key=functools.partial(_place, key), reverse=sort_dir == 'desc'
+            tasks.sort(
+                key=functools.partial(_sort_key, key),
+                reverse=sort_dir == 'desc',
             )
         if marker is not None:
-            place = next(
-                index for index, row in enumerate(found) if row['id'] == marker
+            marker_index = next(
+                index for index, row in enumerate(tasks) if row['id'] == marker
             )
-            found = found[place + 1 :]
-        return found[:limit]
+            tasks = tasks[marker_index + 1 :]
+        return tasks[:limit]

@@ -20,7 +20,7 @@ from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.db.calls.location_changes import LocationChanges
-from glance_geo.db.calls.new_locations import trusting
+from glance_geo.db.calls.new_locations import skip_verification
 from glance_geo.db.calls.placement import ImagePlacement
 from glance_geo.db.migration.copy import Source, has_adopted_replica
 from glance_geo.db.records.record_store import RecordStore
@@ -213,7 +213,7 @@ class Copier:
         record = _still_there(present)
         if source_store.geo_locations(record):
             return None
-        changes = LocationChanges(self.records, trusting).added(
+        changes = LocationChanges(self.records, skip_verification).for_add(
             record.id,
             {
                 'url': new.uri,
@@ -226,5 +226,7 @@ class Copier:
             # An image from another database has never met this site's default
             # placement, which is looked up when an image gets its owner.
             owned = {'owner': values.get('owner')}
-            changes |= self.placement.follows(None, record.id, values, owned)
+            changes |= self.placement.derive_changes(
+                None, record.id, values, owned
+            )
         return changes

@@ -127,7 +127,10 @@ def geo_locations(record: Record | None) -> list[GeoLocation]:
     if record is None or not has_data(record):
         return []
     values = shown(record)
-    active = {values[field]['url'] for field in location_scope.shared(values)}
+    active = {
+        values[field]['url']
+        for field in location_scope.global_location_fields(values)
+    }
     return [
         new for new in read_image_info(record).locations if new.uri in active
     ]
