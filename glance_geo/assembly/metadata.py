@@ -15,8 +15,8 @@ from glance_geo.core import errors
 
 if TYPE_CHECKING:
     from glance_geo.db.api import DataAPI
-    from glance_geo.db.migration.copy import Source
-    from glance_geo.db.migration.read_only import EngineReader
+    from glance_geo.db.migration.copy import MigrationSource
+    from glance_geo.db.migration.read_only import BackendReader
     from glance_geo.db.records.record_store import RecordStore
 
 
@@ -55,7 +55,9 @@ def metadata_target(conf: cfg.ConfigOpts, url: str) -> Iterator[RecordStore]:
 
 
 @contextlib.contextmanager
-def metadata_source(conf: cfg.ConfigOpts, url: str) -> Iterator[Source]:
+def metadata_source(
+    conf: cfg.ConfigOpts, url: str
+) -> Iterator[MigrationSource]:
     """Open a metadata engine, or a Glance's SQL database, to read from.
 
     :raises ConfigurationInvalid: nothing like that is there
@@ -72,7 +74,7 @@ def metadata_source(conf: cfg.ConfigOpts, url: str) -> Iterator[Source]:
 
 
 @contextlib.contextmanager
-def metadata_reader(conf: cfg.ConfigOpts, url: str) -> Iterator[EngineReader]:
+def metadata_reader(conf: cfg.ConfigOpts, url: str) -> Iterator[BackendReader]:
     """Open the records at a URL to read them, as this site's.
 
     :raises ConfigurationInvalid: there are none
@@ -94,14 +96,14 @@ def metadata_reader(conf: cfg.ConfigOpts, url: str) -> Iterator[EngineReader]:
 
 
 @contextlib.contextmanager
-def present_records(conf: cfg.ConfigOpts) -> Iterator[EngineReader | None]:
+def present_records(conf: cfg.ConfigOpts) -> Iterator[BackendReader | None]:
     """Open this node's own records to read them; None where there is no
     database yet. Makes none.
 
     :raises ConfigurationInvalid: what is there can't be read
     """
     from glance_geo.db.backends import open_engine
-    from glance_geo.db.migration.read_only import EngineReader
+    from glance_geo.db.migration.read_only import BackendReader
 
     group = conf[options.GROUP]
     try:
@@ -112,7 +114,7 @@ def present_records(conf: cfg.ConfigOpts) -> Iterator[EngineReader | None]:
         yield None
         return
     try:
-        yield EngineReader(engine, group.site_name)
+        yield BackendReader(engine, group.site_name)
     finally:
         engine.close()
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The rules that this package adds to Glance's policy."""
+"""The oslo.policy rules that glance_geo adds to Glance's policy."""
 
 import copy
 from collections.abc import Mapping
@@ -18,10 +18,10 @@ _RULES: list[policy.RuleDefault] = [
         name=SET_PLACEMENT,
         check_str='rule:context_is_admin or '
         '(role:member and project_id:%(project_id)s)',
-        description='Set, change or remove the properties of an image that '
-        'say at which sites its bits are kept: geo_policy, geo_sites, '
-        'geo_replicas, geo_zones, geo_fill. '
-        'Administrators always may.',
+        description='Set, change or remove the image properties that '
+        'control which sites store the image data: geo_policy, geo_sites, '
+        'geo_replicas, geo_zones, geo_fill. Administrators are always '
+        'allowed.',
         operations=[
             {'path': '/v2/images', 'method': 'POST'},
             {'path': '/v2/images/{image_id}', 'method': 'PATCH'},
@@ -32,28 +32,32 @@ _RULES: list[policy.RuleDefault] = [
 
 
 def list_rules() -> list[policy.RuleDefault]:
-    """Return the rules, for oslopolicy-sample-generator and the like."""
+    """Return the default policy rules, for tools such as
+    oslopolicy-sample-generator.
+    """
     return _RULES
 
 
 def _register(enforcer: policy.Enforcer) -> None:
-    """Add our rules to an enforcer of Glance's; repeatable."""
+    """Register the rules with one of Glance's enforcers. Safe to call again."""
     for rule in _RULES:
         if rule.name not in enforcer.registered_rules:
             enforcer.registered_rules[rule.name] = copy.deepcopy(rule)
-        # One that has read its files already takes no more defaults.
+        # An enforcer that has already loaded its policy files ignores new
+        # defaults, so add the rule directly.
         enforcer.load_rules()
         enforcer.rules.setdefault(rule.name, rule.check)
 
 
 def check_placement(context: Any, image: Mapping[str, Any]) -> None:
-    """Refuse a caller who may not set where an image's bits are kept.
+    """Check that the caller may set an image's placement properties (policy
+    rule ``geo:set_placement``).
 
-    An administrator always may: so do the services' own contexts, which have
-    no role that a rule could look at.
+    Administrators are always allowed. This includes the services' internal
+    contexts, which have no role that a rule could check.
 
-    :param image: its ``id``, ``owner`` and ``visibility``
-    :raises HTTPForbidden: saying which rule refuses
+    :param image: the image's ``id``, ``owner`` and ``visibility``
+    :raises HTTPForbidden: the policy rule denies the request
     """
     if context.is_admin:
         return
@@ -69,8 +73,8 @@ def check_placement(context: Any, image: Mapping[str, Any]) -> None:
         )
     except exception.Forbidden as error:
         raise webob.exc.HTTPForbidden(
-            explanation=f'You may not set where the bits of image '
-            f'{image["id"]} are kept ({", ".join(PROPERTIES)}): '
-            f'the policy rule {SET_PLACEMENT} refuses it. Leave them as '
-            f'they are, or ask an administrator'
+            explanation='You may not set the placement of image '
+            f'{image["id"]} ({", ".join(PROPERTIES)}): the policy rule '
+            f'{SET_PLACEMENT} denies it. Leave these properties unchanged, '
+            'or ask an administrator'
         ) from error

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Opens a site's records, with or without the data API over them."""
+"""Opens a site's record store without importing Glance."""
 
 from typing import Any
 
@@ -19,15 +19,16 @@ def open_records(
     limits: Limits | None,
     **options: Any,
 ) -> RecordStore:
-    """Return the records in the engine at a URL; see ``api.load``.
+    """Open the metadata backend at a URL and return the site's record store.
 
-    Nothing of Glance is imported.
+    This function does not import Glance. The parameters are those of
+    ``glance_geo.db.api.load``.
 
-    :raises ConfigurationInvalid: the URL or the engine behind it is unusable
+    :raises ConfigurationInvalid: the URL is invalid or the backend is unusable
     """
-    engine = open_engine(url, node=node, **options)
+    backend = open_engine(url, node=node, **options)
     records = RecordStore(
-        engine,
+        backend,
         site,
         node_agent.changed,
         fence_dir=fence_dir,
@@ -35,5 +36,5 @@ def open_records(
         has_peers=has_peers,
         limits=limits,
     )
-    engine.close_idle()  # some servers fork here, and tell nobody
+    backend.close_idle()  # some servers fork after this without notice
     return records

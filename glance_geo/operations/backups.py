@@ -23,7 +23,7 @@ from glance_geo.core.interfaces.progress import (
     ignore_progress,
 )
 from glance_geo.core.interfaces.records import RecordReader
-from glance_geo.db.migration.read_only import EngineReader
+from glance_geo.db.migration.read_only import BackendReader
 from glance_geo.disk import exclusive_directory, ownership
 from glance_geo.operations import backup_coverage, metadata
 from glance_geo.operations.backup_coverage import Coverage
@@ -85,7 +85,7 @@ def create(
     folder: Path,
     site: str,
     node: str,
-    records: EngineReader | None,
+    records: BackendReader | None,
     store: ChunkStore | None,
     progress: ProgressReporter = ignore_progress,
     in_bytes: ProgressReporter = ignore_progress,
@@ -242,7 +242,7 @@ def _with_metadata(
     folder: Path,
     backup: Backup,
     before: Backup | None,
-    records: EngineReader,
+    records: BackendReader,
     progress: ProgressReporter,
 ) -> Backup:
     """Write the records to a new file; return the backup with it."""

@@ -100,7 +100,7 @@ def merge_file(
 
 
 def migrate(
-    source: copy.Source,
+    source: copy.MigrationSource,
     target: RecordStore,
     progress: ProgressReporter = ignore_progress,
 ) -> Taken:
@@ -118,7 +118,7 @@ def migrate(
 
 
 def compare(
-    source: copy.Source,
+    source: copy.MigrationSource,
     target: RecordEntries,
     progress: ProgressReporter = ignore_progress,
 ) -> Taken:
@@ -128,7 +128,9 @@ def compare(
     """
     total = source.count()
     differing = list(
-        source.differing(target, make_step_counter('verify', total, progress))
+        source.find_differences(
+            target, make_step_counter('verify', total, progress)
+        )
     )
     _refuse_differing(
         [key for key in differing if key not in source.unreadable], total
@@ -162,7 +164,9 @@ def _refuse_differing(differing: Collection[str], total: int) -> None:
     if not differing:
         return
     defined = [
-        key for key in differing if key.partition('/')[0] in copy.DEFINITIONS
+        key
+        for key in differing
+        if key.partition('/')[0] in copy.DEFINITION_KINDS
     ]
     advice = 'If nothing else writes there, run the command again'
     if len(defined) == len(differing):

@@ -20,7 +20,7 @@ from glance_geo.core.interfaces.progress import (
 )
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, includes, join
-from glance_geo.db.migration.read_only import EngineReader
+from glance_geo.db.migration.read_only import BackendReader
 from glance_geo.db.records.record_store import OF_AGENTS, RecordStore
 from glance_geo.operations import backups, metadata, record_files, stores
 from glance_geo.operations.referenced_data import Known
@@ -93,7 +93,7 @@ def obstacles(
     folder: Path,
     backup: Backup,
     node: Node,
-    present: EngineReader | None,
+    present: BackendReader | None,
     merge: bool = False,
 ) -> list[str]:
     """Return why a backup can't be restored here, each with what to do.
@@ -127,7 +127,7 @@ def obstacles(
     return found
 
 
-def _count_newer(present: EngineReader, vector: Context, path: str) -> int:
+def _count_newer(present: BackendReader, vector: Context, path: str) -> int:
     """Return how many records that are here have writes that a backup has
     not; but for what an agent says of its node, which it says anew."""
     newer = [

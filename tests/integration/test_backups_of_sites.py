@@ -6,7 +6,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.db.backends.memory import MemoryEngine
-from glance_geo.db.migration.read_only import EngineReader
+from glance_geo.db.migration.read_only import BackendReader
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import backups, restore
 from tests.support.callers import ADMIN
@@ -20,7 +20,7 @@ def sites():
 
 
 def save(sites, name, folder):
-    reader = EngineReader(sites[name].engine, name)
+    reader = BackendReader(sites[name].engine, name)
     backups.create(folder, name, f'{name}/{name}', reader, None)
 
 

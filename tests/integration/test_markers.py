@@ -248,7 +248,7 @@ def test_exports_and_migrations_carry_markers(tmp_path):
     source = copy.RecordSource(origin)
     assert source.count() == 2
     source.copy_to(migrated, lambda: None)
-    assert not list(source.differing(migrated, lambda: None))
+    assert not list(source.find_differences(migrated, lambda: None))
     for store in (imported, migrated):
         with pytest.raises(errors.IdTaken):
             store.create('image', ID, lambda present: {'name': 'again'})

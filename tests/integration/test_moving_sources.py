@@ -60,7 +60,7 @@ def test_a_glances_database_is_known_by_its_tables(glance, prefix, tmp_path):
     )
     target = RecordStore(open_engine('memory://'), SITE)
     assert source.copy_to(target, lambda: None) == 5
-    assert not list(source.differing(target, lambda: None))
+    assert not list(source.find_differences(target, lambda: None))
     source.close()
     assert state(glance.parent) == before
 
@@ -75,7 +75,7 @@ def test_one_of_ours_is_known_by_its_tables(tmp_path):
     )
     target = RecordStore(open_engine('memory://'), SITE)
     assert source.copy_to(target, lambda: None) == 30
-    assert not list(source.differing(target, lambda: None))
+    assert not list(source.find_differences(target, lambda: None))
     source.close()
     assert state(tmp_path) == before
 
@@ -94,7 +94,7 @@ def test_what_is_in_riaks_default_type_can_still_be_copied(monkeypatch):
         assert source.count() == 30
         target = RecordStore(open_engine(riak.url()), SITE)
         assert source.copy_to(target, lambda: None) == 30
-        assert not list(source.differing(target, lambda: None))
+        assert not list(source.find_differences(target, lambda: None))
 
 
 @pytest.mark.parametrize('name', ['redis', 'riak'])
@@ -198,7 +198,7 @@ def test_p1_a_record_that_cant_be_read_is_named_and_the_rest_is_copied(
     made.close()
     source, target, copied = copy(url, tmp_path)
     assert copied == 29 and list(source.unreadable) == ['image/i4']
-    assert not list(source.differing(target, lambda: None))
+    assert not list(source.find_differences(target, lambda: None))
     # What was not brought must not count as here, or no peer sends it.
     assert set(target.vector()) == {target.incarnation}
 
@@ -233,7 +233,7 @@ def test_p1_a_row_that_cant_be_read_is_named_and_the_rest_is_copied(
     made.close()
     source, target, copied = copy(f'sqlite:///{glance}', tmp_path)
     assert copied == 4 and list(source.unreadable) == [key]
-    assert not list(source.differing(target, lambda: None))
+    assert not list(source.find_differences(target, lambda: None))
 
 
 def test_an_exported_record_that_cant_be_read_is_named(tmp_path):
@@ -283,7 +283,7 @@ def test_definitions_that_are_there_already_are_no_difference(
     source = sources.open_source(url, SITE)
     assert source.count() > len(documents)
     assert source.copy_to(data_api.records, lambda: None) == 0
-    assert not list(source.differing(data_api.records, lambda: None))
+    assert not list(source.find_differences(data_api.records, lambda: None))
     # Others than these are one.
     name = next(d['namespace'] for d in documents if d.get('properties'))
     with sqlite3.connect(tmp_path / 'glance.db') as made:
@@ -293,7 +293,7 @@ def test_definitions_that_are_there_already_are_no_difference(
             (name,),
         )
     made.close()
-    assert list(source.differing(data_api.records, lambda: None)) == [
+    assert list(source.find_differences(data_api.records, lambda: None)) == [
         f'namespace/{name}'
     ]
     assert source.copy_to(data_api.records, lambda: None) == 0

@@ -283,7 +283,7 @@ def test_p4_a_copy_of_a_damaged_engine_claims_no_more_than_it_has():
     source = copy.RecordSource(paris)
     assert source.count() == 2
     source.copy_to(target, lambda: None)
-    assert not list(source.differing(target, lambda: None))
+    assert not list(source.find_differences(target, lambda: None))
     assert list(source.unreadable) == ['image/i']
     assert list(rennes.newer(target.vector()))
     pull(target, Peer(rennes))

@@ -16,7 +16,7 @@ from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.calls import rows
 from glance_geo.db.lists import planner
 from glance_geo.db.lists.filters import (
-    Order,
+    SortOrder,
     compile_filters,
     visibility_check,
 )
@@ -122,7 +122,7 @@ def reference(data_api, context, wanted, keys, directions, member_status):
     wanted = dict(wanted)
     visibility = wanted.pop('visibility', None)
     checks = compile_filters(wanted, None)
-    order = Order.of(keys, directions)
+    order = SortOrder.from_request(keys, directions)
     members = {}
     listed = visibility_check(
         context.owner,
@@ -180,7 +180,7 @@ def test_pages_add_up_to_the_whole_list(wanted, requests):
         )
         found, marker = [], None
         # However few count as few, the answer is the same.
-        planner.FEW, usual = few, planner.FEW
+        planner.MAX_CANDIDATES, usual = few, planner.MAX_CANDIDATES
         try:
             while True:
                 page = data_api.image_get_all(
@@ -205,7 +205,7 @@ def test_pages_add_up_to_the_whole_list(wanted, requests):
                 member_status=member_status,
             )
         finally:
-            planner.FEW = usual
+            planner.MAX_CANDIDATES = usual
         assert found == expected
         assert [row['id'] for row in whole] == expected
 

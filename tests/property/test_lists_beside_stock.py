@@ -336,7 +336,7 @@ def check(stock, ours, query):
     if isinstance(marker, int):
         marker = image_id(marker)
     whole = answer(stock, query)
-    planner.FEW, usual = query['few'], planner.FEW
+    planner.MAX_CANDIDATES, usual = query['few'], planner.MAX_CANDIDATES
     try:
         found = answer(ours, query)
         if failed(whole):
@@ -351,7 +351,7 @@ def check(stock, ours, query):
         if isinstance(theirs, str) or isinstance(mine, str):
             assert mine == theirs, (mine, theirs, query)
     finally:
-        planner.FEW = usual
+        planner.MAX_CANDIDATES = usual
 
 
 def failed(answer):

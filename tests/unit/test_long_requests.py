@@ -8,8 +8,8 @@ from webob.multidict import MultiDict
 
 from glance_geo.db import api
 from glance_geo.db.glance_sql.bounds import (
-    MOST_FILTERS,
-    MOST_SORT_KEYS,
+    MAX_FILTERS,
+    MAX_SORT_KEYS,
     BoundedAPI,
 )
 from glance_geo.db.lists.filters import compile_filters
@@ -52,13 +52,13 @@ class Counting:
         {'properties': {f'p{number}': 'x' for number in range(MANY)}},
         MultiDict([('tags', 'a' * MANY), ('tags', 'a')]),
         MultiDict([('tags', 'a'), ('tags', 'a' * MANY)]),
-        {'tags': ['a'] * MOST_FILTERS, 'os': 'x'},
+        {'tags': ['a'] * MAX_FILTERS, 'os': 'x'},
     ],
 )
 def test_sql_is_asked_for_no_more_joins_than_bounded(filters):
     inner = Counting()
     with pytest.raises(
-        exception.InvalidParameterValue, match=f'at most {MOST_FILTERS} tags'
+        exception.InvalidParameterValue, match=f'at most {MAX_FILTERS} tags'
     ):
         BoundedAPI(inner).image_get_all(ADMIN, filters)
     assert not inner.asked
@@ -68,7 +68,7 @@ def test_sql_is_asked_for_no_more_joins_than_bounded(filters):
 def test_sql_is_asked_for_no_more_sort_keys_than_bounded(marker):
     inner = Counting()
     with pytest.raises(
-        exception.InvalidSortKey, match=f'at most {MOST_SORT_KEYS} keys'
+        exception.InvalidSortKey, match=f'at most {MAX_SORT_KEYS} keys'
     ):
         BoundedAPI(inner).image_get_all(
             ADMIN,
@@ -82,8 +82,8 @@ def test_sql_is_asked_for_no_more_sort_keys_than_bounded(marker):
 def test_other_calls_and_lists_reach_sql_as_they_are():
     inner = Counting()
     bounded = BoundedAPI(inner)
-    filters = {'tags': ['a'] * (MOST_FILTERS - 1), 'os': 'x', 'name': None}
-    keys = ['name'] * MOST_SORT_KEYS
+    filters = {'tags': ['a'] * (MAX_FILTERS - 1), 'os': 'x', 'name': None}
+    keys = ['name'] * MAX_SORT_KEYS
     assert bounded.image_get_all(
         ADMIN, filters, 'm', 5, keys, sort_dir=['asc']
     ) == ['a list']
@@ -102,9 +102,9 @@ def test_sql_answers_what_is_within_the_bounds(stock):
             ADMIN,
             {
                 'deleted': False,
-                **{f'p{number}': 'x' for number in range(MOST_FILTERS - 1)},
+                **{f'p{number}': 'x' for number in range(MAX_FILTERS - 1)},
             },
-            sort_key=['name'] * MOST_SORT_KEYS,
+            sort_key=['name'] * MAX_SORT_KEYS,
             sort_dir=['asc'],
         )
         == []

@@ -11,7 +11,7 @@ from glance_geo.db.glance_sql.records import SQLRecords
 
 
 def test_decisions_are_shown_once_each(monkeypatch):
-    monkeypatch.setattr(records, '_LOOK_SECONDS', 0.0)
+    monkeypatch.setattr(records, '_PLACEMENT_POLL_SECONDS', 0.0)
     log = SQLRecords(MemoryEngine(), 'paris', mock.Mock(rows=lambda _: []))
 
     def decide(*sites):

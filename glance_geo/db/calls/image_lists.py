@@ -18,9 +18,9 @@ from glance_geo.db.calls.base import DataAPICalls, check_4byte, not_found
 from glance_geo.db.calls.image_access import ImageAccess
 from glance_geo.db.lists import planner
 from glance_geo.db.lists.filters import (
-    Order,
+    SortOrder,
     compile_filters,
-    single,
+    resolve_repeated_filters,
     visibility_check,
 )
 from glance_geo.db.lists.search import Accept, ImageSearch
@@ -48,7 +48,7 @@ class ImageListCalls(DataAPICalls):
         return_tag=False,
         v1_mode=False,
     ):
-        filters, repeated_filters = single(filters or {})
+        filters, repeated_filters = resolve_repeated_filters(filters or {})
         visibility = filters.pop('visibility', None)
         show_deleted = bool(
             'changes-since' in filters or filters.get('deleted', False)
@@ -56,7 +56,7 @@ class ImageListCalls(DataAPICalls):
         checks = compile_filters(filters, is_public)
         for name, value in repeated_filters:
             checks += compile_filters({name: value}, None)
-        order = Order.of(sort_key, sort_dir)
+        order = SortOrder.from_request(sort_key, sort_dir)
         is_regular_user = not context.is_admin or admin_as_user
         members: dict[str, list[Row]] = {}
         is_listed = visibility_check(
@@ -118,7 +118,7 @@ class ImageListCalls(DataAPICalls):
     def _list_by_scan(
         self,
         filters: Mapping[str, Any],
-        order: Order,
+        order: SortOrder,
         accept: Accept,
         marker: str | None,
         check_marker: Any,
@@ -143,7 +143,7 @@ class ImageListCalls(DataAPICalls):
             row
             for record in green.giving_way(candidates())
             if (row := accept(record)) is not None
-            and (marker_row is None or order.past(row, marker_row))
+            and (marker_row is None or order.is_after(row, marker_row))
         ]
         order.sort(matches)
         return matches

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Glance's own SQL tables, read as records.
+"""Reads Glance's own SQL tables as metadata records.
 
-- ``source``: the tables; ``row_fields``: what their rows are in records;
-  ``records``: a site whose images are there
-- ``bounds``: what one list may ask for
+- ``source``: read-only access to the tables
+- ``row_fields``: converts SQL rows to record fields
+- ``records``: the record store of a site that keeps its images in these tables
+- ``bounds``: limits on the filters and sort keys of an image list
 """

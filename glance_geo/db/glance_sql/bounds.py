@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Glance's own SQL data API, with a bound on what one list may ask for.
+"""Limits the filters and sort keys of image lists in Glance's SQL data API.
 
-Glance joins a table for every tag and every property that a list is filtered
-by, and repeats all sort keys before each behind a marker: its statement's
-size, in this process, grows with the square of the request's length and
-faster. One GET of some kilobytes, by anyone who may list images, takes all
-memory, and the system ends the process.
+Glance joins one table per tag or property filter. With a marker, it also
+repeats all preceding sort keys for each sort key. The statement therefore
+grows at least quadratically with the request. Without limits, any user who may
+list images could exhaust the memory of glance-api with one request of a few
+kilobytes.
 """
 
 from collections.abc import Collection, Mapping
@@ -13,39 +13,47 @@ from typing import Any
 
 from glance.common import exception
 
-#: Glance's API sorts by eight columns.
-MOST_SORT_KEYS = 20
-#: SQLite joins at most 64 tables, Glance's own included.
-MOST_FILTERS = 50
+#: Glance's API offers eight sort keys.
+MAX_SORT_KEYS = 20
+#: SQLite joins at most 64 tables, including those that Glance always joins.
+MAX_FILTERS = 50
 
 
 def check(filters: Mapping[str, Any], sort_key: Collection[str]) -> None:
-    """Check what a list of images asks for.
+    """Check that an image list request has no more than the allowed number of
+    filters and sort keys.
 
-    :raises InvalidParameterValue, InvalidSortKey: too much; a 400 to users
+    Glance returns HTTP 400 for both errors.
+
+    :raises InvalidParameterValue: there are too many filters, counting each
+        tag and property
+    :raises InvalidSortKey: there are too many sort keys
     """
-    number = sum(
+    filter_count = sum(
         len(value) if name in ('tags', 'properties') else 1
         for name, value in filters.items()
         if value is not None
     )
-    if number > MOST_FILTERS:
+    if filter_count > MAX_FILTERS:
         raise exception.InvalidParameterValue(
-            f'A list is filtered by at most {MOST_FILTERS} tags, properties '
-            f'and other filters together, not {number}: ask for fewer. '
-            f'"tags" counts by the letter: name each tag by a "tag".'
+            f'An image list accepts at most {MAX_FILTERS} tags, properties '
+            f'and other filters in total, but the request has {filter_count}. Use '
+            'fewer filters. Pass each tag in a separate "tag" parameter, '
+            'because every character of a "tags" parameter counts as one '
+            'filter.'
         )
-    if len(sort_key) > MOST_SORT_KEYS:
+    if len(sort_key) > MAX_SORT_KEYS:
         raise exception.InvalidSortKey(
-            f'A list is sorted by at most {MOST_SORT_KEYS} keys, not '
-            f'{len(sort_key)}: name each once.'
+            f'An image list accepts at most {MAX_SORT_KEYS} sort keys, but '
+            f'the request has {len(sort_key)}. Give each sort key only once.'
         )
 
 
 class BoundedAPI:
-    """A data API over SQL, whose lists are bounded.
+    """Proxy for Glance's SQL data API that rejects image lists with too many
+    filters or sort keys.
 
-    :param api: Glance's own, or what repeats it
+    :param api: Glance's SQL data API, or a wrapper around it
     """
 
     def __init__(self, api: Any):
@@ -61,10 +69,10 @@ class BoundedAPI:
         marker: Any = None,
         limit: Any = None,
         sort_key: Any = None,
-        *others: Any,
+        *arguments: Any,
         **options: Any,
     ) -> Any:
         check(filters or {}, sort_key or ())
         return self._api.image_get_all(
-            context, filters, marker, limit, sort_key, *others, **options
+            context, filters, marker, limit, sort_key, *arguments, **options
         )

@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The records of a site whose images are in Glance's own SQL database.
+"""The record store of a site that keeps its images in Glance's own SQL
+database.
 
-Images are read there, as they are at the moment; what agents write (sites,
-holdings) is in tables beside Glance's. The database brings both to all sites.
+Image records are built from Glance's tables on each read. The records that
+agents write, such as sites and replica reports, are stored in extra tables of
+the same database. The database itself replicates both to all sites.
 """
 
 import datetime
@@ -26,29 +28,33 @@ from glance_geo.db.records.local_state import wall_ms
 from glance_geo.db.records.record_store import OF_AGENTS, RecordStore
 
 _CHANGED = 'sql'
-# Glance's clocks, at all sites, set when an image was changed.
+# Polls overlap because Glance sets an image's timestamps from the clock of
+# whichever site made the change.
 _OVERLAP_MS = 120_000
 _BATCH = 200
-# Decisions are few, and nobody waits for them.
-_LOOK_SECONDS = 30.0
+# Placement decisions are rare and not urgent, so they are polled less often.
+_PLACEMENT_POLL_SECONDS = 30.0
 SITE = 'site'
-"""In a location's metadata: where its bits were uploaded."""
+("Key in a location's metadata that names the site that received the upload.")
 
 
-def _check(kind: str) -> None:
-    """Refuse what is not written by agents.
+def _check_agent_kind(kind: str) -> None:
+    """Check that agents, not Glance, own records of this kind.
 
-    :raises ConfigurationInvalid: saying who has it
+    :raises ConfigurationInvalid: Glance's tables store this kind of record
     """
     if kind not in OF_AGENTS:
         raise errors.ConfigurationInvalid(
-            f"metadata_backend = sql: {kind} is in Glance's own database, "
-            f'which Glance alone changes: use its API and glance-manage'
+            f'cannot access {kind} records: with metadata_backend = sql they '
+            "are stored in Glance's own database, which only Glance may "
+            'change; use the Glance API or glance-manage'
         )
 
 
 def _home(locations: Sequence[Mapping[str, Any]]) -> str | None:
-    """Return the site of an image's first upload."""
+    """Return the site that received the image's first upload, or None if
+    unknown.
+    """
     for row in locations:
         metadata = row['meta_data']
         if isinstance(metadata, str):
@@ -64,11 +70,16 @@ def image_record(
     properties: Sequence[Mapping[str, Any]],
     locations: Sequence[Mapping[str, Any]],
 ) -> Record:
-    """Return an image's record, deleted ones' too.
+    """Build an image record from rows of Glance's SQL tables. The image may be
+    deleted.
 
-    :param site: whose record it is to be
+    :param site: the site to which locations outside the geo store are
+        attributed
+    :param row: the image's row in the ``images`` table
+    :param properties: its rows in ``image_properties``
+    :param locations: its rows in ``image_locations``
     """
-    wanted = {
+    columns = {
         name: row[name]
         for name in (
             *image_fields.PLAIN,
@@ -78,9 +89,9 @@ def image_record(
         )
     }
     for name in ('created_at', 'updated_at', 'deleted_at'):
-        wanted[name] = image_fields.to_us(row[name])
+        columns[name] = image_fields.to_us(row[name])
     fields = {
-        **image_fields.image_changes({}, wanted),
+        **image_fields.image_changes({}, columns),
         'home': _home(locations),
     }
     for prop in properties:
@@ -88,38 +99,48 @@ def image_record(
             'value': prop['value'],
             'removed': False,
         }
-    for place, found in enumerate(locations):
+    for position, location in enumerate(locations):
         fields[
-            image_fields.location_field(row['id'], found['value'], found['id'])
+            image_fields.location_field(
+                row['id'], location['value'], location['id']
+            )
         ] = image_fields.new_location(
-            {'url': found['value'], 'metadata': {}, 'status': found['status']},
-            [0, place],
+            {
+                'url': location['value'],
+                'metadata': {},
+                'status': location['status'],
+            },
+            [0, position],
             site,
-            wanted['updated_at'],
+            columns['updated_at'],
         )
     return write(Record('image', row['id']), _CHANGED, 0, fields, 1)
 
 
 class SQLRecords(RecordStore):
-    """What replication sees of such a site.
+    """Record store for a site that keeps its images in Glance's own SQL
+    database.
 
-    Agents write sites and holdings. All else is Glance's: images are read
-    from its tables, and a call that would write one, or read other kinds,
-    where nobody looks for them raises ConfigurationInvalid.
+    Images are read-only and come from Glance's tables. Records that agents
+    own, such as sites and replica reports, are stored as usual. Writing or
+    scanning the indexes of any other kind of record raises
+    ConfigurationInvalid.
     """
 
     def __init__(self, engine: MetadataBackend, site: str, source: SQLSource):
         super().__init__(engine, site)
         self._source = source
-        self._shown: dict[str, bytes] = {}
-        self._times: set[int] = set()
+        self._yielded_images: dict[str, bytes] = {}
+        self._fingerprints: set[int] = set()
         self._next_pass = 0.0
-        self._decided: dict[str, bytes] = {}
-        self._next_look = 0.0
+        self._yielded_placements: dict[str, bytes] = {}
+        self._next_placement_poll = 0.0
 
     @property
     def has_change_feed(self) -> bool:
-        """Images change without a word to us."""
+        """Always False: Glance changes images without notifying this store, so
+        callers must poll.
+        """
         return False
 
     # -- images -----------------------------------------------------------
@@ -135,8 +156,10 @@ class SQLRecords(RecordStore):
             if not page:
                 return
             ids = [row['id'] for row in page]
-            properties = self._source.of(models.ImageProperty, 'image_id', ids)
-            locations = self._source.of(
+            properties = self._source.child_rows(
+                models.ImageProperty, 'image_id', ids
+            )
+            locations = self._source.child_rows(
                 models.ImageLocation, 'image_id', ids, deleted=True
             )
             for row in page:
@@ -156,8 +179,8 @@ class SQLRecords(RecordStore):
         return next(self._images(models.Image.__table__.c.id == id), None)
 
     def images_of(self, id: str) -> Sequence[Record]:
-        found = self.get('image', id)
-        return [] if found is None else [found]
+        record = self.get('image', id)
+        return [] if record is None else [record]
 
     def list(self, kind: str) -> Iterator[Record]:
         if kind != 'image':
@@ -175,9 +198,9 @@ class SQLRecords(RecordStore):
     def states(self, keys: Sequence[str]) -> Iterator[Record | Unreadable]:
         images = [key for key in keys if key.startswith('image/')]
         for key in images:
-            found = self.get(*key.split('/', 1))
-            if found is not None:
-                yield found
+            record = self.get(*key.split('/', 1))
+            if record is not None:
+                yield record
         yield from super().states([key for key in keys if key not in images])
 
     def all_states(self) -> Iterator[Record | Unreadable]:
@@ -188,74 +211,85 @@ class SQLRecords(RecordStore):
         kind, _, id = key.partition('/')
         if kind != 'image':
             return super().seen_at(key)
-        found = self.get(kind, id)
-        return {} if found is None else found.seen
+        record = self.get(kind, id)
+        return {} if record is None else record.seen
 
-    # -- what is refused --------------------------------------------------
-    def walk(self, index: str, *how: Any, **more: Any) -> Iterator[Record]:
-        _check(index.removeprefix(index_terms.kind_index('')))
-        return super().walk(index, *how, **more)
+    # -- operations restricted to records that agents own -----------------
+    def walk(
+        self, index: str, *arguments: Any, **options: Any
+    ) -> Iterator[Record]:
+        _check_agent_kind(index.removeprefix(index_terms.kind_index('')))
+        return super().walk(index, *arguments, **options)
 
-    def _write(self, kind: str, *how: Any) -> Any:
-        _check(kind)
-        return super()._write(kind, *how)
+    def _write(self, kind: str, *arguments: Any) -> Any:
+        _check_agent_kind(kind)
+        return super()._write(kind, *arguments)
 
     def merge(self, incoming: Record) -> bool:
-        _check(incoming.kind)
+        _check_agent_kind(incoming.kind)
         return super().merge(incoming)
 
     def drop(self, key: str) -> bool:
-        _check(key.partition('/')[0])
+        _check_agent_kind(key.partition('/')[0])
         return super().drop(key)
 
     def purge(self, key: str, token: Any) -> bool:
-        _check(key.partition('/')[0])
+        _check_agent_kind(key.partition('/')[0])
         return super().purge(key, token)
 
     def compact_tombstone(self, record: Record, token: Any) -> bool:
-        _check(record.kind)
+        _check_agent_kind(record.kind)
         return super().compact_tombstone(record, token)
 
-    # -- following --------------------------------------------------------
+    # -- change polling ---------------------------------------------------
     def vector(self) -> Context:
         return {_CHANGED: wall_ms()}
 
     def newer(self, than: Mapping[str, int]) -> Iterator[Record]:
-        """Yield the images that changed since, and now and then the decisions
-        which sites hold them.
+        """Yield the image records that changed since an earlier ``vector()``
+        result.
 
-        For one follower: it gets an image again only when that differs from
-        what it was shown last.
+        Changed placement records are also yielded, at most every 30 seconds.
+        Only one consumer is supported: the store remembers the images that it
+        yielded, and skips them until they change again.
+
+        :param than: an earlier result of ``vector()``; an empty mapping yields
+            all images
         """
         if _CHANGED not in than:
-            times = self._all_times()
+            times = self._read_fingerprints()
             yield from self.list('image')
-            self._times = set(times)
-            yield from self._new_decisions()
+            self._fingerprints = set(times)
+            yield from self._changed_placements()
             return
         shown: dict[str, bytes] = {}
         for record in self._changed(than[_CHANGED]):
             state = codec.encode(record)
-            if shown.get(record.id, self._shown.get(record.id)) != state:
+            if (
+                shown.get(record.id, self._yielded_images.get(record.id))
+                != state
+            ):
                 yield record
-            # Here, the follower has dealt with it.
+            # The consumer has processed the record at this point.
             shown[record.id] = state
-        self._shown = shown
-        if time.monotonic() >= self._next_look:
-            yield from self._new_decisions()
+        self._yielded_images = shown
+        if time.monotonic() >= self._next_placement_poll:
+            yield from self._changed_placements()
 
-    def _new_decisions(self) -> Iterator[Record]:
-        """Yield those that are not as the follower was shown them."""
-        self._next_look = time.monotonic() + _LOOK_SECONDS
+    def _changed_placements(self) -> Iterator[Record]:
+        """Yield the placement records that changed since they were last
+        yielded.
+        """
+        self._next_placement_poll = time.monotonic() + _PLACEMENT_POLL_SECONDS
         for record in self.list('placement'):
             state = codec.encode(record)
-            if self._decided.get(record.id) != state:
+            if self._yielded_placements.get(record.id) != state:
                 yield record
-                self._decided[record.id] = state
+                self._yielded_placements[record.id] = state
 
-    def _changed(self, at: int) -> Iterator[Record]:
+    def _changed(self, since_ms: int) -> Iterator[Record]:
         since = datetime.datetime.fromtimestamp(
-            (at - _OVERLAP_MS) / 1000, datetime.UTC
+            (since_ms - _OVERLAP_MS) / 1000, datetime.UTC
         ).replace(tzinfo=None)
         table = models.Image.__table__
         yield from self._images(
@@ -263,18 +297,24 @@ class SQLRecords(RecordStore):
         )
         if time.monotonic() < self._next_pass:
             return
-        # Also what was given the time of a clock that is behind.
-        times = self._all_times()
-        late = [times[place] for place in times.keys() - self._times]
+        # Periodically compare all timestamps, to find changes made at a site
+        # whose clock is slow.
+        fingerprints = self._read_fingerprints()
+        late = [
+            fingerprints[fingerprint]
+            for fingerprint in fingerprints.keys() - self._fingerprints
+        ]
         for start in range(0, len(late), _BATCH):
             yield from self._images(
                 table.c.id.in_(late[start : start + _BATCH])
             )
-        self._times = set(times)
+        self._fingerprints = set(fingerprints)
         self._next_pass = time.monotonic() + PASS_SECONDS
 
-    def _all_times(self) -> dict[int, str]:
-        """Return each image by its times, as one number."""
+    def _read_fingerprints(self) -> dict[int, str]:
+        """Return all image IDs, keyed by a hash of the image's ID and
+        timestamps.
+        """
         table = models.Image.__table__
         return {
             hash(tuple(row.values())): row['id']

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The fields of records, made of the rows of Glance's tables.
+"""Converts rows of Glance's SQL tables to record fields.
 
-They are the same in every run, so that a copy can be repeated and compared.
+The conversion is deterministic, so that a migration can be repeated and
+verified.
 """
 
 import json
@@ -22,17 +23,21 @@ def image(
     locations: Any,
     members: Any,
 ) -> dict[str, Any]:
-    """Return an image's fields, of its row and those that belong to it.
+    """Convert an image's SQL row and its child rows to the fields of an image
+    record.
 
-    :param site: whose image it is to be
+    :param site: becomes the image's home site and the owner of its site-local
+        locations
+    :param properties: the image's rows in ``image_properties``; likewise
+        ``tags``, ``locations`` and ``members``
     """
-    wanted = {
+    columns = {
         name: row[name]
         for name in (*image_fields.PLAIN, *image_fields.DATA, 'status')
     }
     for name in ('created_at', 'updated_at'):
-        wanted[name] = image_fields.to_us(row[name])
-    fields = {**image_fields.image_changes({}, wanted), 'home': site}
+        columns[name] = image_fields.to_us(row[name])
+    fields = {**image_fields.image_changes({}, columns), 'home': site}
     for prop in properties:
         if prop['name'] in COMPUTED:
             continue
@@ -40,33 +45,33 @@ def image(
             'value': prop['value'],
             'removed': False,
         }
-    for place, tag in enumerate(tags):
-        fields[TAGS.field(tag['value'])] = [0, place]
-    for place, found in enumerate(locations):
+    for position, tag in enumerate(tags):
+        fields[TAGS.field(tag['value'])] = [0, position]
+    for position, location in enumerate(locations):
         field = image_fields.location_field(
-            row['id'], found['value'], found['id']
+            row['id'], location['value'], location['id']
         )
         fields[field] = image_fields.new_location(
             {
-                'url': found['value'],
-                'metadata': found['meta_data'],
-                'status': found['status'],
+                'url': location['value'],
+                'metadata': location['meta_data'],
+                'status': location['status'],
             },
-            [0, place],
+            [0, position],
             site,
-            wanted['updated_at'],
+            columns['updated_at'],
         )
     for member in members:
-        identity = image_fields.stable_id(
+        membership_id = image_fields.stable_id(
             row['id'], member['member'], member['id']
         )
         fields[MEMBERS.field(member['member'])] = {
-            'id': identity,
+            'id': membership_id,
             'removed': False,
             'created_at': image_fields.to_us(member['created_at']),
             'can_share': bool(member['can_share']),
         }
-        fields[ANSWERS.field(identity)] = {
+        fields[ANSWERS.field(membership_id)] = {
             'status': member['status'],
             'updated_at': image_fields.to_us(member['updated_at']),
         }
@@ -74,7 +79,13 @@ def image(
 
 
 def deleted_image(site: str, owner: str | None, now_us: int) -> dict[str, Any]:
-    """Return the fields of a tombstone, which keeps an image's id taken."""
+    """Return the record fields of a deleted image (a tombstone), which prevent
+    reuse of the image's ID.
+
+    :param site: becomes the image's home site
+    :param now_us: the value of all timestamps, in microseconds since the Unix
+        epoch
+    """
     columns: dict[str, Any] = {
         'owner': owner,
         'visibility': 'private',
@@ -88,9 +99,10 @@ def deleted_image(site: str, owner: str | None, now_us: int) -> dict[str, Any]:
 def task(
     row: Mapping[str, Any], infos: Iterable[Mapping[str, Any]]
 ) -> dict[str, Any]:
-    """Return a task's fields.
+    """Convert a row of Glance's ``tasks`` table to the fields of a task
+    record.
 
-    :param infos: its row of ``task_info``, if it has one
+    :param infos: the task's rows in ``task_info``; zero or one
     """
     fields: dict[str, Any] = {
         name: row[name]
@@ -124,6 +136,9 @@ def _times(row: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def resource_type(row: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert the SQL row of a metadata definition resource type to record
+    fields.
+    """
     return {
         'id': image_fields.stable_id('resource_type', row['name']),
         'protected': bool(row['protected']),
@@ -133,7 +148,9 @@ def resource_type(row: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def namespace(row: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a namespace's fields without what it holds."""
+    """Convert the SQL row of a metadata definition namespace to record fields,
+    excluding the namespace's contents.
+    """
     return {
         'id': image_fields.stable_id('namespace', row['namespace'], row['id']),
         'deleted': False,
@@ -152,22 +169,24 @@ def namespace(row: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def content(
-    kind: str, namespace: str, name: str, row: Mapping[str, Any], place: int
+    kind: str, namespace: str, name: str, row: Mapping[str, Any], position: int
 ) -> dict[str, Any]:
-    """Return what a namespace's record says of a thing that it holds.
+    """Convert the SQL row of an item in a metadata definition namespace to the
+    value of its record field.
 
-    :param kind: ``object``, ``property``, ``label`` (a tag) or ``type``
-    :param place: among the namespace's things of the kind
+    :param kind: ``object``, ``property``, ``label`` (a tag) or ``type`` (a
+        resource type association)
+    :param position: index of the item among the namespace's items of this kind
     """
-    found = {'order': [0, place], **_times(row)}
+    value = {'order': [0, position], **_times(row)}
     if kind == 'type':
-        found.update(
+        value.update(
             properties_target=row['properties_target'], prefix=row['prefix']
         )
-        return found
-    found['id'] = image_fields.stable_id(kind, namespace, name, row['id'])
+        return value
+    value['id'] = image_fields.stable_id(kind, namespace, name, row['id'])
     if kind == 'object':
-        found.update(description=row['description'], required=row['required'])
+        value.update(description=row['description'], required=row['required'])
     if kind != 'label':
-        found['json_schema'] = json.dumps(row['json_schema'] or {})
-    return found
+        value['json_schema'] = json.dumps(row['json_schema'] or {})
+    return value

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Glance's SQL database, read as records.
+"""Reads Glance's SQL database and converts its rows to record fields.
 
-By Glance's own models, whose schema must be current (``glance-manage
-db_sync``).
+The queries use Glance's own models, so the database schema must match the
+installed Glance (``glance-manage db_sync``).
 """
 
 from __future__ import annotations
@@ -21,14 +21,16 @@ from glance_geo.disk import sqlite
 _BATCH = 500
 _SCHEMES = ('mysql', 'mariadb', 'postgresql', 'cockroachdb')
 
-Found = tuple[str, str, dict[str, Any]]
-"""(kind, id, fields) of a record."""
+RecordFields = tuple[str, str, dict[str, Any]]
+"A record's kind, ID and fields."
 
 
 def is_sql(url: str) -> bool:
-    """Say whether a URL names an SQL database, rather than an engine.
+    """Return True if the URL names a Glance SQL database instead of a
+    glance_geo metadata backend.
 
-    An SQLite file may be either: its tables tell.
+    A plain ``sqlite:`` URL returns False, although the file may be either.
+    Inspect its tables to decide.
     """
     scheme = url.partition(':')[0]
     return scheme.startswith('sql+') or scheme.partition('+')[0] in _SCHEMES
@@ -39,25 +41,28 @@ def _table(model: Any) -> sa.Table:
 
 
 class SQLSource:
-    """A connection to Glance's database; it only reads.
+    """Read-only connection to Glance's SQL database that converts rows to
+    record fields.
 
-    :ivar unreadable: key -> why, of rows that were met and can't be read
+    :ivar unreadable: record key -> error message, for each row that could not
+        be converted so far
     """
 
     def __init__(self, url: str, **options: Any):
         self.unreadable: dict[str, str] = {}
-        made = sa.make_url(url.removeprefix('sql+'))
-        if made.get_backend_name() == 'cockroachdb':
+        parsed_url = sa.make_url(url.removeprefix('sql+'))
+        if parsed_url.get_backend_name() == 'cockroachdb':
             from glance_geo.db.cockroachdb import plugin
 
-            made = plugin.named(made)
-        self._engine = sa.create_engine(made, **options)
+            parsed_url = plugin.named(parsed_url)
+        self._engine = sa.create_engine(parsed_url, **options)
 
     @classmethod
-    def of_file(cls, path: str) -> SQLSource:
-        """Return the source that an SQLite file is, which must be there.
+    def from_file(cls, path: str) -> SQLSource:
+        """Open an existing SQLite file of Glance read-only.
 
-        :raises ConfigurationInvalid: it has the schema of another release
+        :raises ConfigurationInvalid: the schema belongs to another Glance
+            release
         """
         source = cls(
             'sqlite://',
@@ -68,45 +73,56 @@ class SQLSource:
         return source
 
     def close(self) -> None:
+        """Close all database connections."""
         self._engine.dispose()
 
     def check_schema(self) -> None:
-        """Refuse a database that another release of Glance has made.
+        """Check that the database schema matches the installed Glance release.
 
-        :raises ConfigurationInvalid: saying what to do
+        A database without an Alembic version table is accepted.
+
+        :raises ConfigurationInvalid: the schema revision differs
         """
         from alembic import script
         from glance.db.sqlalchemy import alembic_migrations
 
         if not sa.inspect(self._engine).has_table('alembic_version'):
             return
-        found = {
+        revisions = {
             row['version_num']
             for row in self.rows(
                 sa.text('SELECT version_num FROM alembic_version')
             )
         }
-        known = script.ScriptDirectory.from_config(
+        scripts = script.ScriptDirectory.from_config(
             alembic_migrations.get_alembic_config(self._engine)
         )
-        last = known.revision_map.get_current_head('contract')
-        if last not in found or not found <= set(known.get_heads()):
+        required = scripts.revision_map.get_current_head('contract')
+        if required not in revisions or not revisions <= set(
+            scripts.get_heads()
+        ):
             raise errors.ConfigurationInvalid(
-                f'the database has schema {", ".join(sorted(found))}; the '
-                f'Glance installed here has {last}: '
-                f'run its "glance-manage db_sync" there, or install the '
-                f'Glance that made it'
+                "cannot read Glance's database: it has schema "
+                f'{", ".join(sorted(revisions))}, but the installed Glance '
+                f"requires {required}; upgrade the database with this Glance's "
+                '"glance-manage db_sync", or install the Glance release '
+                'that created it'
             )
 
     def rows(self, query: Any) -> list[Any]:
-        """Return what a query selects, as mappings."""
+        """Run an SQLAlchemy query and return its rows as mappings.
+
+        :raises BackendUnavailable: the connection or the query failed
+        """
         try:
             with self._engine.connect() as connection:
                 return list(connection.execute(query).mappings())
         except (sa.exc.SQLAlchemyError, DBError) as error:
-            # Its text may hold the statement; never the URL.
+            # Keep only the first line, because the rest may contain the
+            # statement. Never include the URL, which may contain a password.
             raise errors.BackendUnavailable(
-                f'SQL database at {self._engine.url.host or "a file"}: '
+                'cannot query the SQL database at '
+                f'{self._engine.url.host or "a local file"}: '
                 f'{str(error).splitlines()[0]}'
             ) from error
 
@@ -118,6 +134,9 @@ class SQLSource:
         )
 
     def count(self) -> int:
+        """Return the total number of images, tasks, resource types and
+        namespaces that are not deleted.
+        """
         return sum(
             self.rows(
                 sa.select(sa.func.count().label('n'))
@@ -133,7 +152,9 @@ class SQLSource:
         )
 
     def _pages(self, model: Any, deleted: bool = False) -> Iterator[list[Any]]:
-        """Yield the ids of live rows, or of deleted ones, a page at a time."""
+        """Yield pages of the IDs of live rows, or of deleted rows if
+        ``deleted`` is set.
+        """
         live = self._live(model)
         table, last = _table(model), None
         while True:
@@ -152,19 +173,21 @@ class SQLSource:
                 return
             last = page[-1]
 
-    def _each(
+    def _convert_rows(
         self,
         kind: str,
         model: Any,
-        make: Callable[[list[Mapping[str, Any]]], Iterator[Found]],
-    ) -> Iterator[Found]:
-        """Yield the records of a model's live rows, a page at a time; a row
-        that can't be read is remembered, and holds up no other."""
+        convert: Callable[[list[Mapping[str, Any]]], Iterator[RecordFields]],
+    ) -> Iterator[RecordFields]:
+        """Convert a model's live rows to records, one page at a time.
+
+        A row that cannot be converted is added to ``unreadable`` and skipped.
+        """
         table = _table(model)
 
-        def made(ids: list[Any]) -> list[Found]:
+        def read_records(ids: list[Any]) -> list[RecordFields]:
             return list(
-                make(
+                convert(
                     self.rows(
                         sa.select(table)
                         .where(table.c.id.in_(ids))
@@ -175,37 +198,44 @@ class SQLSource:
 
         for page in self._pages(model):
             try:
-                found = made(page)
-            except Exception:  # whatever a malformed value trips
-                found = []
+                records = read_records(page)
+            except Exception:  # a malformed value can raise any exception
+                records = []
                 for id in page:
-                    found += self._alone(kind, id, made)
-            yield from found
+                    records += self._convert_one(kind, id, read_records)
+            yield from records
 
-    def _alone(
-        self, kind: str, id: Any, made: Callable[[list[Any]], list[Found]]
-    ) -> list[Found]:
+    def _convert_one(
+        self,
+        kind: str,
+        id: Any,
+        read_records: Callable[[list[Any]], list[RecordFields]],
+    ) -> list[RecordFields]:
         try:
-            return made([id])
+            return read_records([id])
         except Exception as error:
             if isinstance(error, errors.BackendUnavailable):
-                self.rows(sa.select(1))  # it is not the row's fault
+                self.rows(sa.select(1))  # raises if the database is down
             self.unreadable[f'{kind}/{id}'] = str(error)
             return []
 
-    def of(
+    def child_rows(
         self,
         model: Any,
         column: str,
         ids: Sequence[Any],
         deleted: bool = False,
     ) -> dict[Any, list[Mapping[str, Any]]]:
-        """Return the rows that belong to others, by those others.
+        """Return the rows of a child table that belong to the given parents,
+        grouped by parent ID.
 
-        :param deleted: also those that Glance has marked as deleted
+        :param model: Glance's model class of the child table
+        :param column: name of the foreign key column
+        :param ids: IDs of the parent rows
+        :param deleted: include rows that Glance has marked as deleted
         """
         table = _table(model)
-        found: dict[Any, list[Mapping[str, Any]]] = {}
+        by_parent: dict[Any, list[Mapping[str, Any]]] = {}
         query = sa.select(table).where(
             sa.true() if deleted else self._live(model),
             table.c[column].in_(ids),
@@ -213,21 +243,25 @@ class SQLSource:
         if 'id' in table.c:
             query = query.order_by(table.c.id)
         for row in self.rows(query):
-            found.setdefault(row[column], []).append(row)
-        return found
+            by_parent.setdefault(row[column], []).append(row)
+        return by_parent
 
-    def records(self, site: str) -> Iterator[Found]:
-        """Yield everything that lives, as records of a site."""
+    def records(self, site: str) -> Iterator[RecordFields]:
+        """Yield (kind, ID, fields) for every image, task and metadata
+        definition that is not deleted.
+
+        :param site: becomes the home site of the images
+        """
         yield from self._images(site)
         yield from self._tasks()
         yield from self._metadefs()
 
     # -- images -----------------------------------------------------------
-    def _images(self, site: str) -> Iterator[Found]:
-        def make(page: list[Mapping[str, Any]]) -> Iterator[Found]:
+    def _images(self, site: str) -> Iterator[RecordFields]:
+        def convert(page: list[Mapping[str, Any]]) -> Iterator[RecordFields]:
             ids = [row['id'] for row in page]
-            parts = [
-                self.of(model, 'image_id', ids)
+            children = [
+                self.child_rows(model, 'image_id', ids)
                 for model in (
                     models.ImageProperty,
                     models.ImageTag,
@@ -240,14 +274,19 @@ class SQLSource:
                     'image',
                     row['id'],
                     row_fields.image(
-                        row, site, *(part.get(row['id'], []) for part in parts)
+                        row,
+                        site,
+                        *(
+                            child_rows.get(row['id'], [])
+                            for child_rows in children
+                        ),
                     ),
                 )
 
-        return self._each('image', models.Image, make)
+        return self._convert_rows('image', models.Image, convert)
 
     def deleted_images(self) -> Iterator[tuple[str, str | None]]:
-        """Yield (id, owner) of the images that are marked as deleted."""
+        """Yield (ID, owner) for each image that Glance has marked as deleted."""
         table = _table(models.Image)
         for page in self._pages(models.Image, deleted=True):
             query = sa.select(table.c.id, table.c.owner)
@@ -255,9 +294,9 @@ class SQLSource:
                 yield row['id'], row['owner']
 
     # -- tasks ------------------------------------------------------------
-    def _tasks(self) -> Iterator[Found]:
-        def make(page: list[Mapping[str, Any]]) -> Iterator[Found]:
-            infos = self.of(
+    def _tasks(self) -> Iterator[RecordFields]:
+        def convert(page: list[Mapping[str, Any]]) -> Iterator[RecordFields]:
+            infos = self.child_rows(
                 models.TaskInfo, 'task_id', [row['id'] for row in page]
             )
             for row in page:
@@ -267,13 +306,15 @@ class SQLSource:
                     row_fields.task(row, infos.get(row['id'], [])),
                 )
 
-        return self._each('task', models.Task, make)
+        return self._convert_rows('task', models.Task, convert)
 
     # -- metadata definitions ---------------------------------------------
-    def _metadefs(self) -> Iterator[Found]:
+    def _metadefs(self) -> Iterator[RecordFields]:
         types: dict[int, str] = {}
 
-        def make_types(page: list[Mapping[str, Any]]) -> Iterator[Found]:
+        def convert_types(
+            page: list[Mapping[str, Any]],
+        ) -> Iterator[RecordFields]:
             for row in page:
                 types[row['id']] = row['name']
                 yield (
@@ -282,10 +323,10 @@ class SQLSource:
                     row_fields.resource_type(row),
                 )
 
-        def make(page: list[Mapping[str, Any]]) -> Iterator[Found]:
+        def convert(page: list[Mapping[str, Any]]) -> Iterator[RecordFields]:
             ids = [row['id'] for row in page]
-            parts = {
-                kind: self.of(model, 'namespace_id', ids)
+            children = {
+                kind: self.child_rows(model, 'namespace_id', ids)
                 for kind, model in (
                     ('object', models_metadef.MetadefObject),
                     ('property', models_metadef.MetadefProperty),
@@ -294,22 +335,24 @@ class SQLSource:
                 )
             }
             for row in page:
-                found = row_fields.namespace(row)
-                for kind, part in parts.items():
-                    for place, held in enumerate(part.get(row['id'], [])):
+                fields = row_fields.namespace(row)
+                for kind, child_rows in children.items():
+                    for position, item in enumerate(
+                        child_rows.get(row['id'], [])
+                    ):
                         name = (
-                            types[held['resource_type_id']]
+                            types[item['resource_type_id']]
                             if kind == 'type'
-                            else held['name']
+                            else item['name']
                         )
-                        found[f'{kind}:{name}'] = row_fields.content(
-                            kind, row['namespace'], name, held, place
+                        fields[f'{kind}:{name}'] = row_fields.content(
+                            kind, row['namespace'], name, item, position
                         )
-                yield 'namespace', row['namespace'], found
+                yield 'namespace', row['namespace'], fields
 
-        yield from self._each(
-            'resource_type', models_metadef.MetadefResourceType, make_types
+        yield from self._convert_rows(
+            'resource_type', models_metadef.MetadefResourceType, convert_types
         )
-        yield from self._each(
-            'namespace', models_metadef.MetadefNamespace, make
+        yield from self._convert_rows(
+            'namespace', models_metadef.MetadefNamespace, convert
         )

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lists of images that cost a page, not the table.
+"""Image lists whose cost depends on the page size, not on the number of
+images.
 
-- ``filters``: what is asked for; ``planner``: which index ranges hold it;
-  ``search``: reading them
+- ``filters``: filter predicates and sort orders
+- ``planner``: selects the index ranges to read
+- ``search``: reads these ranges and builds the page
 """

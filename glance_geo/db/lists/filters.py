@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Filters, sorting and paging of image lists: pure functions over rows.
+"""Filtering, sorting and paging of image rows, with the semantics of Glance's
+SQL data API.
 
-``compile_filters`` turns Glance's filters into a predicate and raises for bad
-ones; ``Order`` says which index walk yields the wanted order.
+``compile_filters`` validates Glance's filters and converts them to predicates.
+``SortOrder`` sorts rows and identifies the index that provides an order.
+Nothing here reads the database.
 """
 
 import dataclasses
@@ -21,14 +23,16 @@ Predicate = Callable[[Row], bool]
 _OPERATOR_COLUMNS = ('name', 'id', 'status', 'container_format', 'disk_format')
 _NUMBERS = ('size', 'virtual_size', 'min_ram', 'min_disk')
 _FLAGS = ('protected', 'os_hidden', 'deleted')
-# What SQL takes for a number where it compares one with a text.
+# The strings that SQL treats as numbers when it compares them with a numeric
+# column.
 _NUMBER = re.compile(
     r'[ \t\n\v\f\r]*([+-]?[0-9]+|'
     r'[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)'
     r'(?:[eE][+-]?[0-9]+)?)[ \t\n\v\f\r]*'
 )
-# Of these Glance looks at the first that a client gave and at the last.
-_FIRST_TOO = ('visibility', 'checksum', 'os_hash_value')
+# If a client repeats one of these filters, Glance applies both the first and
+# the last value.
+_FIRST_AND_LAST_FILTERS = ('visibility', 'checksum', 'os_hash_value')
 _STATUSES = (
     'active',
     'saving',
@@ -52,7 +56,7 @@ def _equals(column: str, value: Any) -> Predicate:
     return lambda row: row[column] == value
 
 
-def _tagged(tag: str) -> Predicate:
+def _has_tag(tag: str) -> Predicate:
     return lambda row: tag in row['tags']
 
 
@@ -68,10 +72,11 @@ def _changed_since(since: Any) -> Predicate:
     )
 
 
-def number(value: Any) -> int | float | None:
-    """Return the number that a filter's text stands for; None: it is none.
+def parse_number(value: Any) -> int | float | None:
+    """Convert a filter value to a number as SQL would, or return None if the
+    string is not numeric.
 
-    Clients send texts; SQL compares them with its numbers as numbers.
+    A value that is not a string is returned unchanged.
     """
     if not isinstance(value, str):
         return value
@@ -82,18 +87,19 @@ def number(value: Any) -> int | float | None:
     try:
         return int(text)
     except ValueError:
-        # Not an integer, or one of thousands of digits: SQL's is a double.
-        found = float(text)
-    return int(found) if found.is_integer() else found
+        # Like SQL, use a double for a non-integer or an integer with thousands
+        # of digits.
+        double = float(text)
+    return int(double) if double.is_integer() else double
 
 
 def _equal_number(column: str, value: Any) -> Predicate:
-    wanted = number(value)
-    return lambda row: wanted is not None and row[column] == wanted
+    expected = parse_number(value)
+    return lambda row: expected is not None and row[column] == expected
 
 
 def _range(key: str, text: Any) -> Predicate:
-    column, least = key[:-4], key.endswith('_min')
+    column, is_minimum = key[:-4], key.endswith('_min')
     limit: Any
     try:
         limit = int(text)
@@ -103,15 +109,15 @@ def _range(key: str, text: Any) -> Predicate:
         ) from None
     if column not in image_fields.COLUMNS:
         raise exception.InvalidFilterRangeValue(
-            f'Unable to filter on a range of {column!r}: images have no '
-            f'such column.'
+            f'Unable to filter on a range of {column!r}: images have no such '
+            'attribute.'
         )
     if column in image_fields.TIMES:
-        # To SQL every number is before every time.
-        return lambda row: row[column] is not None and least
+        # In SQL, every number sorts before every timestamp.
+        return lambda row: row[column] is not None and is_minimum
     if column not in _NUMBERS and column not in _FLAGS:
-        limit = str(limit)  # as SQL compares a text with a number
-    if least:
+        limit = str(limit)  # SQL compares a text column as text
+    if is_minimum:
         return lambda row: row[column] is not None and row[column] >= limit
     return lambda row: row[column] is not None and row[column] <= limit
 
@@ -125,7 +131,7 @@ def _time(column: str, text: str) -> Predicate:
             f'Bad "{column}" query filter format. '
             'Use ISO 8601 DateTime notation.'
         ) from None
-    utils.evaluate_filter_op(threshold, operator, threshold)  # checks it
+    utils.evaluate_filter_op(threshold, operator, threshold)  # validates
     return lambda row: (
         row[column] is not None
         and utils.evaluate_filter_op(row[column], operator, threshold)
@@ -144,27 +150,31 @@ def _operator(column: str, text: Any) -> Predicate:
     )
 
 
-def single(
+def resolve_repeated_filters(
     filters: Mapping[str, Any],
 ) -> tuple[dict[str, Any], list[tuple[str, Any]]]:
-    """Return what the filters of a request ask for.
+    """Resolve repeated query parameters among an image list's filters, as
+    Glance does.
 
-    :param filters: by name; a client may have repeated some
-    :returns: the filters, and those to be met beside them
+    :param filters: a mapping or a webob MultiDict, in which a name may occur
+        more than once
+    :returns: the last value of each filter, and the extra (name, first value)
+        pairs that images must also match
     """
-    pairs = list(filters.items())  # of a webob MultiDict: all
+    pairs = list(filters.items())  # a webob MultiDict includes repeats
     last = dict(pairs)
     first = dict(reversed(pairs))
     return last, [
         (name, first[name])
-        for name in _FIRST_TOO
+        for name in _FIRST_AND_LAST_FILTERS
         if name in last and first[name] != last[name]
     ]
 
 
-def _named(key: str, value: Any) -> Predicate:
-    """Return the predicate of a filter that may be a column's, or name a
-    property."""
+def _column_or_property(key: str, value: Any) -> Predicate:
+    """Return the predicate for a filter on a column or, if no column has this
+    name, on a property.
+    """
     if key.endswith(('_min', '_max')):
         return _range(key, value)
     if key in ('created_at', 'updated_at'):
@@ -181,10 +191,14 @@ def _named(key: str, value: Any) -> Predicate:
 def compile_filters(
     filters: Mapping[str, Any], is_public: bool | None
 ) -> list[Predicate]:
-    """Return the predicates that a row must satisfy.
+    """Convert Glance's image list filters to predicates that an image row must
+    all satisfy.
 
+    :param is_public: True selects only public images, False only other images,
+        None both
     :raises InvalidFilterRangeValue, InvalidParameterValue,
-        InvalidFilterOperatorValue: as Glance's SQL data API does
+        InvalidFilterOperatorValue: a filter is invalid, as in Glance's SQL
+        data API
     """
     checks: list[Predicate] = []
     if is_public is not None:
@@ -193,13 +207,13 @@ def compile_filters(
         if key == 'properties':
             if not isinstance(value, Mapping):
                 raise exception.InvalidParameterValue(
-                    'Unable to filter on "properties": name the property '
-                    'itself.'
+                    'Unable to filter on "properties": use the property\'s '
+                    'name as the query parameter instead.'
                 )
             checks.extend(_has_property(*item) for item in value.items())
         elif key == 'tags':
-            # However often a client repeats one.
-            checks.extend(_tagged(tag) for tag in set(value))
+            # Check each tag once, however often the client repeats it.
+            checks.extend(_has_tag(tag) for tag in set(value))
         elif key == 'changes-since':
             checks.append(_changed_since(value))
         elif key == 'deleted':
@@ -209,24 +223,30 @@ def compile_filters(
         elif key in ('os_hidden', 'checksum', 'os_hash_value'):
             checks.append(_equals(key, value))
         elif value is not None:
-            checks.append(_named(key, value))
+            checks.append(_column_or_property(key, value))
     return checks
 
 
 def visibility_check(
     owner: str | None,
-    regular: bool,
+    is_regular_user: bool,
     visibility: str | None,
     member_status: str,
     memberships: Callable[[Row], Iterable[Row]],
 ) -> Predicate:
-    """Return which images a project's list shows.
+    """Return a predicate that is true for the image rows that a project may
+    see in a list.
 
-    :param regular: not an administrator, or one who asked as a user
-    :param memberships: yields an image's live memberships
+    :param owner: ID of the caller's project
+    :param is_regular_user: the caller is not an administrator, or asked to be
+        treated as a user
+    :param visibility: the list's visibility filter, if any
+    :param member_status: the membership status that a shared image must have,
+        or ``all``
+    :param memberships: returns an image's memberships that are not deleted
     """
 
-    def listed(row: Row) -> bool:
+    def is_listed(row: Row) -> bool:
         if visibility is not None:
             if visibility not in ('all', row['visibility']):
                 return False
@@ -234,7 +254,7 @@ def visibility_check(
             owner is None or row['owner'] != owner
         ):
             return False
-        if not regular or row['visibility'] in ('public', 'community'):
+        if not is_regular_user or row['visibility'] in ('public', 'community'):
             return True
         if owner is not None and row['owner'] == owner:
             return True
@@ -249,23 +269,30 @@ def visibility_check(
             for member in memberships(row)
         )
 
-    return listed
+    return is_listed
 
 
 @dataclasses.dataclass(frozen=True)
-class Order:
-    """A total order of images: columns and directions, ties broken."""
+class SortOrder:
+    """The sort order of an image list: column names, each with ``asc`` or
+    ``desc``. The columns include tie-breakers, so the order is total.
+    """
 
     keys: tuple[str, ...]
     directions: tuple[str, ...]
 
     @classmethod
-    def of(
+    def from_request(
         cls, keys: Iterable[str] | None, directions: Iterable[str] | None
-    ) -> 'Order':
-        """Complete the order that a caller asked for, as Glance does.
+    ) -> 'SortOrder':
+        """Build a sort order from a request's sort keys and directions, with
+        Glance's defaults.
 
-        :raises InvalidSortKey: no such column
+        ``created_at`` and ``id`` are appended as tie-breakers. The default
+        direction is descending.
+
+        :raises InvalidSortKey: a key is not an image column
+        :raises ValueError: a direction is neither ``asc`` nor ``desc``
         """
         keys = list(keys or ['created_at'])
         directions = list(directions or [])
@@ -280,14 +307,16 @@ class Order:
                 directions.append(default)
         if any(key not in image_fields.COLUMNS for key in keys):
             raise exception.InvalidSortKey()
-        if any(way not in ('asc', 'desc') for way in directions):
+        if any(direction not in ('asc', 'desc') for direction in directions):
             raise ValueError("Unknown sort direction, must be 'desc' or 'asc'")
         return cls(tuple(keys), tuple(directions))
 
     @property
     def index(self) -> tuple[str, bool] | None:
-        """Return (column, reverse) of the index walk in this order, if any."""
-        # Index terms are (column, created_at, id), all in one direction.
+        """The index that lists images in exactly this order, as (column,
+        descending); None if no index does.
+        """
+        # Index terms are (column, created_at, id), all in the same direction.
         column = self.keys[0]
         expected = {
             'created_at': ('created_at', 'id'),
@@ -297,24 +326,30 @@ class Order:
             return None
         return column, self.directions[0] == 'desc'
 
-    def sort(self, found: list[Row]) -> None:
-        """Sort rows in place; None comes before every value."""
-        for key, way in reversed(
+    def sort(self, rows: list[Row]) -> None:
+        """Sort image rows in place. None is smaller than every other value."""
+        for key, direction in reversed(
             list(zip(self.keys, self.directions, strict=True))
         ):
-            found.sort(
+            rows.sort(
                 key=lambda row, key=key: (  # type: ignore[misc]
                     row[key] is not None,
                     row[key],
                 ),
-                reverse=way == 'desc',
+                reverse=direction == 'desc',
             )
 
-    def past(self, row: Row, marker: Row) -> bool:
-        """Say whether a row comes strictly after the marker."""
-        for key, way in zip(self.keys, self.directions, strict=True):
-            mine = (row[key] is not None, row[key])
-            other = (marker[key] is not None, marker[key])
-            if mine != other:
-                return (mine > other) if way == 'asc' else (mine < other)
+    def is_after(self, row: Row, marker: Row) -> bool:
+        """Return True if ``row`` sorts strictly after ``marker`` in this
+        order.
+        """
+        for key, direction in zip(self.keys, self.directions, strict=True):
+            row_value = (row[key] is not None, row[key])
+            marker_value = (marker[key] is not None, marker[key])
+            if row_value != marker_value:
+                return (
+                    (row_value > marker_value)
+                    if direction == 'asc'
+                    else (row_value < marker_value)
+                )
         return False

@@ -1,15 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which index ranges hold the images of a list: pure functions.
+"""Query planner for image lists: pure functions that select the index ranges
+to read.
 
-A list is answered in one of two ways. Where a filter names few images, their
-keys are found in that filter's index, and all of them are read, filtered and
-sorted. Otherwise the index in the list's order is walked until the page is
-full. Which of the two is decided when the first round trip has shown how many
-positions each filter's ranges hold, up to ``FEW``.
+A list is produced in one of two ways. If a filter matches few images, their
+keys come from that filter's index, and all of them are read, filtered and
+sorted. Otherwise the index of the sort key is scanned until the page is full.
+The search decides after its first round trip, which counts each filter's index
+entries up to ``MAX_CANDIDATES``.
 
-A caller who may see only some images walks one *scope* per reason to see one
-(public, own, shared with the project); all scopes of a sort key order by the
-same terms, so that they merge.
+A caller who may see only some images scans one *scope* per reason for
+visibility: public, owned by the project, or shared with the project. A scope
+is a separate index over that subset of images. All scopes of a sort key use
+the same terms, so their scans can be merged.
 """
 
 from __future__ import annotations
@@ -25,39 +27,47 @@ from glance_geo.core.interfaces.backend import Range
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import PROPERTIES, TAGS
 from glance_geo.core.records.site_properties import is_own
-from glance_geo.db.lists.filters import Order, number
+from glance_geo.db.lists.filters import SortOrder, parse_number
 from glance_geo.db.records import index_terms
 
-FEW = 500
-"""As many records are read to find a page among them."""
+MAX_CANDIDATES = 500
+'A filter is selective if it matches at most this many records.'
 
 _MEMBER_STATUSES = ('pending', 'accepted', 'rejected')
-# Nearly every image has one of few values: to look how many is in vain.
-_COMMON = {
+# Nearly all images match these values (None: any value), so counting their
+# index entries would be wasted work.
+_UNSELECTIVE_VALUES = {
     'status': ('active',),
     'disk_format': None,
     'container_format': None,
 }
 
-Choice = tuple[Range, ...]
-"""Ranges that together hold every image of a list, and others."""
+RangeSet = tuple[Range, ...]
+(
+    'Index ranges that together contain every image of a list, and possibly '
+    'more.'
+)
 
 
 @dataclasses.dataclass(frozen=True)
-class Plan:
-    """How to find the images of a list.
+class ListPlan:
+    """Query plan for an image list: the index ranges in which its images can
+    be found.
 
-    :ivar keys: the only keys that can be in it; None: any
-    :ivar choices: for each selective filter, where its images are
-    :ivar streams: ranges whose merged order is the list's
-    :ivar column: what the streams sort by
-    :ivar reverse: they are walked from their end
-    :ivar grouped: they order by the list's first key alone
+    :ivar keys: the only record keys that can match an ID filter; None without
+        such a filter
+    :ivar choices: for each potentially selective filter, the index ranges that
+        contain its matches
+    :ivar streams: index ranges that yield the list's order when merged
+    :ivar column: the column by which the streams are sorted
+    :ivar reverse: the streams are scanned in descending order
+    :ivar grouped: the streams are ordered only by the first sort key, so rows
+        with equal values need further sorting
     """
 
     keys: tuple[str, ...] | None
-    choices: tuple[Choice, ...]
-    streams: Choice
+    choices: tuple[RangeSet, ...]
+    streams: RangeSet
     column: str
     reverse: bool
     grouped: bool
@@ -65,34 +75,47 @@ class Plan:
 
 def scopes(
     owner: str | None,
-    regular: bool,
+    is_regular_user: bool,
     visibility: str | None,
     member_status: str,
 ) -> tuple[str, ...] | None:
-    """Return the scopes that hold what a caller may list; None: all do.
+    """Return the index scopes that together contain all images that a caller
+    may list.
 
-    :param regular: not an administrator, or one who asked as a user
+    A scope is an index over a subset of the images, such as the public images
+    or those of one owner.
+
+    :param owner: ID of the caller's project
+    :param is_regular_user: the caller is not an administrator, or asked to be
+        treated as a user
+    :param visibility: the list's visibility filter, if any
+    :param member_status: the membership status that a shared image must have,
+        or ``all``
+    :returns: scope names; None if the index of all images must be scanned
     """
     statuses = _MEMBER_STATUSES if member_status == 'all' else (member_status,)
-    mine = (index_terms.owner_scope(owner),) if owner is not None else ()
+    owned = (index_terms.owner_scope(owner),) if owner is not None else ()
     shared = tuple(
         index_terms.member_scope(owner, status)
         for status in statuses
         if owner is not None
     )
     if visibility not in (None, 'all'):
-        if regular and owner is not None:
+        if is_regular_user and owner is not None:
             if visibility == 'private':
-                return mine
+                return owned
             if visibility == 'shared':
-                return mine + shared
+                return owned + shared
         return (index_terms.visibility_scope(visibility),)
-    if not regular or owner is None:
+    if not is_regular_user or owner is None:
         return None
-    other = ('community',) if visibility == 'all' else ()
+    extra_visibilities = ('community',) if visibility == 'all' else ()
     return (
-        *(index_terms.visibility_scope(name) for name in ('public', *other)),
-        *mine,
+        *(
+            index_terms.visibility_scope(name)
+            for name in ('public', *extra_visibilities)
+        ),
+        *owned,
         *shared,
     )
 
@@ -103,25 +126,27 @@ def _prefixed(index: str, prefix: bytes) -> Range:
 
 def _time_range(column: str, text: str) -> Range | None:
     operator, isotime = utils.split_filter_op(text)
-    at = image_fields.to_us(
+    time_us = image_fields.to_us(
         timeutils.normalize_time(timeutils.parse_isotime(isotime))
     )
-    low, past = (
-        index_terms.ordered(at),
-        index_terms.after(index_terms.ordered(at)),
+    low, high = (
+        index_terms.ordered(time_us),
+        index_terms.after(index_terms.ordered(time_us)),
     )
     index = f'image.{column}'
     return {
-        'eq': Range(index, low, past),
-        'gt': Range(index, past),
+        'eq': Range(index, low, high),
+        'gt': Range(index, high),
         'gte': Range(index, low),
         'lt': Range(index, None, low),
-        'lte': Range(index, None, past),
+        'lte': Range(index, None, high),
     }.get(operator)
 
 
-def _choice(key: str, value: Any) -> Choice | None:
-    """Return where the images are that pass one filter, if an index says."""
+def _filter_ranges(key: str, value: Any) -> RangeSet | None:
+    """Return the index ranges that contain a filter's matches, or None if no
+    index helps.
+    """
     if key in ('checksum', 'os_hash_value'):
         return (_prefixed(index_terms.EQUAL, index_terms.digest(key, value)),)
     if key == 'os_hidden':
@@ -154,8 +179,8 @@ def _choice(key: str, value: Any) -> Choice | None:
             )
         )
     if key in ('created_at', 'updated_at'):
-        found = _time_range(key, value)
-        return None if found is None else (found,)
+        time_range = _time_range(key, value)
+        return None if time_range is None else (time_range,)
     if key in ('name', 'status', 'disk_format', 'container_format'):
         operator, text = utils.split_filter_op(value)
         values = (
@@ -163,7 +188,7 @@ def _choice(key: str, value: Any) -> Choice | None:
             if operator == 'eq'
             else utils.split_filter_value_for_quotes(text)
         )
-        common = _COMMON.get(key, ())
+        common = _UNSELECTIVE_VALUES.get(key, ())
         if common is None or any(name in common for name in values):
             return None
         return tuple(
@@ -171,16 +196,16 @@ def _choice(key: str, value: Any) -> Choice | None:
             for name in dict.fromkeys(values)
         )
     if key == 'size':
-        wanted = number(value)
+        size = parse_number(value)
         return (
-            (_prefixed('image.size', index_terms.ordered(wanted)),)
-            if isinstance(wanted, int)
+            (_prefixed('image.size', index_terms.ordered(size)),)
+            if isinstance(size, int)
             else ()
         )
     if (
         key in image_fields.COLUMNS
         or key.endswith(('_min', '_max'))
-        or is_own(key)  # indexes are alike at all sites
+        or is_own(key)  # site-specific values are not indexed
     ):
         return None
     return (
@@ -190,12 +215,12 @@ def _choice(key: str, value: Any) -> Choice | None:
     )
 
 
-def _choices(filters: Mapping[str, Any]) -> dict[str, Choice]:
-    found: dict[str, Choice] = {}
+def _ranges_by_filter(filters: Mapping[str, Any]) -> dict[str, RangeSet]:
+    by_filter: dict[str, RangeSet] = {}
     for key, value in filters.items():
         if key == 'tags':
             for tag in value:
-                found[TAGS.field(tag)] = (
+                by_filter[TAGS.field(tag)] = (
                     _prefixed(
                         index_terms.EQUAL, index_terms.digest('tag', tag)
                     ),
@@ -204,17 +229,17 @@ def _choices(filters: Mapping[str, Any]) -> dict[str, Choice]:
             for name, text in value.items():
                 if is_own(name):
                     continue
-                found[PROPERTIES.field(name)] = (
+                by_filter[PROPERTIES.field(name)] = (
                     _prefixed(
                         index_terms.EQUAL,
                         index_terms.digest(PROPERTIES.field(name), text),
                     ),
                 )
         elif key not in ('id', 'owner'):
-            choice = _choice(key, value)
+            choice = _filter_ranges(key, value)
             if choice is not None:
-                found[key] = choice
-    return found
+                by_filter[key] = choice
+    return by_filter
 
 
 def _ids(filters: Mapping[str, Any]) -> tuple[str, ...] | None:
@@ -229,32 +254,40 @@ def _ids(filters: Mapping[str, Any]) -> tuple[str, ...] | None:
     return tuple(f'image/{id}' for id in dict.fromkeys(ids))
 
 
-def _narrowed(index: str, column: str, choices: Mapping[str, Choice]) -> Range:
-    """Return an index, cut to the filters on the column that it sorts by."""
+def _narrowed(
+    index: str, column: str, choices: Mapping[str, RangeSet]
+) -> Range:
+    """Return an index's range, narrowed by the filters on its sort column."""
     start: bytes | None = None
     stop: bytes | None = None
     for choice in choices.values():
         if len(choice) == 1 and choice[0].index == f'image.{column}':
             low, high = choice[0].start, choice[0].stop
             start = max(
-                (b for b in (start, low) if b is not None), default=None
+                (bound for bound in (start, low) if bound is not None),
+                default=None,
             )
             stop = min(
-                (b for b in (stop, high) if b is not None), default=None
+                (bound for bound in (stop, high) if bound is not None),
+                default=None,
             )
     return Range(index, start, stop)
 
 
 def plan(
-    filters: Mapping[str, Any], order: Order, within: tuple[str, ...] | None
-) -> Plan:
-    """Return how to find the images of a list.
+    filters: Mapping[str, Any],
+    order: SortOrder,
+    within: tuple[str, ...] | None,
+) -> ListPlan:
+    """Choose the index ranges to read for a list of images that are not
+    deleted.
 
-    :param filters: as Glance gives them, checked, without visibility; images
-        that are not deleted only
-    :param within: the scopes that hold what the caller may list
+    :param filters: Glance's filters, already validated and without
+        ``visibility``
+    :param within: the index scopes (subsets of images) that the caller may
+        list, from ``scopes``; None for all images
     """
-    choices = _choices(filters)
+    choices = _ranges_by_filter(filters)
     column, reverse = order.keys[0], order.directions[0] == 'desc'
     if filters.get('owner') is not None:
         within = (index_terms.owner_scope(filters['owner']),)
@@ -265,7 +298,8 @@ def plan(
     streams = tuple(_narrowed(index, column, choices) for index in indexes)
     grouped = order.index is None
     if column == 'created_at' and not grouped:
-        # Within one value every index orders by this.
+        # Entries with equal values are ordered by creation time in every
+        # index, so an equality filter's range is already sorted.
         equal = [
             choice
             for key, choice in choices.items()
@@ -281,7 +315,7 @@ def plan(
         ]
         if equal and within is None:
             streams = equal[0]
-    return Plan(
+    return ListPlan(
         _ids(filters),
         tuple(choices.values()),
         streams,
@@ -291,18 +325,24 @@ def plan(
     )
 
 
-def edge(
-    stream: Range, order: Order, marker: Mapping[str, Any], grouped: bool
+def marker_term(
+    stream: Range, order: SortOrder, marker: Mapping[str, Any], grouped: bool
 ) -> bytes:
-    """Return the term of the marker in a stream.
+    """Return the index term at which the pagination marker lies in an index
+    range.
 
-    :param marker: an image's columns, times as Glance has them
+    :param marker: the row of the last image of the previous page, with times
+        as datetimes
+    :param grouped: the range is ordered only by the first sort key, so the
+        term covers only that key
     """
 
     def value(name: str) -> Any:
-        found = marker[name]
+        column_value = marker[name]
         return (
-            image_fields.to_us(found) if name in image_fields.TIMES else found
+            image_fields.to_us(column_value)
+            if name in image_fields.TIMES
+            else column_value
         )
 
     first = order.keys[0]
@@ -318,8 +358,11 @@ def edge(
     return index_terms.ordered(value(first), *rest)
 
 
-def creation(term: bytes, key: str) -> bytes:
-    """Return the end of an image's term, which orders as its creation:
-    ``(created_at, id)``, whatever comes before."""
+def creation_suffix(term: bytes, key: str) -> bytes:
+    """Return the ``(created_at, id)`` suffix of an image's index term, which
+    sorts by creation time.
+
+    :param key: the image's record key, ``image/ID``
+    """
     tail = len(index_terms.ordered(0, key.partition('/')[2]))
     return term[-tail:]

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Carries out the plan of an image list: two round trips for most pages."""
+"""Executes the query plan of an image list. Most pages take two round trips to
+the metadata backend.
+"""
 
 from __future__ import annotations
 
@@ -12,59 +14,67 @@ from glance_geo.core.interfaces.backend import Entry, Position, Range, Trait
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
 from glance_geo.db.lists import planner
-from glance_geo.db.lists.filters import Order
-from glance_geo.db.lists.planner import Plan
+from glance_geo.db.lists.filters import SortOrder
+from glance_geo.db.lists.planner import ListPlan
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 
-_SLACK = 7  # a page is rarely filled by exactly as many records
-_LARGEST_BATCH = 500
+_SLACK = 7  # extra records per batch, because filters reject some
+_MAX_BATCH = 500
 
 Accept = Callable[[Record], Row | None]
-"""Returns the row of a record that belongs to the list."""
+(
+    "A function that returns a record's row, or None if the list excludes "
+    'the image.'
+)
 
 
-class _Stream:
-    """What was read of one range and not yet taken; goes on by itself."""
+class _RangeCursor:
+    """A buffered cursor over one index range."""
 
     def __init__(self, range: Range):
-        self._left = range
-        self.found: list[tuple] = []
-        self.over = False
+        self._remaining = range
+        self.buffer: list[tuple] = []
+        self.exhausted = False
 
     def next_range(self, size: int) -> Range:
-        return dataclasses.replace(self._left, limit=size)
+        return dataclasses.replace(self._remaining, limit=size)
 
-    def add(self, found: Sequence[tuple], size: int) -> None:
-        self.found = list(found)[::-1]  # taken from the end
-        if len(found) < size:
-            self.over = True
-        elif self._left.reverse:
-            self._left = dataclasses.replace(self._left, stop=found[-1][0])
+    def add(self, entries: Sequence[tuple], size: int) -> None:
+        self.buffer = list(entries)[::-1]  # reversed for pop()
+        if len(entries) < size:
+            self.exhausted = True
+        elif self._remaining.reverse:
+            self._remaining = dataclasses.replace(
+                self._remaining, stop=entries[-1][0]
+            )
         else:
-            self._left = dataclasses.replace(
-                self._left, start=found[-1][0] + b'\0'
+            self._remaining = dataclasses.replace(
+                self._remaining, start=entries[-1][0] + b'\0'
             )
 
 
 class ImageSearch:
-    """One list of images.
+    """Executes the query plan for one page of an image list.
 
-    :param limit: how many rows are wanted; None: all
-    :param marker: the key of the image behind which the list begins
+    :param accept: returns a record's row, or None if the filters or
+        permissions exclude the image
+    :param limit: maximum number of rows; None for all
+    :param marker: record key of the last image of the previous page; None for
+        the first page
     """
 
     def __init__(
         self,
         records: RecordStore,
-        plan: Plan,
-        order: Order,
+        plan: ListPlan,
+        order: SortOrder,
         accept: Accept,
         limit: int | None,
         marker: str | None,
     ):
         self._records = records
-        self._engine = records.engine
+        self._backend = records.engine
         self._plan = plan
         self._order = order
         self._accept = accept
@@ -73,24 +83,23 @@ class ImageSearch:
         self._marker: Row | None = None
         self._last = ''
         self._batch = (
-            _LARGEST_BATCH
-            if limit is None
-            else min(limit + _SLACK, _LARGEST_BATCH)
+            _MAX_BATCH if limit is None else min(limit + _SLACK, _MAX_BATCH)
         )
-        self._siblings = Trait.SIBLINGS in self._engine.traits
+        self._siblings = Trait.SIBLINGS in self._backend.traits
         self._indexes = {part.index for part in plan.streams}
 
     def run(self, check_marker: Callable[[Record | None], Row]) -> list[Row]:
-        """Return the rows of the list.
+        """Run the search and return the page's image rows in sort order.
 
-        :param check_marker: gets the marker's record and returns its row, or
-            raises what the caller is to be told
+        :param check_marker: converts the marker's record (None if it does not
+            exist) to a row, or raises an error if the caller may not use this
+            marker
         """
-        keys, streams = self._first_look(check_marker)
+        keys, streams = self._probe(check_marker)
         if (
             keys is not None
             and keys is not self._plan.keys
-            and self._by_creation()
+            and self._is_sorted_by_creation()
         ):
             return list(
                 itertools.islice(
@@ -98,42 +107,44 @@ class ImageSearch:
                 )
             )
         if keys is not None:
-            found = list(self._rows(self._read(keys, _LARGEST_BATCH)))
-            self._order.sort(found)
-            return found[: self._limit]
-        walked = self._rows(self._walk(streams))
+            rows = list(self._rows(self._read(keys, _MAX_BATCH)))
+            self._order.sort(rows)
+            return rows[: self._limit]
+        scanned = self._rows(self._walk(streams))
         if self._plan.grouped:
-            walked = self._regrouped(walked)
-        return list(itertools.islice(walked, self._limit))
+            scanned = self._sort_groups(scanned)
+        return list(itertools.islice(scanned, self._limit))
 
     # -- the first round trip ---------------------------------------------
-    def _first_look(
+    def _probe(
         self, check_marker: Callable[[Record | None], Row]
-    ) -> tuple[Sequence[str] | None, list[_Stream]]:
-        """Read the marker, and how much each choice of ranges holds.
+    ) -> tuple[Sequence[str] | None, list[_RangeCursor]]:
+        """Read the marker, and count each filter's index entries.
 
-        :returns: the keys to read, if they are few; else streams to walk
+        :returns: the candidate keys if a filter is selective, otherwise None;
+            and the streams to scan
         """
         plan = self._plan
         choices = () if plan.keys is not None else plan.choices
         probes = [
-            dataclasses.replace(part, limit=planner.FEW + 1)
+            dataclasses.replace(part, limit=planner.MAX_CANDIDATES + 1)
             for choice in choices
             for part in choice
         ]
-        # With a marker the streams' beginnings are not known yet.
-        early = (
+        # With a marker, the start of the streams is unknown until the marker
+        # has been read.
+        prefetch_streams = (
             self._marker_key is None
             and plan.keys is None
             and (len(plan.streams) > 1 or bool(probes))
         )
         streams = [] if self._marker_key else self._streams()
-        if early:
+        if prefetch_streams:
             probes += [stream.next_range(self._batch) for stream in streams]
         marker = [self._marker_key] if self._marker_key else []
         if not probes and not marker:
             return plan.keys, streams
-        positions, entries = self._engine.scan_and_get(probes, marker)
+        positions, entries = self._backend.scan_and_get(probes, marker)
         if self._marker_key:
             entry = entries.get(self._marker_key)
             self._marker = check_marker(
@@ -142,144 +153,168 @@ class ImageSearch:
                 else self._records.read(self._marker_key, entry)
             )
             streams = self._streams()
-        if early:
+        if prefetch_streams:
             for stream in reversed(streams):
                 stream.add(positions.pop(), self._batch)
         if plan.keys is not None:
             return plan.keys, []
-        return self._few(choices, positions), streams
+        return self._candidate_keys(choices, positions), streams
 
-    def _by_creation(self) -> bool:
-        """Whether the list's order is that in which all terms end."""
+    def _is_sorted_by_creation(self) -> bool:
+        """Return True if the list is sorted by (created_at, id), the suffix of
+        every index term.
+        """
         return self._plan.column == 'created_at' and not self._plan.grouped
 
-    def _few(
+    def _candidate_keys(
         self,
-        choices: Sequence[planner.Choice],
+        choices: Sequence[planner.RangeSet],
         positions: list[list[Position]],
     ) -> list[str] | None:
-        """Return the keys that every choice has that has few; in the list's
-        order, if their terms tell it. None: no choice has few."""
+        """Return the keys that match all selective filters, or None if no
+        filter is selective.
+
+        The keys are in the list's order if the list is sorted by creation
+        time.
+        """
         keys: dict[str, bytes] | None = None
         parts = iter(positions)
         for choice in choices:
-            found = [next(parts) for _ in choice]
-            if any(len(part) > planner.FEW for part in found):
+            results = [next(parts) for _ in choice]
+            if any(len(part) > planner.MAX_CANDIDATES for part in results):
                 continue
-            here = {
-                key: planner.creation(term, key)
-                for part in found
+            matches = {
+                key: planner.creation_suffix(term, key)
+                for part in results
                 for term, key in part
             }
             keys = (
-                here
+                matches
                 if keys is None
-                else {key: at for key, at in keys.items() if key in here}
+                else {
+                    key: suffix
+                    for key, suffix in keys.items()
+                    if key in matches
+                }
             )
-        if keys is None or len(keys) > planner.FEW:
+        if keys is None or len(keys) > planner.MAX_CANDIDATES:
             return None
-        if self._by_creation():
+        if self._is_sorted_by_creation():
             return sorted(
                 keys, key=keys.__getitem__, reverse=self._plan.reverse
             )
         return list(keys)
 
-    def _streams(self) -> list[_Stream]:
-        found = []
+    def _streams(self) -> list[_RangeCursor]:
+        streams = []
         for part in self._plan.streams:
             part = dataclasses.replace(part, reverse=self._plan.reverse)
             if self._marker is not None:
-                edge = planner.edge(
+                term = planner.marker_term(
                     part, self._order, self._marker, self._plan.grouped
                 )
-                part = self._behind(part, edge)
-            found.append(_Stream(part))
-        return found
+                part = self._after_marker(part, term)
+            streams.append(_RangeCursor(part))
+        return streams
 
-    def _behind(self, part: Range, edge: bytes) -> Range:
+    def _after_marker(self, part: Range, term: bytes) -> Range:
         if self._plan.reverse:
-            stop = index_terms.after(edge) if self._plan.grouped else edge
+            stop = index_terms.after(term) if self._plan.grouped else term
             return dataclasses.replace(
                 part, stop=stop if part.stop is None else min(stop, part.stop)
             )
-        start = edge if self._plan.grouped else edge + b'\0'
+        start = term if self._plan.grouped else term + b'\0'
         return dataclasses.replace(
             part, start=start if part.start is None else max(start, part.start)
         )
 
-    # -- walking ----------------------------------------------------------
-    def _walk(self, streams: list[_Stream]) -> Iterator[Record]:
-        """Yield the records of the streams in their common order."""
+    # -- scanning ---------------------------------------------------------
+    def _walk(self, streams: list[_RangeCursor]) -> Iterator[Record]:
+        """Yield the records of all streams in merged order."""
         size = self._batch
         while True:
             page = self._merged(streams, size)
             yield from self._records_of(page)
             if not page:
                 return
-            size = min(2 * size, _LARGEST_BATCH)
+            size = min(2 * size, _MAX_BATCH)
 
-    def _merged(self, streams: list[_Stream], size: int) -> list[tuple]:
-        """Take the next positions: up to ``size``, in order, none twice."""
+    def _merged(self, streams: list[_RangeCursor], size: int) -> list[tuple]:
+        """Take up to ``size`` index entries from the streams, in order and
+        without duplicates.
+        """
         page: list[tuple] = []
         while len(page) < size:
             self._fill(streams, size)
             heads = [
-                (stream.found[-1][:2], stream)
+                (stream.buffer[-1][:2], stream)
                 for stream in streams
-                if stream.found
+                if stream.buffer
             ]
             if not heads:
                 break
             pick = max if self._plan.reverse else min
             _, stream = pick(heads, key=lambda head: head[0])
-            taken = stream.found.pop()
+            position = stream.buffer.pop()
             # An image in several scopes has the same term in each.
-            if taken[1] != self._last:
-                self._last = taken[1]
-                page.append(taken)
-            if not stream.found and not stream.over and page:
-                # Its next position is not known: what is here goes first,
-                # so that a short page costs no further round trip.
+            if position[1] != self._last:
+                self._last = position[1]
+                page.append(position)
+            if not stream.buffer and not stream.exhausted and page:
+                # This stream's next entry is unknown. Return the entries so
+                # far, so that a short page needs no further round trip.
                 break
         return page
 
-    def _fill(self, streams: list[_Stream], size: int) -> None:
+    def _fill(self, streams: list[_RangeCursor], size: int) -> None:
         empty = [
             stream
             for stream in streams
-            if not stream.found and not stream.over
+            if not stream.buffer and not stream.exhausted
         ]
         if not empty:
             return
         ranges = [stream.next_range(size) for stream in empty]
-        found: Sequence[Sequence[tuple]] = (
-            self._engine.fetch_many(ranges)
+        results: Sequence[Sequence[tuple]] = (
+            self._backend.fetch_many(ranges)
             if len(streams) == 1 or self._marker is not None
-            else self._engine.scan_and_get(ranges)[0]
+            else self._backend.scan_and_get(ranges)[0]
         )
-        for stream, part in zip(empty, found, strict=True):
+        for stream, part in zip(empty, results, strict=True):
             stream.add(part, size)
 
     def _records_of(self, page: list[tuple]) -> Iterator[Record]:
-        """Yield the records at some positions, read where they were not."""
-        # An engine with siblings reads each by a call of its own: no more
-        # than the list lacks if all belong to it.
+        """Yield the records of the index entries, reading those that the scan
+        did not return.
+        """
+        # A backend with siblings needs one request per record, so read at most
+        # one page's worth at a time.
         size = (
             self._limit if self._siblings and self._limit else len(page)
         ) or 1
         for start in range(0, len(page), size):
             part = page[start : start + size]
-            unread = [found[1] for found in part if len(found) == 2]
+            unread = [position[1] for position in part if len(position) == 2]
             entries: Mapping[str, Entry] = (
-                self._engine.get_many(unread) if unread else {}
+                self._backend.get_many(unread) if unread else {}
             )
-            for found in part:
-                entry = found[2] if len(found) == 3 else entries.get(found[1])
+            for position in part:
+                entry = (
+                    position[2]
+                    if len(position) == 3
+                    else entries.get(position[1])
+                )
                 if entry is not None:
-                    yield from self._placed(found[0], found[1], entry)
+                    yield from self._record_if_current(
+                        position[0], position[1], entry
+                    )
 
-    def _placed(self, term: bytes, key: str, entry: Entry) -> Iterator[Record]:
-        """Yield an entry's record, if it still belongs where it was found."""
+    def _record_if_current(
+        self, term: bytes, key: str, entry: Entry
+    ) -> Iterator[Record]:
+        """Yield the entry's record unless it is unreadable or the index entry
+        is stale.
+        """
         for record in self._records.readable([(key, entry)]):
             if not self._siblings or index_terms.has(
                 record, self._indexes, term
@@ -291,18 +326,20 @@ class ImageSearch:
             yield from self._records.get_keys(keys[start : start + batch])
 
     # -- rows -------------------------------------------------------------
-    def _rows(self, found: Iterator[Record]) -> Iterator[Row]:
-        for record in green.giving_way(found):
+    def _rows(self, records: Iterator[Record]) -> Iterator[Row]:
+        for record in green.giving_way(records):
             row = self._accept(record)
             if row is not None and (
-                self._marker is None or self._order.past(row, self._marker)
+                self._marker is None or self._order.is_after(row, self._marker)
             ):
                 yield row
 
-    def _regrouped(self, walked: Iterator[Row]) -> Iterator[Row]:
-        """Sort within equal values of the first key."""
+    def _sort_groups(self, rows: Iterator[Row]) -> Iterator[Row]:
+        """Sort each run of rows that have the same value of the first sort
+        key.
+        """
         column = self._order.keys[0]
-        for _, group in itertools.groupby(walked, lambda row: row[column]):
+        for _, group in itertools.groupby(rows, lambda row: row[column]):
             part = list(group)
             self._order.sort(part)
             yield from part

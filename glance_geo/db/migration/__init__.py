@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata from one store to another.
+"""Migration of metadata from one database to another.
 
-- ``opening`` what is to be copied; ``copying``: moves and compares;
-  ``reading``: what is only read
-- ``metadef_files``: the definitions that Glance ships
+- ``sources``: opens the source of a migration
+- ``copy``: copies the records and verifies the result
+- ``read_only``: opens a metadata backend without writing to it
+- ``metadef_files``: loads the metadata definition files that Glance ships
 """

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Moves metadata between two stores, and compares them.
+"""Copies metadata from a source database to a record store, and verifies the
+copy.
 
-All of it may be repeated, and goes on where it was cut off: what is there
-already is merged with, or skipped.
+A copy is safe to run again and resumes after an interruption, because existing
+records are merged or skipped.
 """
 
 from __future__ import annotations
@@ -18,40 +19,53 @@ from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import MADE, shown
 from glance_geo.db.glance_sql import row_fields
 from glance_geo.db.glance_sql.source import SQLSource
-from glance_geo.db.migration.read_only import EngineReader
+from glance_geo.db.migration.read_only import BackendReader
 from glance_geo.db.records.entries import RecordEntries
 from glance_geo.db.records.local_state import wall_ms
 from glance_geo.db.records.record_store import Change, RecordStore
 
 Step = Callable[[], object]
-"""Called after each record."""
+'A progress callback that is called once per record.'
 
 
-class Source(Protocol):
-    """Where metadata comes from; it is only read."""
+class MigrationSource(Protocol):
+    """The read-only source of a metadata migration."""
 
     @property
     def unreadable(self) -> Mapping[str, str]:
-        """Key -> reason for the records that are unreadable or invalid."""
+        """Record key -> error message, for each unreadable or invalid record
+        found so far.
+        """
 
     def count(self) -> int: ...
 
     def close(self) -> None: ...
 
     def copy_to(self, target: RecordStore, step: Step) -> int:
-        """Bring everything into a store.
+        """Copy all records of the source into the target store. Safe to run
+        again.
 
-        :returns: how many records changed there
+        :param step: progress callback, called once per record
+        :returns: the number of records created or changed in the target
         """
 
-    def differing(self, target: RecordEntries, step: Step) -> Iterator[str]:
-        """Yield the keys that the store does not have as the source has."""
+    def find_differences(
+        self, target: RecordEntries, step: Step
+    ) -> Iterator[str]:
+        """Yield the keys of the source's records that are missing or different
+        in the target.
+
+        :param step: progress callback, called once per record
+        """
 
 
 class RecordSource:
-    """The records of another engine; merged, with all their history."""
+    """Migration source that reads another glance_geo metadata backend.
 
-    def __init__(self, source: EngineReader):
+    Records are merged into the target together with their version history.
+    """
+
+    def __init__(self, source: BackendReader):
         self._source = source
         self._invalid: dict[str, str] = {}
 
@@ -66,46 +80,50 @@ class RecordSource:
         self._source.engine.close()
 
     def copy_to(self, target: RecordStore, step: Step) -> int:
-        # Before the records: what is written meanwhile is not in it, and
-        # the sync brings it again.
+        # Read the version vector before the records, so that it does not cover
+        # concurrent writes. Replication delivers those later.
         vector = self._source.vector()
         changed = 0
-        whole = True
+        all_readable = True
         for record in self._source.all_states():
             step()
             if not isinstance(record, Record):
-                whole = False
+                all_readable = False
                 continue
             try:
                 changed += target.import_record(record)
             except errors.RecordInvalid as error:
                 self._invalid[record.key] = str(error)
-        # What could not be read here is still to come from other sites.
-        if whole:
+        # Do not advance past unreadable records, so that other sites still
+        # send them.
+        if all_readable:
             target.advance(vector)
         return changed
 
-    def differing(self, target: RecordEntries, step: Step) -> Iterator[str]:
-        # By batches: the target is asked once for many keys.
+    def find_differences(
+        self, target: RecordEntries, step: Step
+    ) -> Iterator[str]:
+        # Read the target in batches to save round trips.
         for batch in _batches(self._source.all_states(), 200):
-            there = {
+            target_digests = {
                 record.key: digests.digest(record)
                 for record in target.states([record.key for record in batch])
             }
             for record in batch:
                 step()
                 if isinstance(record, Record) and (
-                    there.get(record.key) != digests.digest(record)
+                    target_digests.get(record.key) != digests.digest(record)
                 ):
                     yield record.key
 
 
 class GlanceSource:
-    """The images, tasks and metadata definitions of a Glance SQL database.
+    """Migration source that reads the images, tasks and metadata definitions
+    of a Glance SQL database.
 
-    Created here as by this site, at the time at which they were created
-    there. A deleted image becomes a tombstone, because its id must never be
-    used again (OSSN-0075); other deleted rows are left out.
+    The records are written as if the target site had created them, with their
+    original timestamps. A deleted image becomes a tombstone, because its ID
+    must never be reused (OSSN-0075). Other deleted rows are skipped.
     """
 
     def __init__(self, source: SQLSource):
@@ -123,17 +141,17 @@ class GlanceSource:
         for kind, id, fields in self._source.records(target.site):
 
             def change(
-                present: Any, fields: Any = fields, key: str = f'{kind}/{id}'
+                stored: Any, fields: Any = fields, key: str = f'{kind}/{id}'
             ) -> Any:
-                if present is not None:
-                    return _new_locations(present, fields, target.site)
+                if stored is not None:
+                    return _new_locations(stored, fields, target.site)
                 created.add(key)
                 return fields
 
             try:
                 target.update(kind, id, change)
             except errors.IdTaken:
-                pass  # deleted there since: it stays as it is
+                pass  # already deleted in the target; keep it so
             except (errors.RecordTooLarge, errors.RecordInvalid) as error:
                 self.unreadable[f'{kind}/{id}'] = str(error)
             step()
@@ -148,9 +166,11 @@ class GlanceSource:
                 )
                 target.update('image', id, _if_absent(fields))
 
-    def differing(self, target: RecordEntries, step: Step) -> Iterator[str]:
+    def find_differences(
+        self, target: RecordEntries, step: Step
+    ) -> Iterator[str]:
         for batch in _batches(self._source.records(target.site), 200):
-            there = {
+            target_values = {
                 record.key: shown(record)
                 for record in target.states(
                     [f'{kind}/{id}' for kind, id, _ in batch]
@@ -159,62 +179,76 @@ class GlanceSource:
             }
             for kind, id, fields in batch:
                 step()
-                values = there.get(f'{kind}/{id}', {})
+                values = target_values.get(f'{kind}/{id}', {})
                 if any(
                     name not in values
-                    or _meant(kind, values[name]) != _meant(kind, value)
+                    or _normalized(kind, values[name])
+                    != _normalized(kind, value)
                     for name, value in fields.items()
-                    if kind not in DEFINITIONS or name not in MADE
+                    if kind not in DEFINITION_KINDS or name not in MADE
                 ):
                     yield f'{kind}/{id}'
         for batch in _batches(self._source.deleted_images(), 200):
             keys = [f'image/{id}' for id, _ in batch]
-            taken = {record.key for record in target.states(keys)}
-            yield from (key for key in keys if key not in taken)
+            reserved = {record.key for record in target.states(keys)}
+            yield from (key for key in keys if key not in reserved)
 
 
 def _new_locations(
-    present: Record, fields: Mapping[str, Any], site: str
+    stored: Record, fields: Mapping[str, Any], site: str
 ) -> dict[str, Any] | None:
     """Return the site-local locations to add to an image that another region
-    has adopted already; None unless both have the same data."""
-    values = shown(present)
+    has already adopted.
+
+    Returns None if the two images have different data, the stored image is
+    deleted, or no location needs to be added.
+    """
+    values = shown(stored)
     if (
-        present.kind != 'image'
+        stored.kind != 'image'
         or values.get('deletion')
         or not image_fields.is_same_data(values, fields)
-        or any(each['site'] == site for _, each in LOCATIONS.of(values))
+        or any(
+            location['site'] == site for _, location in LOCATIONS.of(values)
+        )
     ):
         return None
     return {
-        # Both databases may have given their rows the same id.
-        image_fields.location_field(present.id, each['url'], site): each
-        for _, each in LOCATIONS.of(fields)
-        if each['site'] == site
+        # Derive a new field name, because both databases may have used the
+        # same row ID.
+        image_fields.location_field(stored.id, location['url'], site): location
+        for _, location in LOCATIONS.of(fields)
+        if location['site'] == site
     } or None
 
 
 def has_adopted_replica(record: Record, site: str) -> bool:
-    """Return True if a migration has added a site's location to an image that
-    existed already with the same data."""
+    """Return True if a migration added this site's local location to an image
+    that already existed with the same data.
+    """
     return any(
         LOCATIONS.field(name)
-        == image_fields.location_field(record.id, each['url'], site)
-        for name, each in LOCATIONS.of(shown(record))
+        == image_fields.location_field(record.id, location['url'], site)
+        for name, location in LOCATIONS.of(shown(record))
     )
 
 
 def _if_absent(fields: dict[str, Any]) -> Change:
-    return lambda present: fields if present is None else None
+    return lambda stored: fields if stored is None else None
 
 
-DEFINITIONS = ('namespace', 'resource_type')
-"""Kinds that may be there already, loaded from the files of a Glance."""
+DEFINITION_KINDS = ('namespace', 'resource_type')
+(
+    "Record kinds that the target may already have loaded from Glance's "
+    'definition files.'
+)
 
 
-def _meant(kind: str, value: Any) -> Any:
-    """Return what a field's value says, to be compared."""
-    if kind not in DEFINITIONS or not isinstance(value, dict):
+def _normalized(kind: str, value: Any) -> Any:
+    """Normalize a field value for comparison, dropping the generated parts of
+    metadata definitions.
+    """
+    if kind not in DEFINITION_KINDS or not isinstance(value, dict):
         return value
     return {
         name: json.loads(part) if name == 'json_schema' else part
@@ -223,9 +257,9 @@ def _meant(kind: str, value: Any) -> Any:
     }
 
 
-def _batches(found: Iterable, size: int) -> Iterator[list]:
+def _batches(items: Iterable, size: int) -> Iterator[list]:
     batch: list = []
-    for item in found:
+    for item in items:
         batch.append(item)
         if len(batch) == size:
             yield batch

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Loading metadata definitions from the JSON files that Glance ships.
+"""Loads metadata definitions from the JSON files that Glance ships.
 
-``glance-manage db_load_metadefs`` writes SQL tables; this goes through the
-data API, so that it works on every engine and reaches every site.
+``glance-manage db_load_metadefs`` writes directly to SQL tables. This module
+writes records instead, so it works with every metadata backend and the
+definitions replicate to all sites.
 """
 
 import hashlib
@@ -17,42 +18,49 @@ from glance_geo.core.records.resolution import shown
 from glance_geo.db.records.record_store import RecordStore
 
 _ORIGIN = 'metadefs'
-# Sites load the files at different times, and must get equal records.
+# A fixed timestamp, so that sites that load the files at different times get
+# identical records.
 _TIME_US = 946_684_800_000_000  # 2000-01-01
 _TIMES = {'created_at': _TIME_US, 'updated_at': _TIME_US}
 
 
-def read(folder: Path) -> list[dict[str, Any]]:
-    """Return the namespaces defined by the ``*.json`` files of a folder.
+def read(directory: Path) -> list[dict[str, Any]]:
+    """Parse the metadata definition files (``*.json``) in a directory, and
+    return one document per namespace.
 
-    :raises ValueError: a file is no JSON or defines no namespace
-    :raises OSError: the folder can't be read
+    :raises ValueError: a file is not valid JSON or defines no namespace
+    :raises OSError: a file cannot be read
     """
-    found = []
-    for path in sorted(folder.glob('*.json')):
+    documents = []
+    for path in sorted(directory.glob('*.json')):
         try:
             document = json.loads(path.read_text())
             document['namespace']
         except (ValueError, KeyError, TypeError) as error:
             raise ValueError(
-                f'{path}: no metadata definition: {error!r}'
+                f'{path} is not a metadata definition file (a JSON object '
+                f'with a "namespace" key): {error!r}'
             ) from error
-        found.append(document)
-    return found
+        documents.append(document)
+    return documents
 
 
 def records_of(document: dict[str, Any]) -> Iterator[Record]:
-    """Return the records that a definition stands for.
+    """Yield the resource type records and the namespace record for one
+    metadata definition document.
 
-    They are the same at every site, down to their creations and dots: sites
-    that load a file apart from each other have nothing to merge.
+    The records, including their version information, depend only on the
+    document. Sites that load the same file independently therefore have no
+    conflicts.
     """
-    for link in document.get('resource_type_associations', []):
+    for association in document.get('resource_type_associations', []):
         yield _record(
             'resource_type',
-            link['name'],
+            association['name'],
             {
-                'id': image_fields.stable_id('resource_type', link['name']),
+                'id': image_fields.stable_id(
+                    'resource_type', association['name']
+                ),
                 'protected': True,
                 'deleted': False,
                 **_TIMES,
@@ -74,15 +82,19 @@ def records_of(document: dict[str, Any]) -> Iterator[Record]:
             )
         },
     }
-    for place, (kind, thing, values) in enumerate(_contents(document)):
-        fields[f'{kind}:{thing}'] = {
+    for position, (kind, item_name, values) in enumerate(_contents(document)):
+        fields[f'{kind}:{item_name}'] = {
             **values,
-            'order': [0, place],
+            'order': [0, position],
             **_TIMES,
             **(
                 {}
                 if kind == 'type'
-                else {'id': image_fields.stable_id(kind, name, thing, _ORIGIN)}
+                else {
+                    'id': image_fields.stable_id(
+                        kind, name, item_name, _ORIGIN
+                    )
+                }
             ),
         }
     yield _record('namespace', name, fields)
@@ -91,26 +103,26 @@ def records_of(document: dict[str, Any]) -> Iterator[Record]:
 def _contents(
     document: dict[str, Any],
 ) -> Iterator[tuple[str, str, dict[str, Any]]]:
-    """Yield (kind, name, values) of what a definition holds."""
-    for link in document.get('resource_type_associations', []):
+    """Yield (kind, name, values) for each item of a namespace document."""
+    for association in document.get('resource_type_associations', []):
         yield (
             'type',
-            link['name'],
+            association['name'],
             {
-                'prefix': link.get('prefix'),
-                'properties_target': link.get('properties_target'),
+                'prefix': association.get('prefix'),
+                'properties_target': association.get('properties_target'),
             },
         )
     for name, schema in document.get('properties', {}).items():
         yield 'property', name, {'json_schema': json.dumps(schema)}
-    for thing in document.get('objects', []):
+    for definition in document.get('objects', []):
         yield (
             'object',
-            thing['name'],
+            definition['name'],
             {
-                'description': thing.get('description'),
+                'description': definition.get('description'),
                 'required': None,
-                'json_schema': json.dumps(thing.get('properties') or {}),
+                'json_schema': json.dumps(definition.get('properties') or {}),
             },
         )
     for tag in document.get('tags', []):
@@ -136,13 +148,14 @@ def _record(kind: str, id: str, fields: dict[str, Any]) -> Record:
 
 
 def _load_one(store: RecordStore, record: Record) -> bool:
-    """Bring in a record that is not there; say whether it was not."""
+    """Store the record unless a live one exists. Return True if it was stored."""
     present = store.get(record.kind, record.id)
     if present is not None and not shown(present).get('deleted'):
         return False
     if present is None:
         store.import_record(record)
-        # What no site wrote, none would send: this write takes it along.
+        # Sites replicate only records that some site wrote, so add a local
+        # write.
         store.update(record.kind, record.id, lambda present: {'loaded': True})
     else:
         store.create(
@@ -158,20 +171,27 @@ def load(
     documents: Sequence[dict[str, Any]],
     progress: Callable[[str], None] = lambda name: None,
 ) -> int:
-    """Create what does not exist yet; may be repeated, at any site.
+    """Create the namespaces and resource types of metadata definition
+    documents, skipping existing ones.
 
-    :returns: how many namespaces were created
+    Safe to run again, and at any site.
+
+    :param documents: parsed definition files, from ``read``
+    :param progress: called with the name of each processed namespace
+    :returns: the number of namespaces created
     """
     created = 0
     for document in documents:
         for record in records_of(document):
-            new = _load_one(data_api.records, record)
-            created += new and record.kind == 'namespace'
+            is_new = _load_one(data_api.records, record)
+            created += is_new and record.kind == 'namespace'
         progress(document['namespace'])
     return created
 
 
 def unload(data_api: Any, context: Any) -> None:
-    """Remove every namespace and resource type."""
+    """Delete all metadata definition namespaces that are visible in the
+    context. Resource types are kept.
+    """
     for row in data_api.metadef_namespace_get_all(context):
         data_api.metadef_namespace_delete(context, row['namespace'])

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata that is only read: the sources of a migration, an export.
+"""Read-only access to a metadata backend, for migrations and exports.
 
-Nothing is written or made there: no table, no identity of a site, no united
-siblings. What can't be read is remembered, so that its reader can say so.
+Nothing is written: no tables or site identity are created, and siblings are
+not merged back. Unreadable records are collected so that the caller can report
+them.
 """
 
 import logging
@@ -18,8 +19,10 @@ LOG = logging.getLogger(__name__)
 
 
 class _NoWriter:
-    """Stands where writes would get their dots; knows the site's name for
-    those that are there, '' if there are none."""
+    """Stand-in for the writer that assigns dots.
+
+    It only provides the site's stored incarnation, or '' if there is none.
+    """
 
     def __init__(self, engine: MetadataBackend, site: str):
         self.numbered = Trait.SIBLINGS not in engine.traits
@@ -32,8 +35,8 @@ class _NoWriter:
         pass
 
 
-class EngineReader(RecordVectors):
-    """The records of an engine, to read."""
+class BackendReader(RecordVectors):
+    """Read-only view of the records in a metadata backend."""
 
     def _make_writer(self, fence_dir: str | None) -> Any:
         return _NoWriter(self.engine, self.site)
@@ -44,12 +47,13 @@ class EngineReader(RecordVectors):
         return seen
 
 
-def open_reader(url: str, site: str) -> EngineReader:
-    """Open the records at a URL, to read.
+def open_reader(url: str, site: str) -> BackendReader:
+    """Open the metadata backend at a URL for reading only.
 
-    :raises ConfigurationInvalid: there are none
+    :param site: name of the site that wrote to this backend
+    :raises ConfigurationInvalid: the backend contains no glance_geo metadata
     """
-    reader = EngineReader(open_engine(url, read_only=True), site)
+    reader = BackendReader(open_engine(url, read_only=True), site)
     if (
         not reader.incarnation
         and not url.startswith('sqlite')
@@ -57,6 +61,7 @@ def open_reader(url: str, site: str) -> EngineReader:
     ):
         reader.engine.close()
         raise errors.ConfigurationInvalid(
-            f'{url.rpartition("@")[2]} holds no metadata of glance_geo'
+            f'{url.rpartition("@")[2]} contains no glance_geo metadata: '
+            'check the URL'
         )
     return reader

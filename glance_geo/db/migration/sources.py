@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Opens what metadata is to be copied from."""
+"""Detects the type of a migration's source database and opens it."""
 
 import sqlite3
 
@@ -10,38 +10,46 @@ from glance_geo.db.migration import copy
 from glance_geo.db.migration.read_only import open_reader
 from glance_geo.disk import sqlite
 
-_OURS = frozenset(('entries', 'terms', 'numbers'))
+_GEO_TABLES = frozenset(('entries', 'terms', 'numbers'))
 
 
-_GLANCES = frozenset(('images', 'image_properties', 'image_locations'))
+_GLANCE_TABLES = frozenset(('images', 'image_properties', 'image_locations'))
 
 
-def open_source(url: str, site: str) -> copy.Source:
-    """Open what metadata is to be copied from: records, or a Glance's SQL
-    database.
+def open_source(url: str, site: str) -> copy.MigrationSource:
+    """Open the source of a metadata migration: a glance_geo metadata backend
+    or a Glance SQL database.
 
-    :raises ConfigurationInvalid: it is neither
+    The type of an SQLite file is detected from its tables. A URL that starts
+    with ``sql+`` selects Glance's tables if the file has both.
+
+    :param site: name of the site that wrote to the source, if it is a metadata
+        backend
+    :raises ConfigurationInvalid: the source is unreadable, ambiguous or of
+        neither type
     """
     if url.startswith(('sqlite:', 'sqlite+', 'sql+sqlite')):
-        path = path_of(_plain(url))
-        if _holds_glances(path, url.startswith('sql+')):
-            return copy.GlanceSource(source.SQLSource.of_file(path))
+        path = path_of(_plain_url(url))
+        if _is_glance_database(path, url.startswith('sql+')):
+            return copy.GlanceSource(source.SQLSource.from_file(path))
         url = f'sqlite:///{path}'
     elif source.is_sql(url):
         return copy.GlanceSource(source.SQLSource(url))
     return copy.RecordSource(open_reader(url, site))
 
 
-def _plain(url: str) -> str:
+def _plain_url(url: str) -> str:
     """Return an SQLite URL without SQLAlchemy's driver and options."""
     return 'sqlite:' + url.partition(':')[2].partition('?')[0]
 
 
-def _holds_glances(path: str, preferred: bool) -> bool:
-    """Say whether an SQLite file is a Glance's database.
+def _is_glance_database(path: str, prefer_glance: bool) -> bool:
+    """Return True if an SQLite file is a Glance database, False if it is a
+    glance_geo backend.
 
-    :param preferred: where the file holds both
-    :raises ConfigurationInvalid: it holds neither, or can't be read
+    :param prefer_glance: choose Glance's tables if the file contains both
+    :raises ConfigurationInvalid: the file is unreadable, contains neither, or
+        contains both without ``prefer_glance``
     """
     try:
         connection = sqlite.read_only(path)
@@ -52,23 +60,27 @@ def _holds_glances(path: str, preferred: bool) -> bool:
                     "SELECT name FROM sqlite_master WHERE type = 'table'"
                 )
             }
-            ours, glances = _OURS <= tables, _GLANCES <= tables
+            has_geo_tables, has_glance_tables = (
+                _GEO_TABLES <= tables,
+                _GLANCE_TABLES <= tables,
+            )
         finally:
             connection.close()
     except (sqlite3.Error, OSError) as error:
         raise errors.ConfigurationInvalid(
             f'{path}: {getattr(error, "strerror", None) or error}'
         ) from error
-    if ours and glances:
-        if preferred:
+    if has_geo_tables and has_glance_tables:
+        if prefer_glance:
             return True
         raise errors.ConfigurationInvalid(
-            f"{path} holds a Glance's database and records of glance_geo: "
-            f"name it sql+sqlite:///{path} to mean Glance's"
+            f'{path} contains both a Glance database and glance_geo '
+            'metadata: to read the Glance database, use the URL '
+            f'sql+sqlite:///{path}'
         )
-    if not ours and not glances:
+    if not has_geo_tables and not has_glance_tables:
         raise errors.ConfigurationInvalid(
-            f"{path} holds neither metadata of glance_geo nor a Glance's "
-            f'database'
+            f'{path} contains neither glance_geo metadata nor a Glance '
+            'database: check the path'
         )
-    return glances
+    return has_glance_tables

@@ -22,7 +22,7 @@ from glance_geo.core.records.resolution import shown
 from glance_geo.db.calls.location_changes import LocationChanges
 from glance_geo.db.calls.new_locations import skip_verification
 from glance_geo.db.calls.placement import ImagePlacement
-from glance_geo.db.migration.copy import Source, has_adopted_replica
+from glance_geo.db.migration.copy import MigrationSource, has_adopted_replica
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations.adoption import source_store, verification
 from glance_geo.operations.adoption.source_store import (
@@ -49,7 +49,7 @@ class Migrated:
 
 
 def migrate(
-    source: Source,
+    source: MigrationSource,
     records: RecordStore,
     progress: ProgressReporter = ignore_progress,
 ) -> Migrated:
@@ -63,7 +63,7 @@ def migrate(
         records, make_step_counter('metadata', total, progress)
     )
     keys = list(
-        source.differing(
+        source.find_differences(
             records, make_step_counter('compare', total, progress)
         )
     )
