@@ -105,7 +105,9 @@ def restore(
     origin, bits, home = _choose_source(records, bits, is_local)
     fields = _restored_fields(records, record, bits, home)
     administrator = RequestContext(is_admin=True, overwrite=False)
-    fields |= data_api.placement.follows(administrator, fresh, {}, fields)
+    fields |= data_api.placement.derive_changes(
+        administrator, fresh, {}, fields
+    )
     return records.create(
         'image',
         fresh,

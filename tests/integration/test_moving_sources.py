@@ -100,7 +100,9 @@ def test_what_is_in_riaks_default_type_can_still_be_copied(monkeypatch):
 @pytest.mark.parametrize('name', ['redis', 'riak'])
 def test_an_engine_is_only_read(name, tmp_path):
     url = engines.url(name, tmp_path)
-    with pytest.raises(errors.ConfigurationInvalid, match='no metadata'):
+    with pytest.raises(
+        errors.ConfigurationInvalid, match='no glance_geo metadata'
+    ):
         sources.open_source(url, SITE)
     engine = open_engine(url, read_only=True)
     assert engine.get(f'local/{SITE}/identity') is None
@@ -134,8 +136,8 @@ def test_a_file_with_both_schemas_is_ambiguous(glance, tmp_path):
         ('nothing', 'No such file'),
         ('folder', 'Is a directory'),
         ('text', 'not a database'),
-        ('empty', 'holds neither'),
-        ('others', 'holds neither'),
+        ('empty', 'contains neither'),
+        ('others', 'contains neither'),
         ('newer', 'schema version 99'),
         ('newer Glance', '2099_expand01'),
     ],

@@ -18,7 +18,7 @@ class OnGeo:
     """Overrides the two hooks of Glance's base class, and nothing else."""
 
     metadata_engine = 'sqlite'
-    placing = NO_PLACEMENT_SETTINGS
+    placement_settings = NO_PLACEMENT_SETTINGS
 
     def setup_database(self):
         registration.register(CONF)
@@ -33,7 +33,7 @@ class OnGeo:
             self.config(**{name: value}, group=options.GROUP)
         data_api = api.load(
             engines.url(self.metadata_engine, self.test_dir),
-            placement_settings=self.placing,
+            placement_settings=self.placement_settings,
         )
         self.records = data_api.records
         self.addCleanup(data_api.close)

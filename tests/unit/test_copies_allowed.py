@@ -91,7 +91,7 @@ def test_p9_who_asks_for_too_much_is_told_the_figures(cloud):
     assert refused.value.explanation == (
         f'Image {other}: its project may have 10.0 GiB of copies at other '
         f'sites, and its images ask for 9.0 GiB: 2.0 GiB more are too much. '
-        f'Ask for fewer copies'
+        f'Request fewer replicas'
     )
     cloud.place(other, geo_policy='replicas', geo_replicas='2')
     # Another project has its own, and an administrator no other.

@@ -68,7 +68,7 @@ def test_sql_is_asked_for_no_more_joins_than_bounded(filters):
 def test_sql_is_asked_for_no_more_sort_keys_than_bounded(marker):
     inner = Counting()
     with pytest.raises(
-        exception.InvalidSortKey, match=f'at most {MAX_SORT_KEYS} keys'
+        exception.InvalidSortKey, match=f'at most {MAX_SORT_KEYS} sort keys'
     ):
         BoundedAPI(inner).image_get_all(
             ADMIN,

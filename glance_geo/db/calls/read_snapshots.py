@@ -150,7 +150,7 @@ class _SnapshotCarrier(datetime.datetime):
     identifies which of a request's reads is being saved.
     """
 
-    reading: ImageSnapshot | None = None
+    snapshot: ImageSnapshot | None = None
 
 
 # Glance reads and saves tags in separate calls, directly after the calls for
@@ -179,7 +179,7 @@ def attach(image: dict[str, Any]) -> None:
         image['created_at'] = _SnapshotCarrier.combine(
             created_at, created_at.timetz()
         )
-        image['created_at'].reading = snapshot
+        image['created_at'].snapshot = snapshot
     _just_read.set(snapshot)
     remember_save(None)
 
@@ -201,7 +201,7 @@ def snapshot_for_save(
     :param values: the values that Glance passed to ``image_update``
     """
     return _matching_or_empty(
-        image_id, getattr(values.get('created_at'), 'reading', None)
+        image_id, getattr(values.get('created_at'), 'snapshot', None)
     )
 
 
