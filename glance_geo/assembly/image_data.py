@@ -16,7 +16,7 @@ from glance_geo.operations.referenced_data import Known
 
 if TYPE_CHECKING:
     from glance_geo.db.records.record_store import RecordStore
-    from glance_geo.store.chunks.check import Expected
+    from glance_geo.store.chunks.check import ExpectedReplica
 
 
 def site_records(conf: cfg.ConfigOpts) -> RecordStore | None:
@@ -30,7 +30,7 @@ def site_records(conf: cfg.ConfigOpts) -> RecordStore | None:
         return None
 
 
-def expected(conf: cfg.ConfigOpts) -> Iterable[Expected]:
+def expected(conf: cfg.ConfigOpts) -> Iterable[ExpectedReplica]:
     """Return the images that this node holds, as metadata says.
 
     Nothing, where no agent follows it.

@@ -81,9 +81,9 @@ def local_chunks(conf: cfg.ConfigOpts) -> LocalChunks:
     if store_options.geo_store(conf) is None and store_options.ipfs_store(
         conf
     ):
-        from glance_geo.store.chunks.null_store import AbsentChunks
+        from glance_geo.store.chunks.null_store import NullChunkStore
 
-        return AbsentChunks()
+        return NullChunkStore()
     return chunk_store(conf)
 
 

@@ -22,7 +22,7 @@ from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.replication.cluster import membership
 from glance_geo.store.chunks import pack_backup
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from glance_geo.store.chunks.inventory import Inventory
+from glance_geo.store.chunks.inventory import PackInventory
 
 
 class Need(NamedTuple):
@@ -164,7 +164,7 @@ def check(
     :param progress: receives bytes
     """
     paths = {folder / each.name for each in current}
-    with contextlib.closing(Inventory()) as inventory:
+    with contextlib.closing(PackInventory()) as inventory:
         total, done = sum(each.size for each in current), 0
         for each in current:
             progress('verify', done, total)

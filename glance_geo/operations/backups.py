@@ -30,7 +30,7 @@ from glance_geo.operations.backup_coverage import Coverage
 from glance_geo.replication.cluster import retirement
 from glance_geo.store.chunks import pack_backup
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from glance_geo.store.chunks.directory import disk_errors, sync_folder
+from glance_geo.store.chunks.directory import disk_errors, sync_directory
 
 _PACKS = 'packs'
 
@@ -184,7 +184,7 @@ def _save_packs(
     store: ChunkStore,
     before: Backup | None,
     progress: ProgressReporter,
-) -> pack_backup.Saved:
+) -> pack_backup.PackBackupResult:
     """Copy the store's packs into the backup.
 
     :raises ConfigurationInvalid: the previous backup is of another store
@@ -273,14 +273,14 @@ def _with_metadata(
 
 def _write_manifest(folder: Path, backup: Backup) -> None:
     """Make a backup the one that counts, durably."""
-    sync_folder(folder)
+    sync_directory(folder)
     part = folder / f'{MANIFEST}.part'
     with open(part, 'wb', opener=ownership.with_mode(0o600)) as file:
         file.write(backups.encode(backup))
         file.flush()
         os.fsync(file.fileno())
     part.replace(folder / MANIFEST)
-    sync_folder(folder)
+    sync_directory(folder)
 
 
 def _remove_stale(folder: Path, backup: Backup) -> None:

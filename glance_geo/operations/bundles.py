@@ -31,9 +31,9 @@ from glance_geo.operations.site_inventory import SiteChunks
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.pki.signing import Signer
 from glance_geo.replication.rpc.peer_server import sendable
-from glance_geo.store.chunks.check import Problem
+from glance_geo.store.chunks.check import StoreProblem
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from glance_geo.store.chunks.directory import disk_errors, sync_folder
+from glance_geo.store.chunks.directory import disk_errors, sync_directory
 
 # Chunks that are read at a time.
 _LOADED = 64
@@ -129,7 +129,7 @@ class Maker:
                     stores.repair(
                         self._store,
                         source,
-                        Problem('image', bits.read_as, '', manifest),
+                        StoreProblem('image', bits.read_as, '', manifest),
                         progress,
                     )
                 except errors.GeoError as error:
@@ -223,13 +223,13 @@ class Maker:
             base, vector, digest, count = self._write_records(
                 folder, site, listed, progress
             )
-            sync_folder(folder)
+            sync_directory(folder)
             bundle_files.sign(
                 folder,
                 Bundle(site, made, base, vector, digest, found.images, files),
                 signer,
             )
-            sync_folder(folder)
+            sync_directory(folder)
         return dataclasses.replace(done, records=count)
 
     def _write_records(

@@ -44,7 +44,7 @@ def write(
         for record in records:
             yield codec.encode(record)
 
-    from glance_geo.store.chunks.directory import sync_folder
+    from glance_geo.store.chunks.directory import sync_directory
 
     part = Path(f'{path}.part')
     try:
@@ -56,7 +56,7 @@ def write(
         if lacks and os.path.exists(path):
             path += '.incomplete'
         part.replace(path)
-        sync_folder(part.absolute().parent)
+        sync_directory(part.absolute().parent)
         return path
     except errors.DiskFull:
         part.unlink(missing_ok=True)

@@ -23,7 +23,7 @@ from glance_geo.core.records import replica_index
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.replica_index import FILES
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.store.chunks.check import Expected
+from glance_geo.store.chunks.check import ExpectedReplica
 from glance_geo.store.chunks.rebuild import Listed
 
 # No project can be called so: these chunks are shared with nobody.
@@ -89,7 +89,7 @@ def listed(
 
 def expected(
     records: RecordReader, site: str, node: str
-) -> Iterator[Expected]:
+) -> Iterator[ExpectedReplica]:
     """Yield the images that a node holds, as metadata says.
 
     What its holdings say, and what was uploaded at its site unless another
@@ -123,7 +123,7 @@ def expected(
                 and holding['manifest'] == manifest.hex()
             ]
             if own or (bits.home == site and not elsewhere):
-                yield Expected(
+                yield ExpectedReplica(
                     bits.image, bits.names, manifest, all(map(is_whole, own))
                 )
 

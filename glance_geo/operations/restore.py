@@ -120,7 +120,7 @@ def obstacles(
             newer = _count_newer(present, backup.vector, str(path))
             found += [f'{newer} records here are {_NEWER}'] if newer else []
     if backup.packs is not None and not merge:
-        newer = pack_backup.newer(node.store, backup.packs)
+        newer = pack_backup.count_newer_packs(node.store, backup.packs)
         found += (
             [f'{newer} packs in {node.store} are {_NEWER}'] if newer else []
         )
@@ -186,7 +186,7 @@ def _bits(
     many images it holds."""
     if backup.packs is None:
         return 0, 0
-    copied = pack_backup.put_back(
+    copied = pack_backup.restore_packs(
         backups.packs_folder(folder),
         backup.packs,
         node.store,

@@ -16,7 +16,7 @@ from glance_geo.core.interfaces.sources import ChunkSource
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.operations.referenced_data import Known
 from glance_geo.store.chunks import check, rebuild
-from glance_geo.store.chunks.check import Expected, Problem
+from glance_geo.store.chunks.check import ExpectedReplica, StoreProblem
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.rebuild import Rebuilt
 
@@ -93,7 +93,7 @@ def figures(store: ChunkStore) -> StoreFigures:
 def repair(
     store: ChunkStore,
     source: ChunkSource,
-    problem: Problem,
+    problem: StoreProblem,
     progress: ProgressReporter = ignore_progress,
 ) -> None:
     """Fetch what an image lacks. May be repeated.
@@ -101,7 +101,7 @@ def repair(
     :raises GeoError: saying why some of it is still missing
     """
     assert problem.manifest is not None
-    view = store.view([problem.what], problem.manifest)
+    view = store.view([problem.subject], problem.manifest)
     place = 0
     while True:
         # A fetched chunk may be a part of the manifest, which names more
@@ -113,13 +113,13 @@ def repair(
             for start in range(0, len(missing), _BATCH):
                 batch = missing[start : start + _BATCH]
                 source.ensure(
-                    problem.what,
+                    problem.subject,
                     problem.manifest,
                     batch,
                     purpose=Priority.REPAIR,
                 )
                 place += len(batch)
-                progress(f'image {problem.what}', place, place + 1)
+                progress(f'image {problem.subject}', place, place + 1)
             fetched += len(missing)
         if everything:
             return
@@ -157,7 +157,7 @@ def check_and_repair(
     store: ChunkStore,
     share: float,
     seed: int | None,
-    expected: Iterable[Expected],
+    expected: Iterable[ExpectedReplica],
     source: ChunkSource | None,
     progress: ProgressReporter = ignore_progress,
 ) -> Checked:
@@ -174,7 +174,7 @@ def check_and_repair(
     findings = [
         Finding(
             problem.kind,
-            problem.what,
+            problem.subject,
             problem.text,
             _repair(store, source, problem, progress),
         )
@@ -195,7 +195,7 @@ def check_and_repair(
 def _repair(
     store: ChunkStore,
     source: ChunkSource | None,
-    problem: Problem,
+    problem: StoreProblem,
     progress: ProgressReporter,
 ) -> str:
     """Fetch what an image lacks, if that is the problem; say how it went."""

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Image bits at a node: the chunk store, and IPFS.
+"""Storage of image data on a node, in the local chunk store or in IPFS.
 
-- ``upload``: a stream becomes chunks, a manifest and a reference
-- ``download``: a range of a manifest becomes verified bytes
-- ``chunks``: the chunk store; ``ipfs``: images in a node of IPFS
-- ``body``: blocks and hashes of what is uploaded
+- ``upload``: splits a stream into chunks, and stores them with a manifest
+- ``download``: reads a byte range of an image and verifies each chunk
+- ``body``: reads an upload in blocks and computes Glance's checksums
+- ``chunks``: the deduplicating chunk store on the local disk
+- ``ipfs``: images and chunks in an IPFS node
 """

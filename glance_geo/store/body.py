@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The body of an upload: blocks, and the hashes that Glance wants of them.
+"""Reads the body of an upload in blocks and computes Glance's checksums.
 
-md5, the multihash and whoever takes the blocks run beside each other (the
-libraries release the GIL), a few blocks apart. What fits into one block has
-nothing to run beside: there threads would take longer than the work.
+MD5, the multihash and the consumer of the blocks run in parallel, a few blocks
+apart, because the hash libraries release the GIL. A body that is smaller than
+one block is processed in the calling thread, since starting threads would take
+longer than the work.
 """
 
 from __future__ import annotations
@@ -22,50 +23,55 @@ _BLOCKS_IN_FLIGHT = 5
 
 
 class Readable(Protocol):
+    """A source of bytes with a file-like ``read`` method."""
+
     def read(self, size: int) -> bytes: ...
 
 
 class SizeMismatch(errors.GeoError):
-    """The body is shorter or longer than announced."""
+    """An upload is shorter or longer than the size that the client declared."""
 
 
-class _AtOnce(Executor):
-    """Does what it is given at once, in the thread that gives it."""
+class _InlineExecutor(Executor):
+    """An executor that runs each task immediately in the calling thread."""
 
     def submit(
-        self, call: Callable[..., Any], /, *arguments: Any, **named: Any
+        self, call: Callable[..., Any], /, *arguments: Any, **keywords: Any
     ) -> Future[Any]:
-        done: Future[Any] = Future()
+        future: Future[Any] = Future()
         try:
-            done.set_result(call(*arguments, **named))
+            future.set_result(call(*arguments, **keywords))
         except Exception as error:
-            done.set_exception(error)
-        return done
+            future.set_exception(error)
+        return future
 
 
 class ImageBody:
-    """Iterates over a body's blocks, once; a context manager, which reads the
-    first block when it is entered.
+    """A single-use iterator over the 2 MiB blocks of an upload, which hashes
+    them.
 
-    :param announced: bytes; 0: unknown
-    :param hashing_algo: of the multihash, as ``hashlib`` names it
-    :param verifier: gets every block (Glance's signature check)
-    :ivar size: bytes that came
+    Use it as a context manager. Entering it reads the first block. Iteration
+    raises SizeMismatch if the data does not have the declared size.
 
-    Iterating raises SizeMismatch, the latest at the end.
+    :param image: image id, for error messages
+    :param declared_size: size in bytes that the client declared; 0 if unknown
+    :param hashing_algo: ``hashlib`` name of the multihash algorithm
+    :param verifier: Glance's signature verifier, which is updated with each
+        block
+    :ivar size: number of bytes read so far
     """
 
     def __init__(
         self,
         image: str,
         source: Readable,
-        announced: int,
+        declared_size: int,
         hashing_algo: str,
         verifier: Any = None,
     ):
         self._image = image
         self._source = source
-        self._announced = announced
+        self._declared_size = declared_size
         self._verifier = verifier
         self._md5 = hashlib.md5(usedforsecurity=False)
         self._multihash = hashlib.new(hashing_algo)
@@ -75,58 +81,66 @@ class ImageBody:
         self.size = 0
 
     def __enter__(self) -> ImageBody:
-        self._first = self._block()
+        self._first = self._read_block()
         return self
 
     def __exit__(self, *_: Any) -> None:
         self._workers.close()
 
-    def workers(self, threads: int) -> Executor:
-        """Return what does the work on the blocks, for as long as the body is
-        entered.
+    def create_executor(self, threads: int) -> Executor:
+        """Create an executor for work on the blocks, shut down when the
+        context exits.
 
-        :param threads: how many may work at a time; one keeps the order
+        For a body smaller than one block, the executor runs tasks in the
+        calling thread.
+
+        :param threads: number of threads; with one thread, tasks run in order
         """
         return self._workers.enter_context(
-            _AtOnce()
+            _InlineExecutor()
             if len(self._first) < BLOCK
             else ThreadPoolExecutor(threads)
         )
 
-    def _block(self) -> bytes:
-        """Return a block of full size, or what is left at the end; sources
-        give as little as they like, and Glance 30 under uWSGI gives whole HTTP
-        chunks, also if that is more than was asked for."""
+    def _read_block(self) -> bytes:
+        """Read one full block, or the remainder at the end of the body.
+
+        A source may return fewer bytes than requested. Glance 30 under uWSGI
+        may also return more, because it returns entire HTTP chunks.
+        """
         parts = [self._surplus] if self._surplus else []
         length = len(self._surplus)
         while length < BLOCK and (data := self._source.read(BLOCK - length)):
             parts.append(data)
             length += len(data)
-        came = parts[0] if len(parts) == 1 else b''.join(parts)
-        self._surplus = came[BLOCK:]
-        return came[:BLOCK]
+        buffered = parts[0] if len(parts) == 1 else b''.join(parts)
+        self._surplus = buffered[BLOCK:]
+        return buffered[:BLOCK]
 
     def _blocks(self) -> Iterator[bytes]:
         block, self._first = self._first, b''
         while block:
             yield block
-            block = self._block() if len(block) == BLOCK else b''
+            block = self._read_block() if len(block) == BLOCK else b''
 
     def __iter__(self) -> Iterator[bytes]:
         hashing: deque[list[Future[Any]]] = deque()
-        one, two = self.workers(1), self.workers(1)
+        md5_worker, multihash_worker = (
+            self.create_executor(1),
+            self.create_executor(1),
+        )
         for block in self._blocks():
             self.size += len(block)
-            if self._announced and self.size > self._announced:
+            if self._declared_size and self.size > self._declared_size:
                 raise SizeMismatch.to_all(
-                    f'image {self._image}: body is longer than the '
-                    f'{self._announced} bytes announced. Upload it again with '
-                    f'its true size'
+                    f'image {self._image}: the upload is longer than the '
+                    f'declared size of {self._declared_size} bytes. Upload it '
+                    'again with the correct size'
                 )
             hashing.append(
                 [
-                    one.submit(self._md5.update, block),
-                    two.submit(self._multihash.update, block),
+                    md5_worker.submit(self._md5.update, block),
+                    multihash_worker.submit(self._multihash.update, block),
                 ]
             )
             if self._verifier is not None:
@@ -138,19 +152,21 @@ class ImageBody:
         for futures in hashing:
             for future in futures:
                 future.result()
-        if self._announced and self.size != self._announced:
+        if self._declared_size and self.size != self._declared_size:
             raise SizeMismatch.to_all(
-                f'image {self._image}: body has {self.size} bytes, '
-                f'{self._announced} were announced. Check its size, and '
-                f'upload it again'
+                f'image {self._image}: the upload has {self.size} bytes, but '
+                f'the declared size is {self._declared_size} bytes. Check the '
+                'size and upload it again'
             )
 
     @property
     def checksum(self) -> str:
-        """The md5, once all was iterated over."""
+        """The MD5 of the upload in hex, valid after all blocks have been read."""
         return self._md5.hexdigest()
 
     @property
     def multihash(self) -> str:
-        """The multihash, once all was iterated over."""
+        """Glance's ``os_hash_value`` in hex, valid after all blocks have been
+        read.
+        """
         return self._multihash.hexdigest()

@@ -141,8 +141,8 @@ def upload(
     in_flight: deque[list[Future[Any]]] = deque()
     try:
         with ImageBody(image, source, size, hashing_algo, verifier) as body:
-            splits, writes = body.workers(1), body.workers(1)
-            splitter = _Splitter(session, body.workers(2))
+            splits, writes = body.create_executor(1), body.create_executor(1)
+            splitter = _Splitter(session, body.create_executor(2))
 
             def take(block: bytes | None) -> list[Future[Any]]:
                 split = splits.submit(splitter.split, block)

@@ -7,17 +7,17 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import SegmentRef, name_of
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from glance_geo.store.chunks.null_store import AbsentChunks
+from glance_geo.store.chunks.null_store import NullChunkStore
 
 IMAGE = '11111111-2222-3333-4444-555555555555'
 DATA = b'some bytes ' * 1000
 NAME = name_of(DATA)
 
 
-@pytest.fixture(params=[ChunkStore, AbsentChunks])
+@pytest.fixture(params=[ChunkStore, NullChunkStore])
 def store(request, tmp_path):
-    if request.param is AbsentChunks:
-        yield AbsentChunks()
+    if request.param is NullChunkStore:
+        yield NullChunkStore()
         return
     made = ChunkStore(tmp_path / 'chunks')
     yield made

@@ -14,7 +14,7 @@ import sys
 import pytest
 
 from glance_geo.disk import sqlite
-from glance_geo.store.chunks.database import Database
+from glance_geo.store.chunks.database import IndexDatabase
 from tests.support import disks
 
 disk = disks.disk  # a fixture
@@ -52,7 +52,7 @@ def as_an_export(database):
 @pytest.mark.parametrize('log', ['commits', 'empty', 'torn'])
 @pytest.mark.parametrize('read', [as_on_a_full_disk, as_an_export])
 def test_p1_what_is_written_after_a_reading_is_kept(tmp_path, read, log):
-    with contextlib.closing(Database(tmp_path / 'index')) as database:
+    with contextlib.closing(IndexDatabase(tmp_path / 'index')) as database:
         write(database, 1)
         if log != 'commits':
             database.query('PRAGMA wal_checkpoint(TRUNCATE)')
@@ -71,7 +71,7 @@ def test_p3_the_log_of_a_crash_is_read_where_nothing_can_be_written(
     tmp_path, disk, left, fault
 ):
     folder = disk('disk', 1)
-    with contextlib.closing(Database(tmp_path / 'index')) as crashed:
+    with contextlib.closing(IndexDatabase(tmp_path / 'index')) as crashed:
         write(crashed, 1)
         for end in ('', *left):
             shutil.copy(f'{crashed.path}{end}', folder)
@@ -79,7 +79,7 @@ def test_p3_the_log_of_a_crash_is_read_where_nothing_can_be_written(
         taken = disks.fill(folder, 0)
     else:
         subprocess.run(['mount', '-o', 'remount,ro', folder], check=True)
-    with contextlib.closing(Database(folder / 'index')) as database:
+    with contextlib.closing(IndexDatabase(folder / 'index')) as database:
         assert database.query(_ALL) == [(1,)]
         if fault == 'full':
             taken.unlink()

@@ -80,7 +80,7 @@ class Image:
 
     @property
     def expected(self):
-        return check.Expected(
+        return check.ExpectedReplica(
             self.id, frozenset({self.id}), self.manifest, True
         )
 
@@ -179,13 +179,13 @@ class Made:
         store.lease([(copied.id, copied.manifest)], 'rennes')
         store.refs.queue_check(self.images[1].id, bytes(32), 'x')
         # A chunk that was found damaged, and fetched again.
-        (name, place), *_ = store.index.places(
+        (name, place), *_ = store.index.locate(
             sorted(self.images[2].names), [self._scope(store, 'blue')]
         ).items()
         data = store.view([self.images[2].id], self.images[2].manifest).read(
             name
         )
-        store.damaged.set_aside(name, place, 'a test')
+        store.damaged.quarantine(name, place, 'a test')
         session = store.session('blue')
         session.put(name, *compression.compress(data), len(data))
         session.commit()
@@ -408,7 +408,7 @@ def prove(made, damage):
                 store, 1.0, expected=[image.expected for image in made.images]
             )
         )
-        assert lost <= {problem.what for problem in found} or any(
+        assert lost <= {problem.subject for problem in found} or any(
             problem.kind in ('index', 'pack') for problem in found
         )
         store.close()

@@ -199,7 +199,7 @@ def test_p1_parent_and_child_do_not_write_into_one_pack(tmp_path):
     assert len(store.refs.all()) == 3
     assert not [
         found
-        for found in check.check(store, share=1.0)
+        for found in check.check(store, sample_fraction=1.0)
         if found.kind != 'image'
     ]  # these have no manifests
     store.close()

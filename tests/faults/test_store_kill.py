@@ -140,7 +140,7 @@ def kill(folder, rng, kills):
     assert len(expected) > kills / 10, 'hardly anything was written'
     read_back(store, expected)
     store.collect()
-    assert list(check.check(store, share=1.0)) == []
+    assert list(check.check(store, sample_fraction=1.0)) == []
     read_back(store, expected)
     nothing_left(store)
     store.close()
@@ -253,7 +253,7 @@ def cut(disk, rng, cuts):
             store = ChunkStore(after / 'chunks')
             read_back(store, expected)
             store.collect()
-            assert list(check.check(store, share=1.0)) == []
+            assert list(check.check(store, sample_fraction=1.0)) == []
             read_back(store, expected)
             nothing_left(store)
             store.close()

@@ -369,7 +369,9 @@ class Round:
         for site in self.sites:
             within(_DEADLINE, site.collect)
             store = site.store
-            assert list(check.check(store, share=1.0)) == [], site.name
+            assert list(check.check(store, sample_fraction=1.0)) == [], (
+                site.name
+            )
             left = [*store.dead_sessions(), *store.path.rglob('*.new')]
             assert not left, f'{site.name}: {left}'
             if site.name not in (self.sites[ORIGIN].name, self._first.name):

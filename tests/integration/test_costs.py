@@ -31,7 +31,7 @@ from glance_geo.replication.transfer import writer
 from glance_geo.replication.transfer.manifest_members import ManifestMembers
 from glance_geo.store.chunks import chunkstore, compact, directory, packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from glance_geo.store.chunks.database import Database
+from glance_geo.store.chunks.database import IndexDatabase
 from glance_geo.store.chunks.view import ChunkView
 from glance_geo.store.upload import upload
 
@@ -109,7 +109,10 @@ class Node:
 def statements(monkeypatch):
     """Every statement that SQLite runs, by the file of its database."""
     seen = {}
-    for kind, path in ((Database, 'path'), (backend.SQLiteEngine, '_path')):
+    for kind, path in (
+        (IndexDatabase, 'path'),
+        (backend.SQLiteEngine, '_path'),
+    ):
 
         def connect(self, made=kind._connect, path=path):
             connection = made(self)
@@ -162,7 +165,7 @@ def everything_often(node, manifest):
     )
     yield (
         'set aside',
-        lambda: store.damaged.set_aside(
+        lambda: store.damaged.quarantine(
             *next(iter(view.places([manifest]).items())), 'a test'
         ),
     )
@@ -256,7 +259,7 @@ class Steps:
 
     def __init__(self, monkeypatch):
         self.count = 0
-        for kind in (Database, backend.SQLiteEngine):
+        for kind in (IndexDatabase, backend.SQLiteEngine):
 
             def connect(this, made=kind._connect):
                 connection = made(this)
@@ -501,11 +504,11 @@ def test_what_packs_take_is_known_without_a_look_at_them(
     monkeypatch.setattr(packs, 'PACK_MAXIMUM', 60_000)
     monkeypatch.setattr(compact, '_SMALL_PACKS', 2)
     busy = Busy(tmp_path / 'chunks', rng)
-    store, sizes = busy.store, directory.StoreFolder.pack_sizes
+    store, sizes = busy.store, directory.StoreDirectory.pack_sizes
     for _ in range(80):
         busy.act()
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(directory.StoreFolder, 'pack_sizes', None)
+            patch.setattr(directory.StoreDirectory, 'pack_sizes', None)
             known = store.used_bytes()
             store.check_space()
             assert not store.has_disk_pressure()
@@ -546,7 +549,7 @@ def test_p7_strangers_have_no_manifest_read_again_and_again(
     # Of a part, more may have come.
     inside, members = view.segment(ref)[0].name, ManifestMembers()
     ((name, place),) = view.places([ref.name]).items()
-    node.store.damaged.set_aside(name, place, 'x')
+    node.store.damaged.quarantine(name, place, 'x')
     assert members.strangers(view, manifest, [inside]) == [inside]
     node.store.damaged.restore(name, place)
     assert members.strangers(view, manifest, [inside]) == []
@@ -630,7 +633,7 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
     counted.clear()
     kept.collector.compare()
     assert not counted, 'it is known to be whole'
-    node.store.damaged.set_aside(
+    node.store.damaged.quarantine(
         *next(
             iter(
                 node.store.view([image_id(1)], manifest)

@@ -157,7 +157,7 @@ def test_p8_the_end_of_the_disk_is_a_limit(sites, rng, monkeypatch):
     size = 10 * MB
     monkeypatch.setattr(
         rennes.store.folder,
-        'free',
+        'free_bytes',
         lambda: size - sum(rennes.store.folder.pack_sizes().values()),
     )
     copy = create(paris, SMALL, rng.randbytes(6 * MB))

@@ -32,7 +32,7 @@ def _at_its_limit(site, monkeypatch):
 
 
 def _disk_full(site, monkeypatch):
-    monkeypatch.setattr(site.store.folder, 'free', lambda: -1)
+    monkeypatch.setattr(site.store.folder, 'free_bytes', lambda: -1)
 
 
 def _disk_fills_up(site, monkeypatch):
@@ -188,7 +188,7 @@ def test_p2_a_corrupt_chunk_that_can_not_be_replaced_is_passed(
     def refuse(*arguments):
         raise errors.StoreFull('disk full')
 
-    monkeypatch.setattr(rennes.store.damaged, 'set_aside', refuse)
+    monkeypatch.setattr(rennes.store.damaged, 'quarantine', refuse)
     monkeypatch.setattr(rennes.store, 'session', refuse)
     assert read(rennes, manifest) == data
     assert rennes.agent.storage.passer.passed

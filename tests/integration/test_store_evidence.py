@@ -157,7 +157,7 @@ def test_p8_damage_to_a_manifest_destroys_nothing_that_it_names(
         with store.index.transaction() as connection:
             connection.execute('DELETE FROM chunks WHERE name = ?', (name,))
     else:
-        store.damaged.set_aside(name, place, 'a test')
+        store.damaged.quarantine(name, place, 'a test')
     for _ in range(2):
         done = store.collect()
         assert done.blocked == [IMAGE] and not done.chunks
@@ -349,7 +349,7 @@ def test_p8_a_pack_stays_while_any_row_needs_it_whatever_was_counted(store):
 def test_p9_check_names_what_metadata_says_is_here(store):
     stored = put(store, data_of(300_000))
     expected = [
-        check.Expected(image, frozenset({image}), manifest, True)
+        check.ExpectedReplica(image, frozenset({image}), manifest, True)
         for image, manifest in (
             (IMAGE, stored.manifest),
             (OTHER, stored.manifest),
@@ -436,7 +436,7 @@ def test_p3_a_corrupt_chunk_that_can_not_be_set_aside_is_no_other_error(
     def refuse(*arguments):
         raise errors.StoreUnusable('read-only')
 
-    monkeypatch.setattr(store.damaged, 'set_aside', refuse)
+    monkeypatch.setattr(store.damaged, 'quarantine', refuse)
     with pytest.raises(errors.ImageDataUnavailable):
         get(store, stored)
     assert any(kind == 'image' for kind, _ in problems(store, share=1.0))

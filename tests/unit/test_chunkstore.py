@@ -169,7 +169,7 @@ def test_p8_an_upload_may_rely_on_a_chunk_while_it_is_collected(store):
     names = [row[0] for row in store.index.query('SELECT name FROM chunks')]
     assert session.unknown(names) == []  # all are here: relied on now
     store.collect()
-    assert set(store.index.places(names, [0])) == set(names)
+    assert set(store.index.locate(names, [0])) == set(names)
     session.commit((IMAGE, first.manifest, '1' * 16))
     store.collect()
     store.collect()

@@ -124,7 +124,7 @@ def test_p8_an_index_with_values_of_wrong_types_is_refused(
     """As a flipped bit in the head of a row makes them: SQLite passes it."""
     with closing(ChunkStore(tmp_path / 'chunks')) as store:
         manifest = put(store, data_of(100_000, 1))
-        assert store.index.mistyped() == []
+        assert store.index.mistyped_tables() == []
         with store.index.transaction() as connection:
             connection.execute(f'UPDATE chunks SET {column} = ?', (value,))
         with pytest.raises(errors.StoreUnusable, match='rebuild-index'):

@@ -46,7 +46,7 @@ def test_p2_damage_is_found_and_set_aside(two):
     # A round was just made: the next one comes in a week.
     assert two.scrub(ALL).is_over and not damaged(two)
     two._scrub = None
-    two.index.note('scrub', None)
+    two.index.set_meta('scrub', None)
     done = two.scrub(ALL)
     assert done.damaged == damaged(two) == 2
     assert done.is_over and done.ended
@@ -75,7 +75,7 @@ def test_p2_what_damaged_headers_led_to_is_read_too(two):
 
 @pytest.mark.parametrize('noted', ['x', [1], {'pack': 'x'}, {'bits': 1}, 7])
 def test_a_note_that_was_damaged_begins_a_round(two, noted):
-    two.index.note('scrub', noted)
+    two.index.set_meta('scrub', noted)
     assert two.scrub(ALL).bytes == two.index.totals()[2]
 
 

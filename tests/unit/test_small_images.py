@@ -32,7 +32,7 @@ def test_a_small_image_takes_no_thread_and_two_syncs(store, monkeypatch):
 
 
 def test_packs_are_shared_until_they_are_large(store, monkeypatch):
-    monkeypatch.setattr(open_packs, '_ROOMY', 3 * SMALL)
+    monkeypatch.setattr(open_packs, '_REUSE_BELOW_BYTES', 3 * SMALL)
     images = [(f'{n:036d}', data_of(SMALL, n, holes=False)) for n in range(8)]
     stored = [put(store, data, image) for image, data in images]
     assert len(store.pack_files()) == 3

@@ -102,7 +102,7 @@ def test_check_of_a_share_reads_a_share(store, monkeypatch):
     monkeypatch.setattr(
         scrub, 'verify', lambda *arguments: read.append(arguments) and None
     )
-    list(check.check(store, share=0.3, seed=5))
+    list(check.check(store, sample_fraction=0.3, seed=5))
     total = store.index.totals()[0]
     assert 0.1 * total < len(read) < 0.6 * total
 
@@ -396,7 +396,7 @@ def test_full_index_is_named(tmp_path):
     store = ChunkStore(tmp_path / 'c')
     error = sqlite3.OperationalError('database or disk is full')
     error.sqlite_errorname = 'SQLITE_FULL'
-    assert isinstance(store.index._failure(error), errors.StoreFull)
+    assert isinstance(store.index._translate(error), errors.StoreFull)
 
 
 def test_p4_what_is_given_up_after_a_rebuild_stays_so(store):

@@ -56,7 +56,7 @@ def test_two_stores_on_one_folder_are_refused(tmp_path):
 def test_a_network_file_system_is_refused(tmp_path, monkeypatch):
     from glance_geo.store.chunks import directory
 
-    monkeypatch.setattr(directory, 'file_system', lambda path: 'nfs4')
+    monkeypatch.setattr(directory, 'file_system_type', lambda path: 'nfs4')
     with pytest.raises(errors.StoreUnusable, match='nfs4'):
         ChunkStore(tmp_path)
 
@@ -84,7 +84,7 @@ def test_p7_projects_share_only_what_is_public(store):
     for nonce in ('1' * 16, '2' * 16):
         (ref,) = [r for r in store.refs.all(THIRD) if r.nonce == nonce]
         names = names_of(store.view([THIRD], ref.manifest))
-        assert set(store.index.places(names, [ref.domain])) == set(names)
+        assert set(store.index.locate(names, [ref.domain])) == set(names)
     with pytest.raises(errors.ImageDataUnavailable):
         get(store, first, image=IMAGE)
 
@@ -201,8 +201,8 @@ def test_p8_a_damaged_header_keeps_compaction_from_losing_a_chunk(store, rng):
 def test_p8_nothing_is_collected_while_a_manifest_cannot_be_read(store):
     put(store, data_of(300_000, holes=False))
     kept = put(store, data_of(300_000, 2, holes=False), OTHER)
-    place = store.index.places([kept.manifest], [0])[kept.manifest]
-    store.damaged.set_aside(kept.manifest, place, 'a test')
+    place = store.index.locate([kept.manifest], [0])[kept.manifest]
+    store.damaged.quarantine(kept.manifest, place, 'a test')
     chunks = store.index.totals()[0]
     store.release_obsolete(IMAGE, frozenset(), deleted=True)
     assert store.collect().chunks == 0

@@ -9,7 +9,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.replication.replicas.ipfs_backend import Swarm
-from glance_geo.store.chunks.null_store import AbsentChunks
+from glance_geo.store.chunks.null_store import NullChunkStore
 from glance_geo.store.ipfs import kubo_config
 
 
@@ -83,7 +83,7 @@ def test_p9_a_node_that_is_down_is_told_and_measured():
 
 
 def test_a_node_without_a_chunk_store_says_so():
-    chunks = AbsentChunks()
+    chunks = NullChunkStore()
     view = chunks.view(['i'], bytes(32))
     assert view.chunk_counts() == (0, 0, 0) and view.missing([b'a', b'a']) == [
         b'a'

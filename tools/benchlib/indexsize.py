@@ -43,7 +43,7 @@ def _fill(store, chunks, seed, progress):
     index, session = store.index, store.session()
     with index.transaction() as connection:
         packs = [
-            index.enter_pack(connection, f'{n:032x}')
+            index.insert_pack(connection, f'{n:032x}')
             for n in range(max(1, chunks // 20_000))
         ]
     images = max(1, chunks * _AVERAGE // _IMAGE)
@@ -105,7 +105,7 @@ def _use(folder, seed):
     began = time.perf_counter()
     for _ in range(_LOOK_UPS // 64):
         # Like an upload's: half known, half not, a block at a time.
-        store.index.rely_on(
+        store.index.protect_existing(
             1,
             0,
             rng.sample(names, 32) + [rng.randbytes(32) for _ in range(32)],

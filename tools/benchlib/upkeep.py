@@ -220,7 +220,7 @@ def _report(node, chunks, found):
     builder, rows, session = ManifestBuilder(), [], store.session()
     rng = random.Random(7)
     with store.index.transaction() as connection:
-        pack = store.index.enter_pack(connection, 'f' * 32)
+        pack = store.index.insert_pack(connection, 'f' * 32)
     for _ in range(chunks):
         name = rng.randbytes(32)
         if rng.random() < 0.9:

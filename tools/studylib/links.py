@@ -16,7 +16,7 @@ from glance_geo.replication.pki.credentials import Credentials
 from glance_geo.replication.rpc.listeners import serve_peers
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.rpc.peer_server import PeerServer
-from glance_geo.store.chunks.null_store import AbsentChunks
+from glance_geo.store.chunks.null_store import NullChunkStore
 from studylib.relay import Crossed, Relay
 
 _ROUNDS = 20
@@ -60,7 +60,7 @@ def _run(folder: Path) -> dict[str, Any]:
         PeerServer(
             'paris',
             log,
-            AbsentChunks(),
+            NullChunkStore(),
             lambda site, news: None,
             lambda *promised: None,
             Admission(log, 'paris', ['nantes']),

@@ -29,7 +29,7 @@ from glance_geo.replication.sync.attestations import Attestations
 from glance_geo.replication.sync.digest_cache import OwnDigests
 from glance_geo.replication.sync.gossip import Intervals, PeerSyncs
 from glance_geo.replication.sync.tombstone_gc import Tombstones
-from glance_geo.store.chunks.null_store import AbsentChunks
+from glance_geo.store.chunks.null_store import NullChunkStore
 from studylib.clock import Clock, Process, SimulatedPool
 from studylib.layers import LayeredEngine
 from studylib.network import Network, SimulatedClient, nodes_of
@@ -163,7 +163,7 @@ class Node:
         self._server = PeerServer(
             site,
             self.records,
-            AbsentChunks(),
+            NullChunkStore(),
             self._hinted,
             lambda *arguments: None,
             admitted,

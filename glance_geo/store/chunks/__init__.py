@@ -1,18 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The chunk store of a node: chunks under their names, in a folder.
+"""A node's chunk store: content-addressed chunks in a local directory.
 
-- ``chunkstore``: the store as others see it; ``absent``: in its place where a
-  node has none; ``opened``: what all work on it shares;
-  ``locks``: who does
-- ``session`` writes into ``packs``, ``index`` and ``references``, and goes on
-  with ``roomy`` packs; ``view`` reads one image; ``damaged``: what it can't
-- ``collect`` removes what is not ``needed``: ``sweep``, with ``marks``, and
-  ``epochs``, which protect what writers rely on; ``compact`` writes packs anew
-- ``folder``, ``schema``, ``database``: what it looks like on the disk;
-  ``compression``: how a chunk does
-- ``agreement``, ``check``, ``rebuild``: index and packs held against each
-  other, and made anew; ``scrub`` reads all, slowly, for what the disk lost
-- ``saved``: packs in a backup, and back from there; ``inventory``: the intact
-  chunks in such packs
-- ``readers``: locks that protect running downloads from garbage collection
+Chunks are appended to large files (packs) and located through a SQLite index.
+A chunk's name is the hash of its data. A reference keeps the chunks of one
+image from garbage collection. A deduplication domain is the scope within which
+chunks are shared: one project, or all projects.
+
+- Entry points: ``chunkstore``; ``null_store`` for a node without a chunk
+  store; ``shared_state`` for the components that all operations use
+- On disk: ``directory``, ``packs``, ``compression``, ``database``, ``schema``,
+  ``index``, ``references``
+- Writing: ``session``; ``open_packs`` lets small images share a pack
+- Reading: ``view``; ``damaged`` quarantines unreadable chunks
+- Garbage collection: ``gc``, ``mark``, ``marks``, ``sweep``; ``compact``
+  rewrites packs to free space
+- Concurrency: ``locks`` serializes maintenance; ``epochs`` and ``readers``
+  protect running uploads and downloads
+- Verification and repair: ``consistency``, ``check``, ``scrub``, ``rebuild``
+- Backup: ``pack_backup`` copies and restores packs; ``inventory`` lists the
+  intact chunks in such copies
 """

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checking a chunk store: the index, the packs, the data, the images.
+"""Checks a chunk store's index, packs, chunk data and images for damage.
 
-What is found damaged is set aside, so that a read, or a repair, fetches it
+Damaged chunks are quarantined, so that the next read or repair downloads them
 from another site.
 """
 
@@ -25,143 +25,161 @@ from glance_geo.store.chunks.packs import PackReader, Place
 if TYPE_CHECKING:
     from glance_geo.store.chunks.chunkstore import ChunkStore
 
-"""Told what is checked, how many units are done, and of how many."""
+'-'
 
 _ROWS = 5000
-_REBUILD = '"glance-geo store rebuild-index" makes it anew'
+_REBUILD = 'run "glance-geo store rebuild-index" to rebuild the index'
 
 
 @dataclasses.dataclass(frozen=True)
-class Problem:
-    """Something that is not as it must be.
+class StoreProblem:
+    """One inconsistency or piece of damage that a chunk store check found.
 
-    :ivar kind: ``index``, ``pack``, ``chunk`` or ``image``
-    :ivar what: the pack's file, the chunk's name or the image's id
-    :ivar manifest: of an image
+    :ivar kind: type of the affected object: ``index``, ``pack``, ``chunk`` or
+        ``image``
+    :ivar subject: the object's file name, chunk hash in hex, or image id
+    :ivar text: description for the operator
+    :ivar manifest: hash of the image's manifest, if ``kind`` is ``image``
     """
 
     kind: str
-    what: str
+    subject: str
     text: str
     manifest: bytes | None = None
 
 
 @dataclasses.dataclass(frozen=True)
-class Expected:
-    """An image that metadata says is held here.
+class ExpectedReplica:
+    """An image that should be in the chunk store, according to the metadata.
 
-    :ivar names: the ids that its references may be under
-    :ivar whole: all of it, not a part
+    :ivar names: all image ids under which the store may keep the image's data
+    :ivar manifest: hash of the image's manifest
+    :ivar is_complete: True if every chunk is expected, False for a partial
+        replica
     """
 
     image: str
     names: frozenset[str]
     manifest: bytes
-    whole: bool
+    is_complete: bool
 
 
 def check(
     store: ChunkStore,
-    share: float = 0.0,
+    sample_fraction: float = 0.0,
     seed: int | None = None,
     progress: ProgressReporter = ignore_progress,
-    expected: Iterable[Expected] = (),
-) -> Iterator[Problem]:
-    """Yield what is wrong with a store. May run beside everything else.
+    expected: Iterable[ExpectedReplica] = (),
+) -> Iterator[StoreProblem]:
+    """Check a chunk store's index, packs and images, and yield each problem.
 
-    :param share: of the chunks whose bytes are read and verified, 0 to 1
-    :param expected: what metadata says is here
+    Damaged chunks are quarantined. The check is safe to run while the store is
+    in use.
+
+    :param sample_fraction: fraction of the chunks, from 0 to 1, whose data is
+        read and verified
+    :param seed: random seed that selects these chunks
+    :param expected: images that should be in the store, according to the
+        metadata
     """
     for (line,) in store.index.query('PRAGMA integrity_check'):
         if line != 'ok':
-            yield Problem('index', 'index.db', f'{line}; {_REBUILD}')
-    mistyped = store.index.mistyped()
+            yield StoreProblem('index', 'index.db', f'{line}; {_REBUILD}')
+    mistyped = store.index.mistyped_tables()
     if mistyped:
-        yield Problem(
+        yield StoreProblem(
             'index',
             'index.db',
-            f'values of a wrong type in {", ".join(mistyped)}; {_REBUILD}',
+            'values have the wrong type in these tables: '
+            f'{", ".join(mistyped)}; {_REBUILD}',
         )
-        return  # what else it says can't be gone by
+        return  # The rest of this index cannot be trusted.
     for path in consistency.unknown_packs(store):
-        yield Problem(
-            'pack', path.stem, f'the index does not know it; {_REBUILD}'
+        yield StoreProblem(
+            'pack',
+            path.stem,
+            f'the pack is not listed in the index; {_REBUILD}',
         )
-    yield from _packs(store, progress)
-    if share:
-        yield from _data(store, share, random.Random(seed), progress)
+    yield from _check_packs(store, progress)
+    if sample_fraction:
+        yield from _check_data(
+            store, sample_fraction, random.Random(seed), progress
+        )
     for key, _ in consistency.lost_references(store).values():
-        yield Problem(
+        yield StoreProblem(
             'index',
             'index.db',
-            f'the reference of image {key[0]} '
-            f'is lost; the next collection takes it back',
+            f'the reference of image {key[0]} is missing from the index; the '
+            'next garbage collection restores it',
         )
-    named = set()
-    for problem in _images(store, progress):
-        named.add((problem.what, problem.manifest))
+    reported = set()
+    for problem in _check_images(store, progress):
+        reported.add((problem.subject, problem.manifest))
         yield problem
-    yield from _held(store, expected, named)
+    yield from _check_expected(store, expected, reported)
 
 
-def _packs(store: ChunkStore, progress: ProgressReporter) -> Iterator[Problem]:
-    known = store.index.packs()
-    needed: dict[int, int] = dict(
+def _check_packs(
+    store: ChunkStore, progress: ProgressReporter
+) -> Iterator[StoreProblem]:
+    pack_files = store.index.packs()
+    pack_ends: dict[int, int] = dict(
         store.index.query(
             'SELECT pack, max(offset + stored) FROM chunks GROUP BY pack'
         )
     )
-    for done, (pack, end) in enumerate(sorted(needed.items())):
-        progress('packs', done, len(needed))
-        file = known.get(pack, str(pack))
+    for done, (pack, end) in enumerate(sorted(pack_ends.items())):
+        progress('packs', done, len(pack_ends))
+        file = pack_files.get(pack, str(pack))
         path = store.folder.packs / f'{file}.pack'
         try:
             size = path.stat().st_size
         except FileNotFoundError:
             size = -1
-        if size < end and not _moved(store, pack):
-            lost = _set_aside(store, pack, size)
-            yield Problem(
+        if size < end and not _was_compacted(store, pack):
+            quarantined = _quarantine_beyond(store, pack, size)
+            yield StoreProblem(
                 'pack',
                 file,
                 (
-                    'the file is missing'
+                    'the pack file is missing'
                     if size < 0
-                    else f'cut short: {size} of {end} bytes'
+                    else f'the pack file is truncated to {size} of {end} bytes'
                 )
-                + f'; {lost} chunks set aside',
+                + f'; {quarantined} chunks quarantined',
             )
         if size >= 0:
-            yield from _headers(file, path, end)
-    progress('packs', len(needed), len(needed))
+            yield from _check_headers(file, path, end)
+    progress('packs', len(pack_ends), len(pack_ends))
 
 
-def _headers(file: str, path: Path, end: int) -> Iterator[Problem]:
-    """Yield the damage before the end of the last chunk that is needed.
+def _check_headers(file: str, path: Path, end: int) -> Iterator[StoreProblem]:
+    """Yield the damaged entry headers before offset ``end`` of a pack.
 
-    What follows may be torn: it is being written, or was when the power went.
+    ``end`` is the end of the last indexed chunk. Later bytes may be incomplete
+    because of a running write or a power failure.
     """
-    found: list[tuple[int, str]] = []
+    damaged_headers: list[tuple[int, str]] = []
     try:
         for _ in packs.entries(
-            path, lambda at, text: found.append((at, text))
+            path, lambda offset, text: damaged_headers.append((offset, text))
         ):
             pass
     except FileNotFoundError:
-        return  # compacted meanwhile
-    for at, text in found:
-        if at < end:
-            yield Problem('pack', file, f'{text} at byte {at}')
+        return  # A concurrent compaction removed the pack.
+    for offset, text in damaged_headers:
+        if offset < end:
+            yield StoreProblem('pack', file, f'{text} at byte {offset}')
 
 
-def _moved(store: ChunkStore, pack: int) -> bool:
-    """Say whether a compaction emptied a pack meanwhile."""
+def _was_compacted(store: ChunkStore, pack: int) -> bool:
+    """Return True if a concurrent compaction moved all chunks out of a pack."""
     return not store.index.query(
         'SELECT 1 FROM chunks WHERE pack = ? LIMIT 1', (pack,)
     )
 
 
-def _set_aside(store: ChunkStore, pack: int, size: int) -> int:
+def _quarantine_beyond(store: ChunkStore, pack: int, size: int) -> int:
     rows = store.index.query(
         'SELECT DISTINCT name, pack, offset, stored, raw, codec FROM chunks '
         'WHERE pack = ? AND offset + stored > ?',
@@ -169,20 +187,22 @@ def _set_aside(store: ChunkStore, pack: int, size: int) -> int:
     )
     try:
         for row in rows:
-            store.damaged.set_aside(
-                row[0], Place(*row[1:]), 'its pack is missing or cut short'
+            store.damaged.quarantine(
+                row[0],
+                Place(*row[1:]),
+                "the chunk's pack is missing or truncated",
             )
     except errors.GeoError:
-        pass  # nothing can be written: it is told all the same
+        pass  # The index is not writable; still report the problem.
     return len(rows)
 
 
-def _data(
+def _check_data(
     store: ChunkStore,
-    share: float,
+    sample_fraction: float,
     rng: random.Random,
     progress: ProgressReporter,
-) -> Iterator[Problem]:
+) -> Iterator[StoreProblem]:
     ((total,),) = store.index.query('SELECT count(*) FROM chunks')
     reader = PackReader(store.folder.packs, store.index.pack_file)
     after, domain, done = b'', -1, 0
@@ -193,16 +213,16 @@ def _data(
             'LIMIT ?',
             (after, domain, _ROWS),
         )
-        chosen = {
+        sample = {
             (row[0], row[2:])
             for row in rows
-            if share >= 1 or rng.random() < share
+            if sample_fraction >= 1 or rng.random() < sample_fraction
         }
-        # In the order of the disk.
-        for name, place in sorted(chosen, key=lambda c: c[1]):
-            bad = scrub.verify(store, reader, name, Place(*place))
-            if bad:
-                yield Problem('chunk', name.hex(), bad)
+        # Sort by position on disk, for sequential reads.
+        for name, location in sorted(sample, key=lambda c: c[1]):
+            failure = scrub.verify(store, reader, name, Place(*location))
+            if failure:
+                yield StoreProblem('chunk', name.hex(), failure)
         done += len(rows)
         progress('chunks', done, max(done, total))
         if len(rows) < _ROWS:
@@ -210,9 +230,9 @@ def _data(
         after, domain = rows[-1][:2]
 
 
-def _images(
+def _check_images(
     store: ChunkStore, progress: ProgressReporter
-) -> Iterator[Problem]:
+) -> Iterator[StoreProblem]:
     refs = store.refs.all()
     seen = set()
     for done, ref in enumerate(refs):
@@ -223,54 +243,60 @@ def _images(
         seen.add(key)
         view = store.view([ref.image], ref.manifest)
         missing: list[bytes] = []
-        total, everything = 0, True
-        for names, whole in view.walk():
+        total, has_manifest = 0, True
+        for names, is_readable in view.walk():
             total += len(names)
             missing += view.missing(names)
-            everything &= whole
-        # A copy may be in part here: that is no damage.
+            has_manifest &= is_readable
+        # A downloaded replica may be partial, which is not damage.
         if ref.nonce == COPY and not any(
             store.damaged.has(name) for name in missing
         ):
             continue
-        if missing or not everything:
-            yield Problem(
+        if missing or not has_manifest:
+            yield StoreProblem(
                 'image',
                 ref.image,
                 f'{len(missing)} of {total} chunks are missing'
-                if everything
-                else 'its manifest is damaged',
+                if has_manifest
+                else "the image's manifest is damaged",
                 ref.manifest,
             )
     progress('images', len(refs), len(refs))
 
 
-def _held(
+def _check_expected(
     store: ChunkStore,
-    expected: Iterable[Expected],
-    named: Collection[tuple[str, bytes | None]],
-) -> Iterator[Problem]:
-    """Yield the images that are not here as metadata says."""
-    for each in expected:
-        name = min(each.names - {each.image}, default=each.image)
-        if any((known, each.manifest) in named for known in each.names):
-            continue
-        here, total, _ = store.view(each.names, each.manifest).chunk_counts()
-        if not any(
-            store.refs.domains([known], each.manifest) for known in each.names
+    expected: Iterable[ExpectedReplica],
+    reported: Collection[tuple[str, bytes | None]],
+) -> Iterator[StoreProblem]:
+    """Yield a problem for each expected image that is missing or incomplete."""
+    for replica in expected:
+        name = min(replica.names - {replica.image}, default=replica.image)
+        if any(
+            (image_id, replica.manifest) in reported
+            for image_id in replica.names
         ):
-            yield Problem(
+            continue
+        present, total, _ = store.view(
+            replica.names, replica.manifest
+        ).chunk_counts()
+        if not any(
+            store.refs.domains([image_id], replica.manifest)
+            for image_id in replica.names
+        ):
+            yield StoreProblem(
                 'image',
                 name,
-                'metadata says that it is held '
-                'here, and the store does not know it',
-                each.manifest,
+                'the metadata lists a replica on this node, but the chunk '
+                'store has no reference to the image',
+                replica.manifest,
             )
-        elif each.whole and not (total and here == total):
-            yield Problem(
+        elif replica.is_complete and not (total and present == total):
+            yield StoreProblem(
                 'image',
                 name,
                 f'metadata says that it is whole '
-                f'here; {here} of {total or "its"} chunks are',
-                each.manifest,
+                f'here; {present} of {total or "its"} chunks are',
+                replica.manifest,
             )

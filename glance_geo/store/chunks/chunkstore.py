@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The chunk store of a node: chunks under their names, in a folder.
+"""The public interface of a node's chunk store.
 
-Several processes may use one folder. Reading goes through a ``ChunkView``,
-writing through a ``WriteSession``.
+Several processes may use the same directory. Callers read through a
+``ChunkView`` and write through a ``WriteSession``.
 """
 
 from __future__ import annotations
@@ -34,10 +34,12 @@ from glance_geo.store.chunks.view import ChunkView
 
 
 class ChunkStore(OpenStore):
-    """Chunks in a folder; see ``OpenStore`` for the parameters.
+    """A deduplicating store of content-addressed chunks in a local directory.
 
-    :raises StoreUnusable: the folder is not writable, lies on a network file
-        system, belongs to another store, or holds something else
+    See ``StoreState`` for the parameters.
+
+    :raises StoreUnusable: the directory is not writable, is on a network file
+        system, belongs to another store, or has an unsupported format
     """
 
     def __init__(
@@ -52,23 +54,32 @@ class ChunkStore(OpenStore):
         super().__init__(path, owner, limit, index, upload_share)
         if index == self.folder.index.name:
             files = self.folder.pack_sizes()
-            consistency.refuse_unknown(
+            consistency.check_packs_indexed(
                 self, files, set(self.index.packs().values())
             )
         self._scrub: Scrub | None = None
-        self.index.close_idle()  # some servers fork here, and tell nobody
+        self.index.close_idle()  # Some servers fork now without running hooks.
 
     # -- reading ----------------------------------------------------------
     def view(self, images: Collection[str], manifest: bytes) -> ChunkView:
-        """Return what is here of a manifest, as some image ids keep it."""
+        """Return a reader for the locally stored chunks of one image.
+
+        :param images: all image ids under which the data may be stored
+        :param manifest: hash of the image's manifest
+        """
         return ChunkView(self, images, manifest)
 
     # -- references -------------------------------------------------------
     def add_replica(self, image: str, manifest: bytes, project: str) -> str:
-        """Keep the chunks of a manifest for an image whose bits come here.
+        """Add a reference for a replica that is being downloaded to this node.
 
-        :param project: whose chunks it may share; '' for what all share
-        :returns: the project under which it is kept, perhaps since long
+        The reference protects the replica's chunks from garbage collection. An
+        existing reference is left unchanged.
+
+        :param project: project to deduplicate with; '' for the data that all
+            projects share
+        :returns: the project under which the replica is stored, which may come
+            from an earlier call
         """
         self.refs.add_replica(
             image, manifest, self.index.dedup_domain(project)
@@ -77,17 +88,26 @@ class ChunkStore(OpenStore):
         return self.index.project(domains[0]) if domains else project
 
     def drop_replica(self, image: str, manifest: bytes) -> None:
-        """Give up a copy that was fetched from elsewhere."""
+        """Remove the reference of a downloaded replica, so that its chunks can
+        be garbage-collected.
+        """
         self.refs.drop(image, manifest, COPY)
 
     def mark_partial(self, image: str, manifest: bytes) -> None:
-        """Have an image's data count as a copy, of which a part may be here:
-        others keep the rest from now on."""
+        """Convert an uploaded image into an ordinary replica, which may be
+        partial.
+
+        Garbage collection may then remove the chunks that other nodes are
+        responsible for.
+        """
         self.refs.become_copy(image, manifest)
 
     def cached_replicas(self, image: str | None = None) -> list[Reference]:
-        """Return what is kept here only because it was fetched, of one
-        image or of all."""
+        """Return the references of replicas that were downloaded, not uploaded
+        here.
+
+        :param image: id of the image to list; None lists all images
+        """
         refs = self.refs.all(image)
         own = {(r.image, r.manifest) for r in refs if r.nonce != COPY}
         return [
@@ -97,14 +117,20 @@ class ChunkStore(OpenStore):
         ]
 
     def shareable(self, project: str, limit: int) -> list[Reference]:
-        """Return images that were whole when they were counted last, and whose
-        chunks a project may share; those that were read last first."""
+        """Return up to ``limit`` complete images that a project may
+        deduplicate with.
+
+        These are the project's own images and those that all projects share,
+        most recently read first. Completeness is as of the last count.
+        """
         return self.refs.whole(self.index.dedup_domain(project), limit)
 
     def find_image_id(
         self, images: Collection[str], manifest: bytes
     ) -> str | None:
-        """Return the id, among some, under which a manifest is kept."""
+        """Return the first of the image ids that has a local reference to the
+        manifest, or None.
+        """
         return next(
             (
                 image
@@ -115,20 +141,30 @@ class ChunkStore(OpenStore):
         )
 
     def lease(self, copies: Iterable[tuple[str, bytes]], node: str) -> None:
-        """Promise another node, durably, to keep the copies of some images."""
+        """Durably record that this node keeps replicas on behalf of another
+        node.
+
+        Each replica is given as (image id, manifest hash). The lease allows
+        ``node`` to evict its own replica.
+        """
         self.refs.lease(copies, node)
 
     def replicas(self) -> set[tuple[str, bytes]]:
-        """Return (image, manifest) of everything that is kept."""
+        """Return (image id, manifest hash) of every image stored on this node."""
         return {(ref.image, ref.manifest) for ref in self.refs.all()}
 
     def take_unchecked(self, limit: int) -> list[str]:
-        """Return images to be checked, each once: they got references, or a
-        deletion was asked for."""
+        """Dequeue up to ``limit`` ids of images to compare with the metadata.
+
+        An image is queued when it gains a reference or its deletion is
+        requested.
+        """
         return self.refs.take_unchecked(limit)
 
     def images_after(self, image: str, limit: int) -> list[str]:
-        """Return the images that are kept and follow one in their order."""
+        """Return the next ``limit`` ids of stored images that sort after
+        ``image``.
+        """
         return self.refs.after(image, limit)
 
     def release_obsolete(
@@ -137,27 +173,31 @@ class ChunkStore(OpenStore):
         return self.refs.release_obsolete(image, listed, deleted)
 
     def share(self, image: str, project: str) -> None:
-        """Let an image's chunks be shared with a project ('': with all).
+        """Move an image's chunks into the deduplication domain of a project.
 
-        An image that was made public, or is so no more, changes its domain.
+        Call this when an image becomes public or stops being public.
+
+        :param project: project id; '' for the domain that all projects share
         """
         domain = self.index.dedup_domain(project)
         for ref in self.refs.all(image):
             if ref.domain != domain:
-                self._move(ref, project)
+                self._move_to_domain(ref, project)
 
-    def _move(self, ref: Reference, project: str) -> None:
+    def _move_to_domain(self, ref: Reference, project: str) -> None:
         session = WriteSession(self, project)
         try:
-            own = name_of(blob(ref.image, ref.manifest, ref.nonce, project))
+            reference_entry = name_of(
+                blob(ref.image, ref.manifest, ref.nonce, project)
+            )
             for names in (
-                [own],
+                [reference_entry],
                 *(
                     names
                     for names, _ in self.view([ref.image], ref.manifest).walk()
                 ),
             ):
-                self.index.enter(
+                self.index.copy_to_domain(
                     session.epoch, session.domain, ref.domain, names
                 )
             session.commit((ref.image, ref.manifest, ref.nonce), moved=True)
@@ -169,78 +209,99 @@ class ChunkStore(OpenStore):
     def cached_count(
         self, image: str, manifest: bytes
     ) -> tuple[int, int, int] | None:
-        """Return what ``count`` found, if that was all of the manifest, and
-        nothing was set aside or taken back since."""
+        """Return the cached chunk count of a complete image.
+
+        :returns: (chunks present, total chunks, stored bytes); None if the
+            image is not known to be complete, or a chunk was quarantined or
+            restored since it was counted
+        """
         return self.refs.cached_count(image, manifest)
 
     def count(
         self, images: Collection[str], manifest: bytes
     ) -> tuple[int, int, int]:
-        """Return how much of a manifest is here, as ``ChunkView.held``: by
-        looking for each chunk. Notes whether it is whole."""
+        """Count an image's local chunks in the index, and cache the result if
+        it is complete.
+
+        :param images: all image ids under which the data may be stored
+        :returns: (chunks present, total chunks, stored bytes); the total is 0
+            if part of the manifest is missing
+        """
         damage = self.damaged.changes()
-        found = here, total, stored = self.view(
+        counts = present, total, stored = self.view(
             images, manifest
         ).chunk_counts()
-        holder = self.find_image_id(images, manifest)
-        is_whole = total > 0 and here == total
-        if holder is not None and self.cached_count(holder, manifest) != (
-            found if is_whole else None
-        ):
+        stored_id = self.find_image_id(images, manifest)
+        is_complete = total > 0 and present == total
+        if stored_id is not None and self.cached_count(
+            stored_id, manifest
+        ) != (counts if is_complete else None):
             with suppress(errors.StoreFull, errors.StoreUnusable):
-                if is_whole:
+                if is_complete:
                     self.refs.note_whole(
-                        holder, manifest, here, stored, damage
+                        stored_id, manifest, present, stored, damage
                     )
                 else:
-                    self.refs.note_partial(holder, manifest)
-        return found
+                    self.refs.note_partial(stored_id, manifest)
+        return counts
 
     def damage_count(self) -> int:
-        """Return how often something was set aside or taken back."""
+        """Return a counter that changes whenever a chunk is quarantined or
+        restored.
+
+        The result is negative if the index has lost the counter.
+        """
         return self.damaged.changes()
 
     # -- space ------------------------------------------------------------
     def check_consistency(self) -> bool:
-        """Hold index and packs against each other.
+        """Reconcile the index with the pack files on disk.
 
-        What lies in packs that are lost is set aside, what can be read again
-        is taken back: what ``ChunkView.held`` says then was looked for.
+        Chunks in missing or truncated packs are quarantined, and quarantined
+        chunks that are readable again are restored. Does nothing while a
+        garbage collection or compaction is running.
 
-        :returns: whether anything changed
-        :raises StoreUnusable: packs that the index does not know
+        :returns: True if the index changed
+        :raises StoreUnusable: the directory has packs that the index does not
+            list
         """
-        with locks.exclusive(self) as free:
-            if not free:
+        with locks.exclusive(self) as is_locked:
+            if not is_locked:
                 return False
-            changed = consistency.agree(self)
-            return consistency.take_back(self) or changed
+            changed = consistency.reconcile(self)
+            return consistency.restore_readable(self) or changed
 
     def collect(
         self,
         evictable: Container[tuple[str, bytes]] = (),
         always: bool = True,
         kept: Mapping[tuple[str, bytes], Keeps] = NOTHING,
-    ) -> gc.Collected:
-        """Remove what no reference and no writer needs.
+    ) -> gc.ChunkGCResult:
+        """Remove the chunks that no image and no running transfer needs.
 
-        :param evictable: (image, manifest) of copies that could go, for the
-            statistics
-        :param always: also if nothing became garbage since the last time
-        :param kept: (image, manifest) of those of which only some chunks are
-            needed -> which
+        The garbage collector in the ``gc`` module describes the parameters and
+        errors.
         """
         return gc.collect(self, evictable, always, kept)
 
     def compact(
         self, rate: float = 0, stopped: Callable[[], bool] = lambda: False
-    ) -> compact.Compacted:
-        """Rewrite packs that are partly dead; see ``compact.compact``."""
+    ) -> compact.CompactionResult:
+        """Rewrite packs that contain garbage, to free disk space.
+
+        :param rate: maximum bytes copied per second; 0 for no limit
+        :param stopped: polled regularly; return True to stop early
+        """
         return compact.compact(self, rate, stopped)
 
     def scrub(self, most: int) -> Scrubbed:
-        """Read and verify about so many bytes more of what the packs hold, and
-        set aside what is damaged; see ``scrub``."""
+        """Verify about the given number of further bytes of stored chunks.
+
+        Each call continues where the previous one ended, and quarantines
+        damaged chunks.
+
+        :returns: the progress of the current pass over the store
+        """
         if self._scrub is None:
             self._scrub = Scrub(self)
         return self._scrub.step(most)
@@ -248,15 +309,19 @@ class ChunkStore(OpenStore):
     # -- writing ----------------------------------------------------------
     @staticmethod
     def compress(data: Data) -> tuple[int, Data]:
-        """Return (codec, stored bytes) for ``WriteSession.put``."""
+        """Compress a chunk, and return (codec, stored bytes) for
+        ``WriteSession.put``.
+        """
         return compression.compress(data)
 
     def session(self, project: str = '', copies: bool = False) -> WriteSession:
-        """Begin writing; ``commit`` or ``abort`` the session.
+        """Start a write session, which the caller must commit or abort.
 
-        :param project: whose chunks it may share; '' for what all share
-        :param copies: from other sites: they leave room for uploads
-        :raises StoreFull: there is no room
+        :param project: project to deduplicate with; '' for the data that all
+            projects share
+        :param copies: True if the session writes replicas from other sites,
+            which must not use the space reserved for uploads
+        :raises StoreFull: there is not enough free space
         """
         self.check_space(copies)
         with disk_errors(str(self.path)):

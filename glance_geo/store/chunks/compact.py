@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Compaction: packs that are partly dead, or small, are written anew.
+"""Compaction: frees space by rewriting packs that are small or contain
+garbage.
 
-A chunk is copied, verified on the way, made durable in its new pack, and only
-then does its row point there; the old pack goes last. A kill at any instant
-leaves a pack that nothing points to, which the next collection removes.
-Readers that had looked a place up find the old pack still open, or look again.
+Each live chunk is verified, copied to a new pack and synced before its index
+row is updated. The old pack is removed last. A crash at any point leaves at
+most an unreferenced pack, which the next garbage collection removes. A reader
+that already looked up a chunk either still has the old pack open or repeats
+the lookup.
 """
 
 from __future__ import annotations
@@ -20,29 +22,34 @@ from glance_geo import logs
 from glance_geo.core import errors, progress_context
 from glance_geo.store.chunks import compression, consistency, locks, packs
 from glance_geo.store.chunks.directory import RESERVE
-from glance_geo.store.chunks.gc import forget_packs
-from glance_geo.store.chunks.locks import PATIENCE_SECONDS, exclusive
+from glance_geo.store.chunks.gc import unregister_packs
+from glance_geo.store.chunks.locks import LOCK_TIMEOUT_SECONDS, exclusive
 from glance_geo.store.chunks.packs import Entry, PackWriter, Place
 from glance_geo.store.chunks.shared_state import OpenStore
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
 
-_DEAD_SHARE = 0.25
-# Near the store's limit.
-_TIGHT_SHARE = 0.02
+_GARBAGE_THRESHOLD = 0.25
+# Garbage fraction that triggers a rewrite when the store is nearly full.
+_GARBAGE_THRESHOLD_UNDER_PRESSURE = 0.02
 _SMALL = packs.PACK_MAXIMUM // 8
 _SMALL_PACKS = 8
-_AT_ONCE = 16
+_PACKS_PER_REMOVAL = 16
 _BATCH = 128
 _ROWS = 2000
-# Compaction frees space, so it may take from the reserve, but for this.
-_ROOM = 8 * 1024 * 1024
+# Compaction frees space, so it may use the disk reserve except for this much.
+_MIN_FREE_BYTES = 8 * 1024 * 1024
 
 
 @dataclasses.dataclass
-class Compacted:
-    """What a compaction rewrote."""
+class CompactionResult:
+    """The result of a compaction.
+
+    :ivar packs: number of packs that were rewritten and removed
+    :ivar copied_bytes: bytes of live chunks copied to new packs
+    :ivar freed_bytes: net disk space gained
+    """
 
     packs: int = 0
     copied_bytes: int = 0
@@ -50,39 +57,56 @@ class Compacted:
 
 
 def _candidates(store: OpenStore) -> list[tuple[int, int, Path]]:
-    """Return (number, live bytes, path) of the packs that are worth it."""
+    """Return (number, live bytes, path) of the packs to rewrite, most garbage
+    first.
+    """
     sizes = store.folder.pack_sizes()
-    worth: list[tuple[float, int, int, Path]] = []
+    candidates: list[tuple[float, int, int, Path]] = []
     small: list[tuple[float, int, int, Path]] = []
-    least = _TIGHT_SHARE if store.has_disk_pressure() else _DEAD_SHARE
-    # Those without are new, or kept for what was set aside in them.
+    threshold = (
+        _GARBAGE_THRESHOLD_UNDER_PRESSURE
+        if store.has_disk_pressure()
+        else _GARBAGE_THRESHOLD
+    )
+    # Packs without live bytes are new, or contain only quarantined chunks.
     for pack, file, live in store.index.query(
         'SELECT id, file, live FROM packs WHERE live > 0'
     ):
         size = sizes.get(file, 0)
         if not size:
-            continue  # gone, or emptied by somebody
-        share, path = 1 - live / size, store.folder.packs / f'{file}.pack'
-        if share < least and size >= _SMALL or not locks.is_unused(path):
+            continue  # The file was removed or truncated.
+        garbage_fraction, path = (
+            1 - live / size,
+            store.folder.packs / f'{file}.pack',
+        )
+        if (
+            garbage_fraction < threshold
+            and size >= _SMALL
+            or not locks.is_unused(path)
+        ):
             continue
-        (worth if share >= least else small).append((share, pack, live, path))
+        (candidates if garbage_fraction >= threshold else small).append(
+            (garbage_fraction, pack, live, path)
+        )
     if len(small) >= _SMALL_PACKS:
-        worth += small
-    return [found[1:] for found in sorted(worth, reverse=True)]
+        candidates += small
+    return [candidate[1:] for candidate in sorted(candidates, reverse=True)]
 
 
-class _TokenBucket:
-    """Holds work to a number of bytes a second; 0: as fast as it goes."""
+class _CompactionThrottle:
+    """Sleeps to limit work to a rate in bytes per second; 0 means no limit."""
 
     def __init__(self, rate: float):
         self._rate = rate
-        self._began = time.monotonic()
+        self._started_at = time.monotonic()
         self._done = 0
 
-    def wait(self, done: int) -> None:
-        self._done += done
+    def wait(self, nbytes: int) -> None:
+        self._done += nbytes
         if self._rate:
-            ahead = self._done / self._rate - (time.monotonic() - self._began)
+            ahead = self._done / self._rate - (
+                time.monotonic() - self._started_at
+            )
             if ahead > 0:
                 time.sleep(ahead)
 
@@ -91,40 +115,50 @@ class _Rewriter:
     """Copies live chunks into new packs."""
 
     def __init__(
-        self, store: OpenStore, pace: _TokenBucket, result: Compacted
+        self,
+        store: OpenStore,
+        throttle: _CompactionThrottle,
+        result: CompactionResult,
     ):
         self._store = store
-        self._pace = pace
+        self._throttle = throttle
         self._result = result
         self._writer: PackWriter | None = None
 
-    def pack(
+    def copy_pack(
         self, pack: int, path: Path, expected: int, stopped: Callable[[], bool]
     ) -> bool:
-        """Copy a pack's live chunks; say whether all of it was looked at."""
+        """Copy the live chunks of a pack; return False if stopped before the
+        end.
+        """
         moved = self._walk(pack, path, packs.entries(path), stopped)
         if moved is None:
             return False
-        self._point(pack, moved)
-        copied = sum(to.stored + packs.HEADER_BYTES for _, to in moved)
-        # Headers are damaged, but the index knows what they led to. Or
-        # something was deleted since: then nothing is found here.
-        return copied >= expected or self.rest(pack, path, stopped)
+        self._update_index(pack, moved)
+        copied = sum(
+            new_entry.stored + packs.HEADER_BYTES for _, new_entry in moved
+        )
+        # If too little was copied, either headers are damaged and the index
+        # still locates their chunks, or chunks were deleted since the count
+        # and the second pass finds nothing.
+        return copied >= expected or self.copy_remaining(pack, path, stopped)
 
-    def rest(
+    def copy_remaining(
         self,
         pack: int,
         path: Path,
         stopped: Callable[[], bool] = lambda: False,
     ) -> bool:
-        """Copy what the index still has in a pack; as ``pack``."""
-        moved = self._walk(pack, path, self._of_index(pack), stopped)
+        """Copy the chunks that the index still locates in a pack; return False
+        if stopped.
+        """
+        moved = self._walk(pack, path, self._indexed_entries(pack), stopped)
         if moved is None:
             return False
-        self._point(pack, moved)
+        self._update_index(pack, moved)
         return True
 
-    def _of_index(self, pack: int) -> list[Entry]:
+    def _indexed_entries(self, pack: int) -> list[Entry]:
         return [
             Entry(name, packs.DATA, codec, offset, stored, raw)
             for name, codec, offset, stored, raw in self._store.index.query(
@@ -151,10 +185,10 @@ class _Rewriter:
         return moved
 
     def _live(self, pack: int, batch: list[Entry]) -> set[tuple[bytes, int]]:
-        marks = ','.join('?' * len(batch))
+        placeholders = ','.join('?' * len(batch))
         return set(
             self._store.index.query(
-                f'SELECT name, offset FROM chunks WHERE name IN ({marks}) AND '
+                f'SELECT name, offset FROM chunks WHERE name IN ({placeholders}) AND '
                 'pack = ?',
                 [*(entry.name for entry in batch), pack],
             )
@@ -173,9 +207,12 @@ class _Rewriter:
                 compression.unpack(entry.name, entry.codec, stored, entry.raw)
             except (errors.ChunkCorrupt, OSError) as error:
                 LOG.error(
-                    'Chunk store %s: %s; set aside', self._store.path, error
+                    'Chunk store %s: compaction quarantines a damaged '
+                    'chunk: %s',
+                    self._store.path,
+                    error,
                 )
-                self._store.damaged.set_aside(
+                self._store.damaged.quarantine(
                     entry.name,
                     Place(
                         pack,
@@ -200,32 +237,44 @@ class _Rewriter:
                 )
             )
             self._result.copied_bytes += entry.stored
-            self._pace.wait(entry.stored)
+            self._throttle.wait(entry.stored)
         return moved
 
-    def _point(self, pack: int, moved: list[tuple[Entry, Entry]]) -> None:
-        """Make the copies durable, then the rows point to them."""
+    def _update_index(
+        self, pack: int, moved: list[tuple[Entry, Entry]]
+    ) -> None:
+        """Sync the copied chunks, then update their index rows to the new
+        pack.
+        """
         if not moved:
             return
         assert self._writer is not None
         self._writer.sync()
         index = self._store.index
         for start in range(0, len(moved), _ROWS):
-            # Short steps, that uploads do not wait for; the last one makes
-            # all of them durable, before the old pack goes.
+            # Short transactions avoid blocking uploads. The last one makes all
+            # of them durable before the old pack is removed.
             last = start + _ROWS >= len(moved)
             with index.transaction(durable=last) as connection:
-                new = index.enter_pack(connection, self._writer.file)
+                new_pack = index.insert_pack(connection, self._writer.file)
                 connection.execute(
                     'UPDATE packs SET entered = ? WHERE id = ?',
-                    (self._writer.size, new),
+                    (self._writer.size, new_pack),
                 )
                 connection.executemany(
                     'UPDATE chunks SET pack = ?, offset = ? WHERE name = ? '
                     'AND pack = ? AND offset = ?',
                     [
-                        (new, to.offset, to.name, pack, was.offset)
-                        for was, to in moved[start : start + _ROWS]
+                        (
+                            new_pack,
+                            new_entry.offset,
+                            new_entry.name,
+                            pack,
+                            old_entry.offset,
+                        )
+                        for old_entry, new_entry in moved[
+                            start : start + _ROWS
+                        ]
                     ],
                 )
         if self._writer.size >= packs.PACK_MAXIMUM:
@@ -240,75 +289,88 @@ class _Rewriter:
 def _remove(
     store: OpenStore,
     rewriter: _Rewriter,
-    done: list[tuple[int, Path, int]],
-    result: Compacted,
+    copied: list[tuple[int, Path, int]],
+    result: CompactionResult,
 ) -> None:
-    """Remove the packs that were copied, if nothing needs them any more.
+    """Remove the copied packs that no index row refers to any more.
 
-    Whatever was counted: the index is asked. What was set aside in a pack
-    stays in it, as long as an image needs it.
+    The index is queried again, since earlier counts may be stale. A pack with
+    a quarantined chunk stays for as long as an image needs that chunk.
     """
-    if not done:
+    if not copied:
         return
     in_use = store.index.packs_in_use()
-    for pack, path, _ in done:
+    for pack, path, _ in copied:
         if pack in in_use:
-            rewriter.rest(pack, path)
+            rewriter.copy_remaining(pack, path)
     in_use = store.index.packs_in_use()
-    gone = [each for each in done if each[0] not in in_use]
-    for _, path, size in gone:
+    unused = [item for item in copied if item[0] not in in_use]
+    for _, path, size in unused:
         store.remove_pack(path.stem)
         result.packs += 1
         result.freed_bytes += size
-    forget_packs(store, [pack for pack, _, _ in gone])
-    done.clear()
+    unregister_packs(store, [pack for pack, _, _ in unused])
+    copied.clear()
 
 
 def compact(
     store: OpenStore, rate: float, stopped: Callable[[], bool]
-) -> Compacted:
-    """Rewrite the packs that the last collection found partly dead.
+) -> CompactionResult:
+    """Rewrite the packs in which the last garbage collection left unused
+    space.
 
-    May run beside uploads, reads and fetches. One without a rate waits a
-    minute for another to end; a slow one leaves the work to that.
+    Safe to run during uploads and downloads. If other maintenance holds the
+    store's lock, a compaction without a rate limit waits up to a minute, and a
+    rate-limited one returns immediately.
 
-    :param rate: bytes to copy in a second; 0: as fast as it goes
-    :param stopped: asked now and then; work is left for the next time
+    :param rate: maximum bytes copied per second; 0 for no limit
+    :param stopped: polled regularly; return True to leave the remaining packs
+        for the next run
     """
-    result = Compacted()
-    with exclusive(store, 0.0 if rate else PATIENCE_SECONDS) as free:
-        if not free:
+    result = CompactionResult()
+    with exclusive(store, 0.0 if rate else LOCK_TIMEOUT_SECONDS) as is_locked:
+        if not is_locked:
             return result
-        consistency.agree(store)
-        rewriter = _Rewriter(store, _TokenBucket(rate), result)
-        done: list[tuple[int, Path, int]] = []
+        consistency.reconcile(store)
+        rewriter = _Rewriter(store, _CompactionThrottle(rate), result)
+        copied: list[tuple[int, Path, int]] = []
         work = f'Compaction in chunk store {store.path}'
         try:
-            worth = _candidates(store)
-            for pack, live, path in progress_context.counted('packs', worth):
+            candidates = _candidates(store)
+            for pack, live, path in progress_context.counted(
+                'packs', candidates
+            ):
                 size = path.stat().st_size
-                if live + _ROOM > store.folder.free() + RESERVE:
-                    _remove(store, rewriter, done, result)
-                if live + _ROOM > store.folder.free() + RESERVE:
+                if (
+                    live + _MIN_FREE_BYTES
+                    > store.folder.free_bytes() + RESERVE
+                ):
+                    _remove(store, rewriter, copied, result)
+                if (
+                    live + _MIN_FREE_BYTES
+                    > store.folder.free_bytes() + RESERVE
+                ):
                     INCIDENTS.failed(
                         work,
-                        f'no room for the {live} bytes of a pack that '
-                        f'are alive',
+                        f'not enough free disk space to copy the {live} live '
+                        'bytes of a pack',
                     )
                     continue
-                if stopped() or not rewriter.pack(pack, path, live, stopped):
+                if stopped() or not rewriter.copy_pack(
+                    pack, path, live, stopped
+                ):
                     continue
                 INCIDENTS.worked(work)
-                done.append((pack, path, size))
-                if len(done) >= _AT_ONCE:
-                    _remove(store, rewriter, done, result)
-            _remove(store, rewriter, done, result)
+                copied.append((pack, path, size))
+                if len(copied) >= _PACKS_PER_REMOVAL:
+                    _remove(store, rewriter, copied, result)
+            _remove(store, rewriter, copied, result)
         finally:
             rewriter.close()
     if result.packs:
         LOG.info(
-            'Chunk store %s: %d packs of %d bytes rewritten; %d bytes '
-            'were alive',
+            'Chunk store %s: compacted %d packs of %d bytes, of which %d '
+            'bytes were live',
             store.path,
             result.packs,
             result.freed_bytes,

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a chunk is stored in a pack: compressed, where that is worthwhile."""
+"""Compresses chunks with zstd for storage, and verifies them when they are
+read.
+"""
 
 import threading
 from collections.abc import Sequence
@@ -14,8 +16,8 @@ from glance_geo.core.images.manifest import name_of
 RAW, ZSTD = 0, 1
 """Codecs."""
 
-# A chunk that compression shrinks by less than this is stored as it is.
-_WORTHWHILE = 0.94
+# A chunk is stored uncompressed unless it shrinks below this ratio.
+_MAX_RATIO = 0.94
 _BATCHES = 'multi_compress_to_buffer'
 
 _local = threading.local()
@@ -31,37 +33,42 @@ def _compressor() -> zstandard.ZstdCompressor:
 
 
 def compress(data: Data) -> tuple[int, Data]:
-    """Return (codec, stored bytes) of a chunk."""
-    small = _compressor().compress(data)
-    if len(small) < len(data) * _WORTHWHILE:
-        return ZSTD, small
+    """Return (codec, stored bytes) for a chunk: zstd, or raw if that saves
+    under 6%.
+    """
+    compressed = _compressor().compress(data)
+    if len(compressed) < len(data) * _MAX_RATIO:
+        return ZSTD, compressed
     return RAW, data
 
 
 def compress_all(chunks: Sequence[Data]) -> list[tuple[int, Data]]:
-    """Return (codec, stored bytes) of chunks.
+    """Compress several chunks, and return (codec, stored bytes) for each.
 
-    In one call without Python's lock: 1.2 to 1.5 times as fast as one by
-    one, as it is done with a build of zstandard that lacks the call (Debian's,
-    and any other that uses the system's libzstd).
+    One batch call that releases the GIL is 1.2 to 1.5 times as fast as
+    separate calls. Builds of zstandard that use the system's libzstd, such as
+    Debian's, lack the batch call and compress the chunks one by one.
     """
     if not (chunks and _BATCHES in zstandard.backend_features):
         return [compress(data) for data in chunks]
-    small: Any = _compressor().multi_compress_to_buffer(
+    compressed: Any = _compressor().multi_compress_to_buffer(
         list(chunks), threads=0
     )
     return [
-        (ZSTD, memoryview(small[place]))
-        if len(small[place]) < len(data) * _WORTHWHILE
+        (ZSTD, memoryview(compressed[position]))
+        if len(compressed[position]) < len(data) * _MAX_RATIO
         else (RAW, data)
-        for place, data in enumerate(chunks)
+        for position, data in enumerate(chunks)
     ]
 
 
 def unpack(name: bytes, codec: int, stored: bytes, raw: int) -> bytes:
-    """Return a chunk's bytes, verified against its name.
+    """Decompress a stored chunk and verify it against its hash.
 
-    :raises ChunkCorrupt: wrong bytes, or they would inflate beyond ``raw``
+    :param name: expected hash of the uncompressed data
+    :param raw: expected uncompressed size in bytes
+    :raises ChunkCorrupt: the codec is unknown, decompression fails, or the
+        size or hash differs
     """
     data = stored
     try:
@@ -71,14 +78,24 @@ def unpack(name: bytes, codec: int, stored: bytes, raw: int) -> bytes:
                 decompressor = _local.decompressor = (
                     zstandard.ZstdDecompressor()
                 )
-            # The frame names its own size: never inflate beyond ours.
+            # Do not trust the frame's declared size beyond the expected one.
             if zstandard.frame_content_size(stored) != raw:
-                raise errors.ChunkCorrupt(f'chunk {name.hex()}: bad length')
+                raise errors.ChunkCorrupt(
+                    f'chunk {name.hex()} is corrupt: its compressed data '
+                    'declares the wrong length'
+                )
             data = decompressor.decompress(stored, max_output_size=raw)
         elif codec != RAW:
-            raise errors.ChunkCorrupt(f'chunk {name.hex()}: codec {codec}')
+            raise errors.ChunkCorrupt(
+                f'chunk {name.hex()} is corrupt: unknown compression codec '
+                f'{codec}'
+            )
     except zstandard.ZstdError as error:
-        raise errors.ChunkCorrupt(f'chunk {name.hex()}: {error}') from error
+        raise errors.ChunkCorrupt(
+            f'chunk {name.hex()} is corrupt: {error}'
+        ) from error
     if len(data) != raw or name_of(data) != name:
-        raise errors.ChunkCorrupt(f'chunk {name.hex()}: wrong bytes')
+        raise errors.ChunkCorrupt(
+            f'chunk {name.hex()} is corrupt: the data does not match its hash'
+        )
     return data

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Index and packs, held against each other.
+"""Detects and repairs differences between the index and the pack files.
 
-A pack is entered in the index before there is such a file, and a reference
-and its entry in a pack in one step. So a pack that the index does not know,
-or an entry without its reference, says that the index was lost or replaced by
-an older one: nothing is removed then, and the packs are asked. A writer that
-was killed leaves neither.
+A pack is registered in the index before its file exists, and a reference is
+indexed in the same transaction as its pack entry. A pack that the index does
+not list, or an entry without its reference, therefore proves that the index
+was lost or replaced by an older one. In that case nothing is removed, and the
+packs are the source of truth. A killed writer causes neither condition.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ LOG = logging.getLogger(__name__)
 Key = tuple[str, bytes, str]
 
 
-def holds_nothing(path: Path) -> bool:
-    """Say whether there is no entry in a pack's file, or no file."""
+def is_empty_pack(path: Path) -> bool:
+    """Return True if a pack file has no valid entries or does not exist."""
     try:
         return next(packs.entries(path), None) is None
     except FileNotFoundError:
@@ -36,125 +36,131 @@ def holds_nothing(path: Path) -> bool:
 
 
 def unknown_packs(store: OpenStore) -> list[Path]:
-    """Return the packs that hold something and that the index has not."""
-    # In this order: a pack is entered before it has a file, and its file is
-    # removed before it is forgotten.
+    """Return the non-empty pack files that the index does not list."""
+    # List the files first: a pack is registered before its file is created,
+    # and unregistered after its file is removed.
     files = store.folder.pack_sizes()
-    return _unknown(store, files, set(store.index.packs().values()))
+    return _filter_unindexed(store, files, set(store.index.packs().values()))
 
 
-def _unknown(
-    store: OpenStore, files: Iterable[str], known: set[str]
+def _filter_unindexed(
+    store: OpenStore, files: Iterable[str], indexed: set[str]
 ) -> list[Path]:
     paths = (
         store.folder.packs / f'{file}.pack'
-        for file in sorted(set(files) - known)
+        for file in sorted(set(files) - indexed)
     )
-    return [path for path in paths if not holds_nothing(path)]
+    return [path for path in paths if not is_empty_pack(path)]
 
 
-def refuse_unknown(
-    store: OpenStore, files: Iterable[str], known: set[str]
+def check_packs_indexed(
+    store: OpenStore, files: Iterable[str], indexed: set[str]
 ) -> None:
-    """Refuse an index that is older than the packs.
+    """Check that the index lists every non-empty pack file.
 
-    :param files: the packs that there were before it was asked
-    :param known: those that it has
-    :raises StoreUnusable: saying how to make it anew
+    :param files: names of the pack files, listed before the index was read
+    :param indexed: names of the packs in the index
+    :raises StoreUnusable: the index is older than the packs and must be
+        rebuilt
     """
-    found = _unknown(store, files, known)
-    if found:
+    unindexed = _filter_unindexed(store, files, indexed)
+    if unindexed:
         raise errors.StoreUnusable(
-            f'{store.folder.index} does not know {len(found)} of the packs '
-            f'beside it (such as {found[0].name}): it was lost, or an older '
-            f'one was put back. "glance-geo store rebuild-index" makes it '
-            f'anew from the packs'
+            f'index {store.folder.index} does not list {len(unindexed)} of the '
+            f"store's packs (such as {unindexed[0].name}): the index was lost "
+            'or replaced by an older one. Run "glance-geo store '
+            'rebuild-index" to rebuild it from the packs'
         )
 
 
-def agree(store: OpenStore, thorough: bool = False) -> bool:
-    """Bring the index in line with its packs; say if it was not.
+def reconcile(store: OpenStore, thorough: bool = False) -> bool:
+    """Update the index to match the pack files, and return True if it changed.
 
-    Under the lock of collections.
+    Quarantines chunks in missing or truncated packs, and recovers images that
+    the index has lost. The caller must hold the store's maintenance lock.
 
-    :param thorough: look for lost references too, in the whole index
-    :raises StoreUnusable: there are packs that it does not know
+    :param thorough: also scan the entire index for invalid chunk locations and
+        lost references
+    :raises StoreUnusable: the directory has packs that the index does not list
     """
     sizes = store.folder.pack_sizes()
-    known = store.index.query('SELECT id, file, entered FROM packs')
-    refuse_unknown(store, sizes, {file for _, file, _ in known})
+    pack_rows = store.index.query('SELECT id, file, entered FROM packs')
+    check_packs_indexed(store, sizes, {file for _, file, _ in pack_rows})
     lost: dict[int, int] = {}
     longer: list[Path] = []
-    for pack, file, entered in known:
+    for pack, file, indexed_bytes in pack_rows:
         size = sizes.get(file, 0)
-        if size == entered:
+        if size == indexed_bytes:
             continue
         path = store.folder.packs / f'{file}.pack'
-        if size < entered:
-            # Perhaps it was written since it was looked at.
+        if size < indexed_bytes:
+            # The pack may have grown since its size was read.
             size = store.folder.pack_size(file)
-            if size < entered:
+            if size < indexed_bytes:
                 lost[pack] = size
-        elif size > max(entered, len(packs.MAGIC)) and is_unused(path):
+        elif size > max(indexed_bytes, len(packs.MAGIC)) and is_unused(path):
             longer.append(path)
     if store.damaged.changes() < 0 or store.index.pack_bytes() != sum(
-        entered for *_, entered in known
+        indexed_bytes for *_, indexed_bytes in pack_rows
     ):
         store.index.recount()
     changed = bool(lost) and bool(
-        store.damaged.set_aside_beyond(
-            lost, 'its pack is missing or cut short'
+        store.damaged.quarantine_beyond(
+            lost, "the chunk's pack is missing or truncated"
         )
     )
     if changed:
         LOG.error(
-            'Chunk store %s: %d packs are missing or cut short; what '
-            'they held is set aside',
+            'Chunk store %s: %d packs are missing or truncated, and their '
+            'chunks are quarantined. Run "glance-geo store check --repair" '
+            'to download them again',
             store.path,
             len(lost),
         )
     for path in longer:
-        changed |= _ask_end(store, path)
+        changed |= _recover_pack_tail(store, path)
     if thorough:
-        if impossible := store.damaged.set_aside_impossible():
+        if invalid_count := store.damaged.quarantine_invalid():
             changed = True
             LOG.error(
-                'Chunk store %s: the index named places that no pack '
-                'has, of %d chunks; they are set aside',
+                'Chunk store %s: quarantined %d chunks because the index '
+                'has invalid pack locations for them',
                 store.path,
-                impossible,
+                invalid_count,
             )
-        changed |= _ask_entries(store)
+        changed |= _recover_references(store)
     return changed
 
 
-def take_back(store: OpenStore) -> bool:
-    """Take back what was set aside and can be read after all.
+def restore_readable(store: OpenStore) -> bool:
+    """Restore the quarantined chunks that can be read and verified again.
 
-    A disk that was not mounted, or failed for a while.
+    This recovers from a disk that was unmounted or failed temporarily.
+
+    :returns: True if any chunk was restored
     """
     changed = False
     reader = PackReader(store.folder.packs, store.index.pack_file)
-    for (name, place), _ in store.damaged.all().items():
+    for (name, location), _ in store.damaged.all().items():
         try:
             compression.unpack(
                 name,
-                place.codec,
-                reader.read(place.pack, place.offset, place.stored),
-                place.raw,
+                location.codec,
+                reader.read(location.pack, location.offset, location.stored),
+                location.raw,
             )
         except (errors.ChunkCorrupt, errors.ChunkMissing):
             continue
-        store.damaged.restore(name, place)
+        store.damaged.restore(name, location)
         changed = True
     return changed
 
 
-def _found(
+def _parse_references(
     path: Path, entries: Iterable[Entry]
 ) -> dict[bytes, tuple[Key, str]]:
-    """Return the references among some entries: name -> (key, project)."""
-    found: dict[bytes, tuple[Key, str]] = {}
+    """Parse the reference entries of a pack into entry name -> (key, project)."""
+    parsed: dict[bytes, tuple[Key, str]] = {}
     with open(path, 'rb') as file:
         for entry in entries:
             if entry.kind != packs.REFERENCE:
@@ -167,56 +173,60 @@ def _found(
                     )
                 )
             except (errors.ChunkCorrupt, errors.ManifestInvalid) as error:
-                LOG.error('Pack %s: a reference is lost: %s', path.name, error)
+                LOG.error(
+                    'Pack %s: skipped an unreadable image reference: %s',
+                    path.name,
+                    error,
+                )
                 continue
-            found[entry.name] = (image, manifest, nonce), project
-    return found
+            parsed[entry.name] = (image, manifest, nonce), project
+    return parsed
 
 
-def _missing(
-    store: OpenStore, found: dict[bytes, tuple[Key, str]]
+def _filter_lost(
+    store: OpenStore, parsed: dict[bytes, tuple[Key, str]]
 ) -> dict[bytes, tuple[Key, str]]:
     def is_known(key: Key) -> bool:
-        # One that moved has an entry of its new domain; an older row of it
-        # names one that was collected since.
-        known = store.refs.stored_as(*key)
-        if known is None:
+        # A reference that changed domain has an entry in its new domain. An
+        # outdated row names an entry that has been garbage-collected.
+        stored = store.refs.stored_as(*key)
+        if stored is None:
             return False
-        domain, blob = known
-        return blob is None or bool(store.index.places([blob], [domain]))
+        domain, blob = stored
+        return blob is None or bool(store.index.locate([blob], [domain]))
 
     return {
         name: (key, project)
-        for name, (key, project) in found.items()
+        for name, (key, project) in parsed.items()
         if not is_known(key)
     }
 
 
-def _ask_end(store: OpenStore, path: Path) -> bool:
-    """Ask the end of a pack that was never entered what it holds.
+def _recover_pack_tail(store: OpenStore, path: Path) -> bool:
+    """Recover images from the unindexed end of a pack; return True if any was.
 
-    It was being written when the power went, or its writer was killed: then
-    nothing of it was acknowledged. Or the index lost it: then it names an
-    image, which is kept if it is whole, until metadata says otherwise.
+    If a power failure or a killed writer left the bytes, none of them was
+    acknowledged. If the index lost them, they include an image's reference. A
+    complete image is then kept until the metadata shows that it was deleted.
     """
-    # Asked now that nobody writes the pack any more: its last writer may have
-    # entered that end since it was looked at, and somebody deleted the image.
-    ((entered,),) = store.index.query(
+    # Read the size again now that the pack has no writer. The last writer may
+    # have indexed this part since, and the image may have been deleted.
+    ((indexed_bytes,),) = store.index.query(
         'SELECT entered FROM packs WHERE file = ?', (path.stem,)
     )
-    entries = list(packs.entries(path, start=entered))
-    kept = False
-    missing = _missing(store, _found(path, entries))
+    entries = list(packs.entries(path, start=indexed_bytes))
+    recovered = False
+    missing = _filter_lost(store, _parse_references(path, entries))
     for name, (key, project) in missing.items():
         domain = store.index.dedup_domain(project)
         store.index.add(0, domain, path.stem, entries)
         store.refs.enter(*key, domain, name)
-        here, total, _ = ChunkView(store, [key[0]], key[1]).chunk_counts()
-        if total and here == total:
-            kept = True
+        present, total, _ = ChunkView(store, [key[0]], key[1]).chunk_counts()
+        if total and present == total:
+            recovered = True
             LOG.warning(
-                'Chunk store %s: image %s was found in pack %s; the '
-                'index had lost it',
+                'Chunk store %s: image %s was missing from the index and '
+                'has been recovered from pack %s',
                 store.path,
                 key[0],
                 path.stem,
@@ -228,17 +238,19 @@ def _ask_end(store: OpenStore, path: Path) -> bool:
             'UPDATE packs SET entered = ? WHERE file = ?',
             (path.stat().st_size, path.stem),
         )
-    return kept
+    return recovered
 
 
-def _ask_entries(store: OpenStore) -> bool:
-    """Look for entries of references whose reference the index lost."""
+def _recover_references(store: OpenStore) -> bool:
+    """Restore the references that the index lost; return True if there were
+    any.
+    """
     lost = lost_references(store)
     for name, (key, domain) in lost.items():
         store.refs.enter(*key, domain, name)
         LOG.warning(
-            'Chunk store %s: the reference of image %s was lost from '
-            'the index, and found in a pack',
+            'Chunk store %s: the reference of image %s was missing from the '
+            'index and has been recovered from a pack',
             store.path,
             key[0],
         )
@@ -246,7 +258,12 @@ def _ask_entries(store: OpenStore) -> bool:
 
 
 def lost_references(store: OpenStore) -> dict[bytes, tuple[Key, int]]:
-    """Return references that the index lost: entry -> (key, domain)."""
+    """Find image references that are stored in a pack but missing from the
+    index.
+
+    :returns: a map from the hash of the pack entry to ((image id, manifest
+        hash, nonce), deduplication domain)
+    """
     shortest = len(references.blob('', b'', '', ''))
     lost: dict[bytes, tuple[Key, int]] = {}
     # One query reads both tables in one snapshot. With two, an image that is
@@ -264,8 +281,8 @@ def lost_references(store: OpenStore) -> dict[bytes, tuple[Key, int]]:
             packs.entries(path, start=offset - packs.HEADER_BYTES), None
         )
         if entry is not None and (entry.name, entry.offset) == (name, offset):
-            for each, (key, _) in _missing(
-                store, _found(path, [entry])
+            for entry_name, (key, _) in _filter_lost(
+                store, _parse_references(path, [entry])
             ).items():
-                lost[each] = key, domain
+                lost[entry_name] = key, domain
     return lost

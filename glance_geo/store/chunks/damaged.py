@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chunks that the index has, and that can't be read: set aside, with why.
+"""Quarantine for indexed chunks that cannot be read.
 
-Their bytes stay as long as an image needs them, and are taken back once they
-can be read: a disk may have failed for a while only.
+A quarantined chunk counts as missing, and its row records the reason. Its
+bytes stay for as long as an image needs them. The chunk is restored if it
+becomes readable again, since a disk failure may be temporary.
 """
 
 import sqlite3
@@ -18,65 +19,73 @@ _PACKS_PER_QUERY = 500
 
 
 class DamagedChunks:
-    """The chunks that an index has set aside."""
+    """The index table of chunks that were quarantined because they are
+    unreadable.
+    """
 
     def __init__(self, index: ChunkIndex):
         self._index = index
 
-    def set_aside(self, name: bytes, place: Place, why: str) -> bool:
-        """Set a chunk that can't be read aside, unless it was replaced.
+    def quarantine(self, name: bytes, location: Place, reason: str) -> bool:
+        """Quarantine an unreadable chunk, so that it counts as missing.
 
-        Its bytes stay as long as an image needs them.
+        The bytes stay in the pack for as long as an image needs the chunk.
+
+        :returns: False if the index no longer has the chunk at that location
         """
         with self._index.transaction() as connection:
             return bool(
                 self._move(
                     connection,
                     'name = ? AND pack = ? AND offset = ?',
-                    (name, place.pack, place.offset),
-                    why,
+                    (name, location.pack, location.offset),
+                    reason,
                 )
             )
 
-    def set_aside_beyond(self, ends: dict[int, int], why: str) -> int:
-        """Set the chunks aside that lie beyond the ends of their packs.
+    def quarantine_beyond(self, ends: dict[int, int], reason: str) -> int:
+        """Quarantine the chunks that extend beyond the end of truncated packs.
 
-        :returns: how many rows
+        :param ends: map from pack number to the actual file size in bytes
+        :returns: number of index rows quarantined
         """
-        gone = 0
+        row_count = 0
         with self._index.transaction() as connection:
-            found = list(ends.items())
-            # Of many packs at a time: each time reads the whole table.
-            for start in range(0, len(found), _PACKS_PER_QUERY):
-                part = found[start : start + _PACKS_PER_QUERY]
-                marks = ','.join('?' * len(part))
-                gone += self._move(
+            pack_ends = list(ends.items())
+            # Handle many packs per statement, because each one scans the
+            # table.
+            for start in range(0, len(pack_ends), _PACKS_PER_QUERY):
+                batch = pack_ends[start : start + _PACKS_PER_QUERY]
+                placeholders = ','.join('?' * len(batch))
+                row_count += self._move(
                     connection,
-                    f'pack IN ({marks}) AND (WITH '
+                    f'pack IN ({placeholders}) AND (WITH '
                     'lost (number, size) AS (VALUES '
-                    f'{",".join(["(?, ?)"] * len(part))}) SELECT offset + '
+                    f'{",".join(["(?, ?)"] * len(batch))}) SELECT offset + '
                     'stored > size FROM lost WHERE number = pack)',
                     [
-                        *(pack for pack, _ in part),
-                        *(each for end in part for each in end),
+                        *(pack for pack, _ in batch),
+                        *(value for end in batch for value in end),
                     ],
-                    why,
+                    reason,
                 )
-            # What lies there now is all that is entered.
+            # Only the bytes that remain in each file count as indexed.
             connection.executemany(
                 'UPDATE packs SET entered = ? WHERE id = ?',
-                [(size, pack) for pack, size in found],
+                [(size, pack) for pack, size in pack_ends],
             )
-        return gone
+        return row_count
 
-    def set_aside_impossible(self) -> int:
-        """Set the chunks aside whose places no pack has; reads all rows.
+    def quarantine_invalid(self) -> int:
+        """Quarantine the chunks whose offset or size in the index is out of
+        range.
 
-        Nobody wrote such numbers, and no sum is to have them in it.
+        Only corruption produces such values, and they must not distort totals.
+        Scans the entire table.
 
-        :returns: how many rows
+        :returns: number of index rows quarantined
         """
-        which = (
+        condition = (
             'offset NOT BETWEEN ? AND ? OR stored NOT BETWEEN 0 AND ? OR '
             'raw NOT BETWEEN 0 AND ?'
         )
@@ -86,72 +95,80 @@ class DamagedChunks:
             packs.ENTRY_MAXIMUM,
             packs.ENTRY_MAXIMUM,
         )
-        # Looked for before the transaction, which uploads would wait for.
+        # Scan before the transaction starts, to avoid blocking uploads.
         if not self._index.query(
-            f'SELECT 1 FROM chunks WHERE {which} LIMIT 1', limits
+            f'SELECT 1 FROM chunks WHERE {condition} LIMIT 1', limits
         ):
             return 0
         with self._index.transaction() as connection:
             return self._move(
                 connection,
-                which,
+                condition,
                 limits,
-                'the index names a place that no pack has',
+                'the index has an invalid pack location for the chunk',
             )
 
     def _move(
         self,
         connection: sqlite3.Connection,
-        which: str,
+        condition: str,
         arguments: Sequence[Any],
-        why: str,
+        reason: str,
     ) -> int:
         connection.execute(
             'INSERT OR IGNORE INTO damaged SELECT name, scope, pack, offset, '
-            f'stored, raw, codec, ?, ? FROM chunks WHERE {which}',
-            (why, int(time.time()), *arguments),
+            f'stored, raw, codec, ?, ? FROM chunks WHERE {condition}',
+            (reason, int(time.time()), *arguments),
         )
-        gone = connection.execute(
-            f'DELETE FROM chunks WHERE {which}', arguments
+        row_count = connection.execute(
+            f'DELETE FROM chunks WHERE {condition}', arguments
         ).rowcount
-        if gone:
-            # What is held is to be looked at again.
-            self._index.more_garbage(connection)
-        return gone
+        if row_count:
+            # The next garbage collection must recount the stored chunks.
+            self._index.flag_garbage(connection)
+        return row_count
 
     def all(self) -> dict[tuple[bytes, Place], list[int]]:
-        """Return what was set aside: (name, place) -> domains."""
-        found: dict[tuple[bytes, Place], list[int]] = {}
-        for name, domain, *place in self._index.query(
+        """Return the quarantined chunks as (hash, location) -> deduplication
+        domains.
+        """
+        quarantined: dict[tuple[bytes, Place], list[int]] = {}
+        for name, domain, *location in self._index.query(
             'SELECT name, scope, pack, offset, stored, raw, codec '
             'FROM damaged ORDER BY pack, offset'
         ):
-            found.setdefault((name, Place(*place)), []).append(domain)
-        return found
+            quarantined.setdefault((name, Place(*location)), []).append(domain)
+        return quarantined
 
     def has(self, name: bytes) -> bool:
+        """Return True if the chunk with this hash is in quarantine."""
         return bool(
             self._index.query(
                 'SELECT 1 FROM damaged WHERE name = ? LIMIT 1', (name,)
             )
         )
 
-    def restore(self, name: bytes, place: Place) -> None:
-        """Take back a chunk that was set aside, and can be read."""
+    def restore(self, name: bytes, location: Place) -> None:
+        """Move a chunk that is readable again from quarantine back into the
+        index.
+        """
         with self._index.transaction() as connection:
-            which = 'name = ? AND pack = ? AND offset = ?'
-            where = (name, place.pack, place.offset)
+            condition = 'name = ? AND pack = ? AND offset = ?'
+            arguments = (name, location.pack, location.offset)
             connection.execute(
                 'INSERT OR IGNORE INTO chunks SELECT name, scope, pack, '
-                f'offset, stored, raw, codec, 0 FROM damaged WHERE {which}',
-                where,
+                f'offset, stored, raw, codec, 0 FROM damaged WHERE {condition}',
+                arguments,
             )
-            connection.execute(f'DELETE FROM damaged WHERE {which}', where)
+            connection.execute(
+                f'DELETE FROM damaged WHERE {condition}', arguments
+            )
 
     def changes(self) -> int:
-        """Return how often something was set aside or taken back; -1 if
-        that is not known."""
-        found = self._index.query(
-            "SELECT value FROM meta WHERE key = 'damage'"
-        )
-        return found[0][0] if found and isinstance(found[0][0], int) else -1
+        """Return a counter that changes whenever a chunk is quarantined or
+        restored.
+
+        The result is -1 if the index has lost the counter.
+        """
+        rows = self._index.query("SELECT value FROM meta WHERE key = 'damage'")
+        return rows[0][0] if rows and isinstance(rows[0][0], int) else -1

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The SQLite database of the chunk store's index: connections and errors."""
+"""Connection handling and error translation for the chunk store's SQLite
+index.
+"""
 
 import os
 import sqlite3
@@ -21,7 +23,7 @@ _NOT_WRITABLE = (
     'SQLITE_IOERR_SHM',
     'SQLITE_IOERR_WRITE',
 )
-_OF_THE_DISK = (
+_ENVIRONMENT_ERRORS = (
     'SQLITE_READONLY',
     'SQLITE_CANTOPEN',
     'SQLITE_IOERR',
@@ -31,80 +33,93 @@ _OF_THE_DISK = (
     'SQLITE_NOMEM',
     'SQLITE_INTERRUPT',
 )
-REBUILD = '; "glance-geo store rebuild-index" makes it anew from the packs'
-_WAL_KEPT = 4 * 1024 * 1024
+REBUILD = '; run "glance-geo store rebuild-index" to rebuild it from the packs'
+_WAL_SIZE_LIMIT = 4 * 1024 * 1024
 
 
-class Database:
-    """Keeps idle connections: reading an image takes several threads."""
+class IndexDatabase:
+    """Thread-safe access to the chunk store's SQLite file through a connection
+    pool.
+
+    SQLite errors are raised as StoreFull or StoreUnusable.
+    """
 
     def __init__(self, path: Path):
         self.path = path
         self._connections = sqlite.Connections(path, self._connect)
         self._readers = sqlite.Connections(path, self._connect_reader)
-        self._readers.close()  # None is kept: there may be room again soon.
-        # The connections of a process share the log's index. One that is
-        # opened beside such a reader would have it read-only for good.
+        self._readers.close()  # Do not pool: the disk may be writable soon.
+        # All connections of a process share the WAL index. A connection opened
+        # while a read-only one is active would stay read-only permanently.
         self._opening = threading.Lock()
 
     def _connect(self) -> sqlite3.Connection:
-        made = sqlite.connect(self.path)
+        connection = sqlite.connect(self.path)
         try:
             with self._opening:
-                sqlite.use(made)
-            made.execute(f'PRAGMA journal_size_limit={_WAL_KEPT}')
+                sqlite.use(connection)
+            connection.execute(f'PRAGMA journal_size_limit={_WAL_SIZE_LIMIT}')
         except BaseException:
-            made.close()
+            connection.close()
             raise
-        return made
+        return connection
 
     def close_idle(self) -> None:
-        """Close what nobody uses; it is opened again when needed."""
+        """Close the idle connections; new ones are opened on demand."""
         self._connections.close_idle()
 
     def close(self) -> None:
         self._connections.close()
 
     @contextmanager
-    def _told(self) -> Iterator[None]:
-        """Raise errors of the store for what SQLite raises."""
+    def _translate_errors(self) -> Iterator[None]:
+        """Translate SQLite errors into StoreFull or StoreUnusable."""
         try:
             yield
         except sqlite3.Error as error:
-            raise self._failure(error) from error
+            raise self._translate(error) from error
 
-    def _failure(self, error: sqlite3.Error) -> errors.GeoError:
+    def _translate(self, error: sqlite3.Error) -> errors.GeoError:
         if isinstance(error, sqlite.Inherited):
             return errors.StoreUnusable(str(error))
         name = getattr(error, 'sqlite_errorname', '')
         if name in _FULL:
-            return errors.StoreFull(f'{self.path}: disk full')
-        # What is neither the disk's nor a lock's fault is the index's.
-        hint = '' if name.startswith(_OF_THE_DISK) else REBUILD
+            return errors.StoreFull(
+                f'cannot write to {self.path}: the disk is full'
+            )
+        # An error that is not caused by the disk or a lock means index damage.
+        hint = '' if name.startswith(_ENVIRONMENT_ERRORS) else REBUILD
         return errors.StoreUnusable(f'{self.path}: {error}{hint}')
 
     @contextmanager
     def transaction(
         self, durable: bool = True
     ) -> Iterator[sqlite3.Connection]:
-        """Run a write transaction, when it is this thread's turn.
+        """Wait for the write lock, and yield a connection inside a
+        transaction.
 
-        :param durable: wait for stable storage; what only a live process
-            needs does not
-        :raises StoreFull, StoreUnusable: nothing was changed
+        :param durable: sync the commit to disk; pass False for data that only
+            running processes need
+        :raises StoreFull, StoreUnusable: the transaction was rolled back
         """
-        with self._told(), self._connections.write(durable) as connection:
+        with (
+            self._translate_errors(),
+            self._connections.write(durable) as connection,
+        ):
             yield connection
 
     def query(
         self, sql: str, arguments: Sequence[Any] = ()
     ) -> list[tuple[Any, ...]]:
-        """Return the rows of a statement that changes nothing.
+        """Run a read-only SQL statement and return all rows.
 
-        Works on a disk that is full or read-only, too.
+        Also works if the disk is full or read-only.
         """
         try:
-            with self._told(), self._connections.lend() as connection:
+            with (
+                self._translate_errors(),
+                self._connections.lend() as connection,
+            ):
                 return connection.execute(sql, arguments).fetchall()
         except (errors.StoreFull, errors.StoreUnusable) as error:
             cause = error.__cause__
@@ -113,36 +128,40 @@ class Database:
                 raise
             return self._read_only(sql, arguments)
 
-    def mistyped(self) -> list[str]:
-        """Return the tables with values that are not of their columns' types.
+    def mistyped_tables(self) -> list[str]:
+        """Return the names of tables with values that do not match their
+        column type.
 
-        SQLite takes any, and its checks pass them; nobody wrote such.
+        Such values indicate corruption, but SQLite's integrity check accepts
+        them.
         """
-        found = []
+        tables = []
         for (table,) in self.query(
             "SELECT name FROM sqlite_master WHERE type = 'table'"
         ):
-            wrong = ' OR '.join(
+            condition = ' OR '.join(
                 f"typeof({column}) NOT IN ('{kind.lower()}'"
-                + (')' if always or key else ", 'null')")
-                for _, column, kind, always, _, key in self.query(
+                + (')' if not_null or key else ", 'null')")
+                for _, column, kind, not_null, _, key in self.query(
                     f'PRAGMA table_info({table})'
                 )
                 if kind
             )
-            if wrong and self.query(
-                f'SELECT 1 FROM {table} WHERE {wrong} '  # noqa: S608
+            if condition and self.query(
+                f'SELECT 1 FROM {table} WHERE {condition} '  # noqa: S608
                 'LIMIT 1'
             ):
-                found.append(table)
-        return found
+                tables.append(table)
+        return tables
 
     def _read_only(
         self, sql: str, arguments: Sequence[Any]
     ) -> list[tuple[Any, ...]]:
-        """Read without what SQLite writes to read: the log's index."""
+        """Run a query without writing the WAL index, which normal reads
+        update.
+        """
         with (
-            self._told(),
+            self._translate_errors(),
             self._readers.lend() as connection,
             self._opening,
             closing(connection),
@@ -150,16 +169,16 @@ class Database:
             return connection.execute(sql, arguments).fetchall()
 
     def _connect_reader(self) -> sqlite3.Connection:
-        log = self.path.with_name(f'{self.path.name}-wal')
+        wal = self.path.with_name(f'{self.path.name}-wal')
         name = f'file:{quote(str(self.path))}'
-        if not (log.exists() and log.stat().st_size):
-            # A chunk that is read at a wrong place has a wrong name, so if the
-            # file changes all the same, the worst is that one is not found.
+        if not (wal.exists() and wal.stat().st_size):
+            # If the file changes after all, a wrong location fails the chunk's
+            # hash check, so the worst result is that a chunk appears missing.
             return sqlite.connect(f'{name}?immutable=1', uri=True)
         if os.access(self.path.parent, os.W_OK):
             return sqlite.connect(f'{name}?mode=ro&readonly_shm=1', uri=True)
-        # A connection without locks believes that it is the last one, and
-        # removes the log when it is closed. It is safe only where it can't.
-        made = sqlite.connect(f'{name}?mode=ro&vfs=unix-none', uri=True)
-        made.execute('PRAGMA locking_mode=EXCLUSIVE')
-        return made
+        # A connection without locks assumes that it is the last one and
+        # deletes the WAL on close. That is safe only in a read-only directory.
+        connection = sqlite.connect(f'{name}?mode=ro&vfs=unix-none', uri=True)
+        connection.execute('PRAGMA locking_mode=EXCLUSIVE')
+        return connection

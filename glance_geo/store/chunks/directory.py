@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The folder of a chunk store: whether it may be used, and how full it is."""
+"""Validates a chunk store's directory, and reports its paths and disk usage."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from glance_geo.core import errors
 from glance_geo.disk import ownership
 
 FORMAT = 'glance_geo chunk store 2\n'
-# Locks and fsync of these can't be trusted across hosts.
+# Locks and fsync on these file systems are unreliable across hosts.
 _NETWORK = frozenset(
     (
         'nfs',
@@ -36,58 +36,66 @@ _NETWORK = frozenset(
         'gfs2',
     )
 )
-# Room that writers may not take: the index and collections need it.
+# Disk space that writers must leave for the index and garbage collection.
 RESERVE = 32 * 1024 * 1024
 
 
-def file_system(path: Path) -> str:
-    """Return the type of the file system that holds a path."""
-    best, kind = '', ''
+def file_system_type(path: Path) -> str:
+    """Return the type of the file system that contains a path, such as
+    ``ext4``.
+    """
+    longest_mount, kind = '', ''
     with open('/proc/self/mounts') as mounts:
         for line in mounts:
-            _, point, found, *_ = line.split(' ')
-            point = point.replace('\\040', ' ')
-            if Path(point) in (path, *path.parents) and len(point) >= len(
-                best
-            ):
-                best, kind = point, found
+            _, mount_point, mount_type, *_ = line.split(' ')
+            mount_point = mount_point.replace('\\040', ' ')
+            if Path(mount_point) in (path, *path.parents) and len(
+                mount_point
+            ) >= len(longest_mount):
+                longest_mount, kind = mount_point, mount_type
     return kind
 
 
 @contextmanager
-def disk_errors(what: str) -> Iterator[None]:
-    """Turn what the system says into errors that name the folder."""
+def disk_errors(subject: str) -> Iterator[None]:
+    """Translate an OSError into StoreFull (no space left) or StoreUnusable.
+
+    :param subject: path or option name with which the error message starts
+    """
     try:
         yield
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
-            raise errors.StoreFull(f'{what}: {error.strerror}') from error
+            raise errors.StoreFull(f'{subject}: {error.strerror}') from error
         advice = (
             ownership.advice(error.filename)
             if isinstance(error, PermissionError) and error.filename
             else ''
         )
         raise errors.StoreUnusable(
-            f'{what}: {error.strerror}{advice}'
+            f'{subject}: {error.strerror}{advice}'
         ) from error
 
 
-def sync_folder(path: Path) -> None:
-    """Return when the names in a folder are on stable storage."""
-    folder = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+def sync_directory(path: Path) -> None:
+    """Fsync a directory, so that file creations, renames and removals are
+    durable.
+    """
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(folder)
+        os.fsync(descriptor)
     finally:
-        os.close(folder)
+        os.close(descriptor)
 
 
-class StoreFolder:
-    """Paths in the folder, which is made if need be.
+class StoreDirectory:
+    """The layout of a chunk store's directory, which is created if it is
+    missing.
 
-    :param owner: the one store that may use it (store and node); a folder
-        that another one uses is refused
-    :raises StoreUnusable: it is not writable, lies on a network file
-        system, belongs to another store, or holds something else
+    :param owner: identifies the store and node that may use the directory; ''
+        skips the ownership check
+    :raises StoreUnusable: the directory is not writable, is on a network file
+        system, belongs to another store, or has an unsupported format
     """
 
     def __init__(self, path: str | os.PathLike[str], owner: str):
@@ -96,75 +104,82 @@ class StoreFolder:
         self.sessions = self.path / 'sessions'
         self.index = self.path / 'index.db'
         with disk_errors(f'geo_store_datadir {self.path}'):
-            for each in (self.path, self.packs, self.sessions):
-                ownership.make_folder(each)
-            kind = file_system(self.path)
+            for directory in (self.path, self.packs, self.sessions):
+                ownership.make_folder(directory)
+            kind = file_system_type(self.path)
             if kind in _NETWORK:
                 raise errors.StoreUnusable(
-                    f'geo_store_datadir {self.path} is on {kind}: a chunk '
-                    f'store needs a local file system'
+                    f'geo_store_datadir {self.path} is on a network file '
+                    f'system ({kind}): a chunk store needs a local file '
+                    'system'
                 )
             self._check_format()
             if owner:
                 self._check_owner(owner)
 
-    def _put(self, name: str, text: str) -> None:
+    def _write_marker(self, name: str, text: str) -> None:
         temporary = self.path / f'{name}.{uuid.uuid4().hex}'
         with open(temporary, 'w', opener=ownership.opener) as file:
             file.write(text)
             file.flush()
             os.fsync(file.fileno())
         temporary.replace(self.path / name)
-        sync_folder(self.path)
+        sync_directory(self.path)
 
     def _check_format(self) -> None:
         marker = self.path / 'format'
-        # In this order: another process may be making the store right now.
-        begun = self.index.exists()
+        # Check the index first: another process may be creating the store.
+        has_index = self.index.exists()
         if not marker.exists():
-            if begun:
+            if has_index:
                 raise errors.StoreUnusable(
-                    f'geo_store_datadir {self.path}: no format marker'
+                    f'geo_store_datadir {self.path} has an index but no '
+                    'format marker (the file "format"): check that the '
+                    'directory is a chunk store'
                 )
-            self._put('format', FORMAT)
-        found = marker.read_text(errors='replace')
-        if found != FORMAT:
+            self._write_marker('format', FORMAT)
+        stored_format = marker.read_text(errors='replace')
+        if stored_format != FORMAT:
             raise errors.StoreUnusable(
-                f'geo_store_datadir {self.path} holds {found.strip()!r}; '
-                f'this release reads {FORMAT.strip()!r}'
+                f'geo_store_datadir {self.path} has the unsupported format '
+                f'{stored_format.strip()!r}; this release reads {FORMAT.strip()!r}'
             )
 
     def _check_owner(self, owner: str) -> None:
         marker = self.path / 'owner'
         if not marker.exists():
-            self._put('owner', f'{owner}\n')
-        found = marker.read_text(errors='replace').strip()
-        if found != owner:
+            self._write_marker('owner', f'{owner}\n')
+        stored_owner = marker.read_text(errors='replace').strip()
+        if stored_owner != owner:
             raise errors.StoreUnusable(
-                f'geo_store_datadir {self.path} belongs to store {found}, '
-                f'this is {owner}: give each store a folder of its own. If '
-                f'the node was renamed, remove {marker}'
+                f'geo_store_datadir {self.path} belongs to store {stored_owner}, '
+                f'not to {owner}: give each store its own directory. If the '
+                f'node was renamed, remove {marker}'
             )
 
-    def refuse_new_index(self) -> None:
-        """Refuse to begin an empty index beside packs.
+    def check_no_packs(self) -> None:
+        """Check that the directory has no packs, before an empty index is
+        created.
 
-        :raises StoreUnusable: saying how to make the index anew
+        :raises StoreUnusable: packs exist, so the index must be rebuilt from
+            them
         """
         if next(self.pack_paths(), None) is not None:
             raise errors.StoreUnusable(
-                f'{self.index} is missing or empty, but there are packs: '
-                f'"glance-geo store rebuild-index" makes it anew from them'
+                f'index {self.index} is missing or empty, but the store has '
+                'packs: run "glance-geo store rebuild-index" to rebuild it '
+                'from them'
             )
 
     def pack_paths(self) -> Iterator[Path]:
+        """Yield the path of each pack file, in arbitrary order."""
         return self.packs.glob('*.pack')
 
     def pack_sizes(self) -> dict[str, int]:
-        """Return the size of each pack; looks at all of them."""
+        """Scan the directory, and return pack name -> file size in bytes."""
         sizes = {}
-        with os.scandir(self.packs) as found:
-            for entry in found:
+        with os.scandir(self.packs) as entries:
+            for entry in entries:
                 file, _, suffix = entry.name.rpartition('.')
                 if suffix == 'pack':
                     with suppress(FileNotFoundError):
@@ -172,13 +187,15 @@ class StoreFolder:
         return sizes
 
     def pack_size(self, file: str) -> int:
-        """Return the size of one pack; 0 if there is none."""
+        """Return the size of a pack file in bytes, or 0 if it does not exist."""
         try:
             return (self.packs / f'{file}.pack').stat().st_size
         except FileNotFoundError:
             return 0
 
-    def free(self) -> int:
-        """Return the bytes that writers may still take from the disk."""
-        found = os.statvfs(self.path)
-        return found.f_bavail * found.f_frsize - RESERVE
+    def free_bytes(self) -> int:
+        """Return the free disk space in bytes minus a 32 MiB reserve; may be
+        negative.
+        """
+        stats = os.statvfs(self.path)
+        return stats.f_bavail * stats.f_frsize - RESERVE

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Epochs: how a collection knows what live writers rely on.
+"""Epochs protect the chunks of running writers from garbage collection.
 
-A collection begins by counting the epoch up and removes only rows whose epoch
-is older than that of every writer alive then. A writer begins an epoch, too,
-and lifts the rows that it adds or relies on to that.
+The epoch is a counter in the index. A writer increments it when it starts, and
+stamps every chunk row that it adds or reuses with that value. Garbage
+collection also increments it, and removes only rows that are older than every
+running writer.
 """
 
 import sqlite3
@@ -15,18 +16,25 @@ from glance_geo.store.chunks.index import ChunkIndex
 
 
 class Epochs:
-    """The live writers of a chunk store, each with its epoch."""
+    """Tracks the running write sessions of a chunk store and their start
+    epochs.
+
+    An epoch is a logical timestamp. Garbage collection keeps every chunk that
+    was stamped at or after the start of the oldest running session.
+    """
 
     def __init__(self, index: ChunkIndex):
         self._index = index
 
     def begin(self, session: str, file: str | None = None) -> int:
-        """Enter a writer; return the epoch that begins with it.
+        """Register a write session, increment the epoch counter, and return
+        the new value.
 
-        So it keeps from collection what it relies on, and not what came just
-        before: that may have to make room for it.
+        With its own epoch, the session protects only the chunks that it uses.
+        Earlier garbage can still be collected to make space for it.
 
-        :param file: the pack that it goes on with
+        :param file: name of the existing pack that the session appends to, if
+            any
         """
         with self._index.transaction(durable=False) as connection:
             epoch = self._current(connection) + 1
@@ -40,14 +48,20 @@ class Epochs:
             return epoch
 
     def end(self, session: str) -> None:
+        """Unregister a write session that has finished successfully.
+
+        :raises StoreUnusable: the session is no longer registered
+        """
         with self._index.transaction(durable=False) as connection:
-            self.end_within(connection, session)
+            self.end_in_transaction(connection, session)
 
     def abort(self, session: str, pack: tuple[str, int] | None) -> None:
-        """End a writer that gave up.
+        """Unregister a failed write session, and mark the store as having
+        garbage.
 
-        :param pack: (file, size) of what it wrote last: nobody is to ask
-            its end what it holds, if the file can't be removed
+        :param pack: (name, size in bytes) of the session's last pack. It is
+            recorded as fully indexed, so that no image is recovered from it if
+            its file could not be removed.
         """
         with self._index.transaction(durable=False) as connection:
             connection.execute('DELETE FROM sessions WHERE id = ?', (session,))
@@ -55,55 +69,64 @@ class Epochs:
                 connection.execute(
                     'UPDATE packs SET entered = ?2 WHERE file = ?1', pack
                 )
-            self._index.more_garbage(connection)
+            self._index.flag_garbage(connection)
 
-    def end_within(self, connection: sqlite3.Connection, session: str) -> None:
-        """End a writer, within the transaction that keeps what it wrote.
+    def end_in_transaction(
+        self, connection: sqlite3.Connection, session: str
+    ) -> None:
+        """Unregister a write session inside the transaction that commits its
+        data.
 
-        :raises StoreUnusable: it was forgotten, and what it relied on with it
+        :raises StoreUnusable: the session is no longer registered, so its
+            chunks may have been garbage-collected
         """
         if not connection.execute(
             'DELETE FROM sessions WHERE id = ?', (session,)
         ).rowcount:
             raise errors.StoreUnusable(
-                f'{self._index.path} was replaced, or a file in "sessions" '
-                f'lost, while something was written: write it again'
+                f'cannot commit the write: index {self._index.path} was '
+                'replaced, or a file in "sessions" was removed, while data '
+                'was being written. Repeat the upload or download'
             )
 
-    def begin_collection(
-        self, connection: sqlite3.Connection, alive: Callable[[str], bool]
+    def begin_gc(
+        self, connection: sqlite3.Connection, is_alive: Callable[[str], bool]
     ) -> int:
-        """Begin an epoch, within a collection's first transaction.
+        """Increment the epoch and unregister dead sessions, at the start of
+        garbage collection.
 
-        :param alive: says whether the process of a writer still runs
-        :returns: the epoch before which no live writer relies on a row
+        :param connection: the first transaction of the garbage collection
+        :param is_alive: returns True if the process of a session is still
+            running
+        :returns: the oldest epoch in use; no running writer needs an older
+            chunk row
         """
-        self._current(connection)  # refuses an index that has lost it
+        self._current(connection)  # Raises if the counter is lost.
         connection.execute(
             "UPDATE meta SET value = value + 1 WHERE key = 'epoch'"
         )
         for (session,) in connection.execute(
             'SELECT id FROM sessions'
         ).fetchall():
-            if not alive(session):
+            if not is_alive(session):
                 connection.execute(
                     'DELETE FROM sessions WHERE id = ?', (session,)
                 )
-        # A writer that ended by now has its reference in the list; all that
-        # one who is alive relies on is as young as it.
-        (before,) = connection.execute(
+        # A finished writer is protected by its reference. Every row that a
+        # running writer needs has at least that writer's epoch.
+        (min_epoch,) = connection.execute(
             'SELECT min(value) FROM (SELECT epoch AS value FROM sessions '
             "UNION ALL SELECT value FROM meta WHERE key = 'epoch')"
         ).fetchone()
-        return int(before)
+        return int(min_epoch)
 
     @staticmethod
     def _current(connection: sqlite3.Connection) -> int:
-        found = connection.execute(
+        row = connection.execute(
             "SELECT value FROM meta WHERE key = 'epoch'"
         ).fetchone()
-        if found is None or not isinstance(found[0], int):
+        if row is None or not isinstance(row[0], int):
             raise errors.StoreUnusable(
-                f'the index has lost its epoch{REBUILD}'
+                f'the chunk index has lost its epoch counter{REBUILD}'
             )
-        return found[0]
+        return row[0]

@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Collection: chunks that nothing refers to are removed (P8).
+"""Mark-and-sweep garbage collection of unreferenced chunks (guarantee P8).
 
-Mark (``needed``) and sweep (``sweep``) over the index, then the packs that no
-row needs go. What a live writer relies on has an epoch that is as young as the
-writer (see ``epochs``), so nothing depends on clocks or on how long anything
-takes.
+``mark`` and ``sweep`` remove index rows, and then the packs without rows are
+deleted. The chunks of running writers are protected by ``epochs``, so safety
+does not depend on clocks or on the duration of any operation.
 """
 
 from __future__ import annotations
@@ -19,13 +18,13 @@ from glance_geo.core import errors
 from glance_geo.core.images.manifest import Keeps
 from glance_geo.core.images.unreferenced import COPY
 from glance_geo.store.chunks import consistency, packs, readers
-from glance_geo.store.chunks.directory import sync_folder
+from glance_geo.store.chunks.directory import sync_directory
 from glance_geo.store.chunks.locks import (
-    PATIENCE_SECONDS,
+    LOCK_TIMEOUT_SECONDS,
     exclusive,
     unlocked_packs,
 )
-from glance_geo.store.chunks.mark import NOTHING, Kept, Unreadable
+from glance_geo.store.chunks.mark import NOTHING, GCRoot, UnreadableManifests
 from glance_geo.store.chunks.shared_state import OpenStore
 from glance_geo.store.chunks.sweep import Counts, sweep
 
@@ -34,11 +33,16 @@ INCIDENTS = logs.Incidents(LOG)
 
 
 @dataclasses.dataclass
-class Collected:
-    """What a collection removed, and whether it ran.
+class ChunkGCResult:
+    """The result of a garbage collection of the chunk store.
 
-    :ivar blocked: images whose manifests can't be read, though they were
-        here: what they need is not known, so nothing was removed
+    :ivar ran: False if the run was skipped, because there was no garbage or
+        other maintenance held the lock
+    :ivar chunks: number of chunks removed
+    :ivar stored_bytes: compressed size of these chunks
+    :ivar packs: number of pack files deleted
+    :ivar blocked: ids of images whose damaged manifests stopped the run,
+        because the chunks that they need are unknown
     """
 
     ran: bool = False
@@ -49,14 +53,18 @@ class Collected:
 
 
 @dataclasses.dataclass
-class _Start:
+class _GCSnapshot:
     """The state that a garbage collection reads in its first transaction.
 
-    :ivar downloads: manifests that have no reference, and are being read
+    :ivar downloads: manifests without a reference that are still being read
+    :ivar before: the oldest epoch that a running writer uses
+    :ivar garbage: value of the counter of changes that produce garbage
+    :ivar unlocked: packs that no writer has open
+    :ivar dead: sessions whose process has exited
     """
 
-    refs: list[Kept]
-    downloads: list[Kept]
+    refs: list[GCRoot]
+    downloads: list[GCRoot]
     before: int
     garbage: int
     unlocked: list[Path]
@@ -68,25 +76,28 @@ def collect(
     evictable: Container[tuple[str, bytes]] = (),
     always: bool = True,
     kept: Mapping[tuple[str, bytes], Keeps] = NOTHING,
-) -> Collected:
-    """Remove what no reference and no writer needs.
+) -> ChunkGCResult:
+    """Remove the chunks and packs that no image and no running transfer needs.
 
-    May run beside uploads, reads and fetches. One that is needed ``always``
-    waits a minute for another to end; any other leaves the work to that.
+    Safe to run during uploads and downloads.
 
-    :param evictable: (image, manifest) of copies that could go, for the
-        statistics
-    :param always: also if nothing became garbage since the last time
-    :param kept: (image, manifest) of those of which only some chunks are
-        needed -> which
-    :raises StoreUnusable: index and packs disagree, or the index is damaged
+    :param evictable: (image id, manifest hash) of the replicas that could be
+        evicted; affects only the statistics
+    :param always: if True, run even if there is no new garbage, and wait up to
+        a minute for other maintenance to finish; if False, skip the run in
+        both cases
+    :param kept: for partial replicas, maps (image id, manifest hash) to a
+        predicate that selects the chunks to keep
+    :raises StoreUnusable: the index is damaged or does not match the packs
     """
-    result = Collected()
-    with exclusive(store, PATIENCE_SECONDS if always else 0.0) as free:
-        if not free:
+    result = ChunkGCResult()
+    with exclusive(
+        store, LOCK_TIMEOUT_SECONDS if always else 0.0
+    ) as is_locked:
+        if not is_locked:
             return result
-        store.roomy.close()  # they can go, too
-        changed = consistency.agree(store)
+        store.roomy.close()  # Allow their removal too.
+        changed = consistency.reconcile(store)
         if not (
             always
             or changed
@@ -96,37 +107,39 @@ def collect(
             return result
         result.ran = True
         _check_index(store)
-        consistency.agree(store, thorough=True)
+        consistency.reconcile(store, thorough=True)
         start = _begin(store)
         counts = Counts(store, start.refs)
-        work = f'Collection in chunk store {store.path}'
+        work = f'Garbage collection in chunk store {store.path}'
         try:
             roots = [*start.refs, *start.downloads]
             sweep(store, roots, start.before, evictable, kept, counts)
-        except Unreadable as found:
-            result.blocked = sorted(found.images)
+        except UnreadableManifests as error:
+            result.blocked = sorted(error.images)
             INCIDENTS.failed(
                 work,
-                f'the manifest of images {", ".join(result.blocked)} is '
-                f'damaged; nothing is collected until "glance-geo store check '
-                f'--repair" has fetched it, or they are deleted',
+                'the manifests of these images are damaged: '
+                f'{", ".join(result.blocked)}. Garbage collection is blocked '
+                'until you run "glance-geo store check --repair" or delete '
+                'the images',
                 logging.ERROR,
             )
         else:
             INCIDENTS.worked(work)
-            # Durable, and with it all that went before: rows must not come
-            # back when their packs are gone.
+            # This commit also makes the row deletions durable. Otherwise a
+            # crash could bring back rows whose packs have been removed.
             counts.note(store, start.garbage)
             _remove_packs(store, start, result)
         result.chunks = counts.removed
         result.stored_bytes = counts.removed_bytes
         for session in start.dead:
             store.remove_session_file(session)
-        for folder in (store.folder.packs, store.folder.sessions):
-            packs.remove_unnamed(folder)
+        for directory in (store.folder.packs, store.folder.sessions):
+            packs.remove_unnamed(directory)
     if result.chunks or result.packs:
         LOG.info(
-            'Chunk store %s: collected %d chunks, %d bytes, %d packs',
+            'Chunk store %s: garbage collection removed %d chunks (%d '
+            'bytes) and %d packs',
             store.path,
             result.chunks,
             result.stored_bytes,
@@ -136,42 +149,42 @@ def collect(
 
 
 def _check_index(store: OpenStore) -> None:
-    """Refuse to remove anything on what a damaged index says.
+    """Check the integrity of the index before anything is removed based on it.
 
-    :raises StoreUnusable: saying how to make it anew
+    :raises StoreUnusable: the index is damaged and must be rebuilt
     """
-    # A quick_check passes keys that are out of order, among which a search
-    # does not find what is there.
-    (first, *_), *_ = store.index.query('PRAGMA integrity_check(1)')
-    if first == 'ok':
-        first = (
+    # quick_check does not detect keys that are out of order, which make
+    # lookups miss existing rows.
+    (verdict, *_), *_ = store.index.query('PRAGMA integrity_check(1)')
+    if verdict == 'ok':
+        verdict = (
             ', '.join(
-                f'a value of a wrong type in {table}'
-                for table in store.index.mistyped()
+                f'a value has the wrong type in table {table}'
+                for table in store.index.mistyped_tables()
             )
             or 'ok'
         )
-    if first != 'ok':
+    if verdict != 'ok':
         raise errors.StoreUnusable(
-            f'{store.folder.index} is damaged ({first}): "glance-geo store '
-            f'rebuild-index" makes it anew from the packs'
+            f'index {store.folder.index} is damaged ({verdict}): run '
+            '"glance-geo store rebuild-index" to rebuild it from the packs'
         )
     store.index.packs_in_use()
 
 
-def _begin(store: OpenStore) -> _Start:
+def _begin(store: OpenStore) -> _GCSnapshot:
     dead = store.dead_sessions()
     with store.index.transaction() as connection:
-        before = store.epochs.begin_collection(connection, store.alive)
+        before = store.epochs.begin_gc(connection, store.alive)
         refs = [
-            Kept(*row)
+            GCRoot(*row)
             for row in connection.execute(
                 'SELECT manifest, image, scope, nonce = ?, blob FROM refs',
                 (COPY,),
             )
         ]
-        # Packs without rows that nobody writes now are leftovers; of the
-        # others, rows may still come.
+        # Recreate the counters if they were lost. The unlocked packs are
+        # listed in this transaction: only a locked pack can still gain rows.
         connection.execute(
             'INSERT OR IGNORE INTO meta VALUES '
             "('garbage', 1), ('collected', 0)"
@@ -182,12 +195,12 @@ def _begin(store: OpenStore) -> _Start:
         downloads = set(readers.locked(store))
         downloads.difference_update((ref.manifest, ref.domain) for ref in refs)
         if downloads:
-            # Their chunks are garbage for a later collection.
-            store.index.more_garbage(connection)
-        return _Start(
+            # A later run must collect their chunks.
+            store.index.flag_garbage(connection)
+        return _GCSnapshot(
             refs,
             [
-                Kept(name, image='', domain=domain, is_copy=True, entry=None)
+                GCRoot(name, image='', domain=domain, is_copy=True, entry=None)
                 for name, domain in downloads
             ],
             before,
@@ -197,22 +210,24 @@ def _begin(store: OpenStore) -> _Start:
         )
 
 
-def _remove_packs(store: OpenStore, start: _Start, result: Collected) -> None:
-    """Remove the packs that nothing needs."""
-    # Looked up now, whatever was counted: see ``packs_in_use``.
+def _remove_packs(
+    store: OpenStore, start: _GCSnapshot, result: ChunkGCResult
+) -> None:
+    """Delete the pack files that no index row refers to."""
+    # Query the index again instead of trusting the counts of the sweep.
     in_use = store.index.packs_in_use()
     numbers = {file: pack for pack, file in store.index.packs().items()}
     for path in start.unlocked:
         pack = numbers.get(path.stem)
         if (
-            consistency.holds_nothing(path)
+            consistency.is_empty_pack(path)
             if pack is None
             else pack not in in_use
         ):
             store.remove_pack(path.stem)
             result.packs += 1
-    # Those too whose file an earlier collection had removed when it died.
-    forget_packs(
+    # Include packs whose files were removed by an earlier, interrupted run.
+    unregister_packs(
         store,
         [
             pack
@@ -223,19 +238,23 @@ def _remove_packs(store: OpenStore, start: _Start, result: Collected) -> None:
 
 
 def _has_file(store: OpenStore, file: str) -> bool:
-    # In this order: a writer that has just begun renames the one to the other.
+    # Check the temporary name first: a new writer renames it to the final one.
     return any(
         (store.folder.packs / f'{file}{suffix}').exists()
         for suffix in (f'.pack{packs.UNNAMED}', '.pack')
     )
 
 
-def forget_packs(store: OpenStore, gone: list[int]) -> None:
-    """Forget packs whose files were removed."""
-    if gone:
-        # No file may come back, after a power cut, that is not known.
-        sync_folder(store.folder.packs)
+def unregister_packs(store: OpenStore, removed: list[int]) -> None:
+    """Remove the index rows of packs whose files have been deleted.
+
+    :param removed: the numbers of these packs
+    """
+    if removed:
+        # A power failure must not bring back a file that the index does not
+        # list.
+        sync_directory(store.folder.packs)
         with store.index.transaction(durable=False) as connection:
             connection.executemany(
-                'DELETE FROM packs WHERE id = ?', [(pack,) for pack in gone]
+                'DELETE FROM packs WHERE id = ?', [(pack,) for pack in removed]
             )

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The chunk store's index, in SQLite, shared by the processes of a node.
+"""The chunk store's SQLite index, shared by all processes of a node.
 
-It says what is in which pack and which project has it. What a writer relies
-on has the writer's epoch, which ``epochs`` explains.
+The index maps each chunk to its location in a pack, once for each
+deduplication domain (a project, or all projects) that uses the chunk. Each row
+has an epoch, which protects it from garbage collection; see ``epochs``.
 """
 
 import json
@@ -13,80 +14,99 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.store.chunks import schema
-from glance_geo.store.chunks.database import REBUILD, Database
+from glance_geo.store.chunks.database import REBUILD, IndexDatabase
 from glance_geo.store.chunks.packs import Entry, Place
 from glance_geo.store.chunks.schema import SHARED
 
 _NAMES_PER_QUERY = 500
 
 
-def _marks(values: Sequence[Any]) -> str:
+def _placeholders(values: Sequence[Any]) -> str:
     return ','.join('?' * len(values))
 
 
-def _parts(names: Iterable[bytes]) -> Iterator[list[bytes]]:
+def _batches(names: Iterable[bytes]) -> Iterator[list[bytes]]:
     names = list(names)
     for start in range(0, len(names), _NAMES_PER_QUERY):
         yield names[start : start + _NAMES_PER_QUERY]
 
 
-class ChunkIndex(Database):
-    """What is in the packs, and for whom.
+class ChunkIndex(IndexDatabase):
+    """The SQLite index that maps chunk hashes to their locations in pack
+    files.
 
-    :param made_anew: whether it may begin empty; asked before it does
+    A chunk has one row for each deduplication domain (a project, or all
+    projects) that uses it.
+
+    :param before_create: called before an empty index is created; raises to
+        prevent that
     """
 
     def __init__(
-        self, path: Path, made_anew: Callable[[], None] = lambda: None
+        self, path: Path, before_create: Callable[[], None] = lambda: None
     ):
         super().__init__(path)
         self._files: dict[int, str] = {}
         if not path.exists() or self._version() != schema.VERSION:
             with self.transaction() as connection:
-                schema.prepare(connection, path, made_anew)
+                schema.prepare(connection, path, before_create)
 
     def _version(self) -> int:
         return int(self.query('PRAGMA user_version')[0][0])
 
     # -- domains and packs -------------------------------------------------
     def dedup_domain(self, project: str) -> int:
-        """Return the number of a project's domain, made if need be."""
-        known = self.query(
+        """Return the number of a project's deduplication domain, creating it
+        if needed.
+
+        :param project: project id; '' for the domain that all projects share
+        """
+        rows = self.query(
             'SELECT id FROM scopes WHERE project = ?', (project,)
         )
-        if not known:
+        if not rows:
             with self.transaction() as connection:
                 connection.execute(
                     'INSERT OR IGNORE INTO scopes (project) VALUES (?)',
                     (project,),
                 )
             return self.dedup_domain(project)
-        return int(known[0][0])
+        return int(rows[0][0])
 
     def project(self, domain: int) -> str:
-        found = self.query(
-            'SELECT project FROM scopes WHERE id = ?', (domain,)
-        )
-        return found[0][0] if found else ''
+        """Return the project id of a deduplication domain; '' if it is shared
+        or unknown.
+        """
+        rows = self.query('SELECT project FROM scopes WHERE id = ?', (domain,))
+        return rows[0][0] if rows else ''
 
     def pack_file(self, pack: int) -> str | None:
-        """Return the file name of a pack; numbers are never used twice."""
+        """Return the file name, without suffix, of a pack number; None if it
+        is unknown.
+
+        Results are cached, because pack numbers are never reused.
+        """
         if pack not in self._files:
-            found = self.query('SELECT file FROM packs WHERE id = ?', (pack,))
-            if not found:
+            rows = self.query('SELECT file FROM packs WHERE id = ?', (pack,))
+            if not rows:
                 return None
-            self._files[pack] = found[0][0]
+            self._files[pack] = rows[0][0]
         return self._files[pack]
 
     def packs(self) -> dict[int, str]:
+        """Return pack number -> file name, without suffix, for all registered
+        packs.
+        """
         return dict(self.query('SELECT id, file FROM packs'))
 
     def packs_in_use(self) -> set[int]:
-        """Return the packs that any row needs; reads the whole table.
+        """Return the numbers of the packs that contain an indexed or
+        quarantined chunk.
 
-        No row comes to need a pack that none needs, once its writer is gone.
+        Scans the entire table. An unused pack stays unused once its writer has
+        ended.
 
-        :raises StoreUnusable: rows need packs that are not known
+        :raises StoreUnusable: a chunk refers to a pack that is not registered
         """
         used = {
             pack
@@ -96,52 +116,62 @@ class ChunkIndex(Database):
         }
         if not used <= set(self.packs()):
             raise errors.StoreUnusable(
-                f'{self.path} has lost packs that its chunks are in{REBUILD}'
+                f'index {self.path} is damaged: it has chunks in packs that '
+                f'it does not list{REBUILD}'
             )
         return used
 
     def register(self, file: str, session: str = '') -> None:
-        """Enter a pack, durably, before there is such a file.
+        """Durably add a pack to the index, before its file is created.
 
-        :param session: the writer that writes it
+        :param session: id of the write session that appends to the pack, if
+            any
         """
         with self.transaction() as connection:
-            self.enter_pack(connection, file)
+            self.insert_pack(connection, file)
             connection.execute(
                 'UPDATE sessions SET file = ? WHERE id = ?', (file, session)
             )
 
     def pack_bytes(self) -> int | None:
-        """Return what was entered of the packs; None if it is not known."""
-        found = self.query("SELECT value FROM meta WHERE key = 'pack_bytes'")
+        """Return the total indexed bytes of all packs, or None if the counter
+        is lost.
+        """
+        rows = self.query("SELECT value FROM meta WHERE key = 'pack_bytes'")
         return (
-            found[0][0]
-            if found and isinstance(found[0][0], int) and found[0][0] >= 0
+            rows[0][0]
+            if rows and isinstance(rows[0][0], int) and rows[0][0] >= 0
             else None
         )
 
     def recount(self) -> None:
-        """Begin anew what was lost of the counts that triggers keep."""
+        """Recompute the total size of the packs, and recreate a lost
+        quarantine counter.
+        """
         with self.transaction() as connection:
             connection.execute(
                 "INSERT OR REPLACE INTO meta SELECT 'pack_bytes', "
                 'coalesce(sum(entered), 0) FROM packs'
             )
-            # As no count was ever noted with.
+            # A random value, so that no cached count matches it.
             connection.execute(
                 'INSERT OR IGNORE INTO meta VALUES '
                 "('damage', abs(random() / 2))"
             )
 
-    def being_written(self) -> list[tuple[str, int]]:
-        """Return (file, what was entered of it) of live writers' packs."""
+    def active_packs(self) -> list[tuple[str, int]]:
+        """Return (file name, indexed bytes) of each pack that a session is
+        writing.
+        """
         return self.query(
             'SELECT file, entered FROM sessions JOIN packs USING (file)'
         )
 
     @staticmethod
-    def enter_pack(connection: sqlite3.Connection, file: str) -> int:
-        """Return a pack's number, given within the transaction if new."""
+    def insert_pack(connection: sqlite3.Connection, file: str) -> int:
+        """Return a pack's number, registering the pack in this transaction if
+        it is new.
+        """
         connection.execute(
             'INSERT OR IGNORE INTO packs (file) VALUES (?)', (file,)
         )
@@ -151,46 +181,60 @@ class ChunkIndex(Database):
         return int(pack)
 
     # -- chunks -----------------------------------------------------------
-    def places(
+    def locate(
         self, names: Iterable[bytes], domains: Sequence[int]
     ) -> dict[bytes, Place]:
-        """Return the places of those of the chunks that some domains have."""
-        found: dict[bytes, Place] = {}
-        if not domains:
-            return found
-        for part in _parts(names):
-            for name, *place in self.query(
-                'SELECT name, pack, offset, stored, raw, codec FROM '
-                f'chunks WHERE name IN ({_marks(part)}) AND scope IN '
-                f'({_marks(domains)})',
-                [*part, *domains],
-            ):
-                if any(type(number) is not int for number in place):
-                    raise errors.StoreUnusable(
-                        f'{self.path} is damaged: chunk {name.hex()} is at '
-                        f'{place}{REBUILD}'
-                    )
-                found[name] = Place(*place)
-        return found
+        """Look up chunk hashes, and return hash -> location for those that are
+        stored.
 
-    def rely_on(
+        :param domains: the deduplication domains to search
+        :raises StoreUnusable: an index row is damaged
+        """
+        locations: dict[bytes, Place] = {}
+        if not domains:
+            return locations
+        for batch in _batches(names):
+            for name, *location in self.query(
+                'SELECT name, pack, offset, stored, raw, codec FROM '
+                f'chunks WHERE name IN ({_placeholders(batch)}) AND scope IN '
+                f'({_placeholders(domains)})',
+                [*batch, *domains],
+            ):
+                if any(type(number) is not int for number in location):
+                    raise errors.StoreUnusable(
+                        f'index {self.path} is damaged: chunk {name.hex()} '
+                        f'has the invalid location {location}{REBUILD}'
+                    )
+                locations[name] = Place(*location)
+        return locations
+
+    def protect_existing(
         self, epoch: int, domain: int, names: Sequence[bytes]
     ) -> set[bytes]:
-        """Return the chunks that are here for a domain, kept for a writer.
+        """Return the chunks that are already stored, and protect them for a
+        writer.
 
-        What all projects share is entered for the domain too.
+        Garbage collection keeps the returned chunks while the writer runs.
+        Chunks that all projects share are added to the writer's domain.
 
-        :param epoch: in which the writer began
+        :param epoch: the epoch in which the writer started
+        :param domain: the writer's deduplication domain
+        :param names: hashes of the chunks that the writer needs
         """
         present: set[bytes] = set()
-        for part in _parts(names):
-            rows = self._rows(self.query, part, domain)
-            # No collection takes a row that is as young as a live writer.
-            safe = {name for name, s, e in rows if s == domain and e >= epoch}
-            old = list({name for name, _, _ in rows} - safe)
-            present |= safe
-            if old:
-                present |= self._lift(epoch, domain, old)
+        for batch in _batches(names):
+            rows = self._rows(self.query, batch, domain)
+            # Garbage collection keeps rows that are as new as a running
+            # writer.
+            protected = {
+                name
+                for name, row_domain, row_epoch in rows
+                if row_domain == domain and row_epoch >= epoch
+            }
+            unprotected = list({name for name, _, _ in rows} - protected)
+            present |= protected
+            if unprotected:
+                present |= self._update_epoch(epoch, domain, unprotected)
         return present
 
     @staticmethod
@@ -200,52 +244,70 @@ class ChunkIndex(Database):
         return list(
             query(
                 'SELECT name, scope, epoch FROM chunks WHERE name IN '
-                f'({_marks(names)}) AND scope IN (?, {SHARED})',
+                f'({_placeholders(names)}) AND scope IN (?, {SHARED})',
                 [*names, domain],
             )
         )
 
-    def _lift(self, epoch: int, domain: int, names: list[bytes]) -> set[bytes]:
-        # Looked up anew: a collection may have come between.
+    def _update_epoch(
+        self, epoch: int, domain: int, names: list[bytes]
+    ) -> set[bytes]:
+        # Repeat the lookup: garbage collection may have run since the first
+        # one.
         with self.transaction(durable=False) as connection:
             rows = self._rows(connection.execute, names, domain)
-            own = {name for name, s, _ in rows if s == domain}
+            in_domain = {
+                name for name, row_domain, _ in rows if row_domain == domain
+            }
             connection.executemany(
                 'UPDATE chunks SET epoch = ?1 WHERE name = ?2 AND scope = ?3 '
                 'AND epoch < ?1',
-                [(epoch, name, domain) for name in own],
+                [(epoch, name, domain) for name in in_domain],
             )
-            shared = {name for name, _, _ in rows} - own
+            shared = {name for name, _, _ in rows} - in_domain
             connection.executemany(
                 'INSERT INTO chunks SELECT name, ?, pack, offset, stored, '
                 f'raw, codec, ? FROM chunks WHERE name = ? AND scope = '
                 f'{SHARED}',
                 [(domain, epoch, name) for name in shared],
             )
-            return own | shared
+            return in_domain | shared
 
-    def enter(
+    def copy_to_domain(
         self, epoch: int, domain: int, source: int, names: Sequence[bytes]
     ) -> None:
-        """Enter what one domain has for another one too, for a writer."""
-        for part in _parts(names):
+        """Make chunks of one deduplication domain available in another,
+        without copying data.
+
+        :param epoch: the calling writer's epoch, which protects the new rows
+            from garbage collection
+        :param domain: the target domain
+        :param source: the domain that has the chunks
+        """
+        for batch in _batches(names):
             with self.transaction(durable=False) as connection:
                 connection.executemany(
                     'INSERT INTO chunks SELECT name, ?1, pack, offset, '
                     'stored, raw, codec, ?2 FROM chunks WHERE name = ?3 AND '
                     'scope = ?4 ON CONFLICT (name, scope) DO UPDATE SET '
                     'epoch = max(epoch, excluded.epoch)',
-                    [(domain, epoch, name, source) for name in part],
+                    [(domain, epoch, name, source) for name in batch],
                 )
 
     def add(
         self, epoch: int, domain: int, file: str, entries: Iterable[Entry]
     ) -> None:
-        """Enter chunks whose bytes are on stable storage in a pack."""
-        with self.transaction() as connection:
-            self.enter_chunks(connection, epoch, domain, file, entries)
+        """Durably index chunks that have already been synced to the pack
+        ``file``.
 
-    def enter_chunks(
+        :param epoch: the writer's epoch, which protects the rows from garbage
+            collection
+        :param domain: the deduplication domain to add the chunks to
+        """
+        with self.transaction() as connection:
+            self.insert_chunks(connection, epoch, domain, file, entries)
+
+    def insert_chunks(
         self,
         connection: sqlite3.Connection,
         epoch: int,
@@ -253,20 +315,23 @@ class ChunkIndex(Database):
         file: str,
         entries: Iterable[Entry],
     ) -> None:
-        """Enter chunks of a pack within a transaction."""
+        """Index chunks of the pack ``file`` inside the caller's transaction.
+
+        ``add`` describes the parameters.
+        """
         entries = list(entries)
         if not entries:
             return
-        pack = self.enter_pack(connection, file)
-        # What was alive of it when that was counted says nothing of these.
+        pack = self.insert_pack(connection, file)
+        # The last count of live bytes does not include the new chunks.
         connection.execute(
             'UPDATE packs SET entered = max(entered, ?), live = NULL '
             'WHERE id = ?',
             (max(e.offset + e.stored for e in entries), pack),
         )
-        # Two writers may store one chunk: the first keeps its row, the
-        # other's bytes are dead weight until its pack is rewritten. In the
-        # order of the names, which the tree's pages like.
+        # If two writers store the same chunk, the first row stays, and the
+        # second copy is garbage until its pack is compacted. Inserting in key
+        # order touches fewer B-tree pages.
         connection.executemany(
             'INSERT INTO chunks VALUES (?, ?, ?, ?, ?, ?, ?, ?) '
             'ON CONFLICT (name, scope) DO UPDATE SET '
@@ -288,43 +353,55 @@ class ChunkIndex(Database):
 
     # -- garbage ----------------------------------------------------------
     @staticmethod
-    def more_garbage(connection: sqlite3.Connection) -> None:
-        """Note that there may be something for a collection."""
+    def flag_garbage(connection: sqlite3.Connection) -> None:
+        """Record, in the caller's transaction, that garbage collection may
+        have work.
+        """
         connection.execute(
             "UPDATE meta SET value = value + 1 WHERE key = 'garbage'"
         )
 
     def has_garbage(self) -> bool:
-        found = dict(
+        """Return True if chunks may have become unused since the last garbage
+        collection.
+        """
+        counters = dict(
             self.query(
                 'SELECT key, value FROM meta WHERE key IN '
                 "('garbage', 'collected')"
             )
         )
-        # A count that was lost tells nothing.
-        return len(found) < 2 or found['garbage'] != found['collected']
+        # If a counter is lost, assume that there is garbage.
+        return (
+            len(counters) < 2 or counters['garbage'] != counters['collected']
+        )
 
     # -- statistics -------------------------------------------------------
     def totals(self) -> tuple[int, int, int]:
-        """Return (chunks, raw bytes, stored bytes); reads the whole table.
+        """Return (chunk count, uncompressed bytes, stored bytes) of the entire
+        store.
 
-        What several domains share is counted once.
+        Scans the entire table. A chunk that several projects share is counted
+        once.
         """
         return self.query(
-            # A sum of damaged numbers is one too: "sum" would fail.
+            # total() tolerates corrupt values, on which sum() would overflow.
             'SELECT count(*), cast(total(raw) AS INTEGER), '
             'cast(total(stored) AS INTEGER) FROM (SELECT DISTINCT name, '
             'pack, offset, raw, stored FROM chunks)'
         )[0]
 
-    def note(self, key: str, value: Any) -> None:
-        """Keep something small, durably."""
+    def set_meta(self, key: str, value: Any) -> None:
+        """Durably store a small JSON-serializable value under a key in the
+        index.
+        """
         with self.transaction() as connection:
             connection.execute(
                 'INSERT OR REPLACE INTO meta VALUES (?, ?)',
                 (key, json.dumps(value)),
             )
 
-    def noted(self, key: str) -> Any:
-        found = self.query('SELECT value FROM meta WHERE key = ?', (key,))
-        return json.loads(found[0][0]) if found else None
+    def get_meta(self, key: str) -> Any:
+        """Return the value that ``set_meta`` stored under a key, or None."""
+        rows = self.query('SELECT value FROM meta WHERE key = ?', (key,))
+        return json.loads(rows[0][0]) if rows else None

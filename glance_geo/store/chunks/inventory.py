@@ -15,11 +15,11 @@ from glance_geo.store.chunks import compression, packs
 from glance_geo.store.chunks.packs import Entry
 
 
-class Sources(NamedTuple):
-    """Where the chunks of one manifest are.
+class ManifestPacks(NamedTuple):
+    """The pack files that contain the chunks of one image.
 
-    :ivar files: the packs that hold the chunks that were found
-    :ivar is_complete: every chunk was found
+    :ivar files: the packs in which chunks were found
+    :ivar is_complete: True if every chunk was found
     """
 
     files: frozenset[Path]
@@ -27,7 +27,9 @@ class Sources(NamedTuple):
 
 
 def read_entry(descriptor: int, entry: Entry) -> bytes | None:
-    """Return the verified data of a pack entry; None if it is damaged."""
+    """Read a pack entry from an open file, and return its verified data; None
+    if damaged.
+    """
     try:
         stored = packs.read_at(descriptor, entry.offset, entry.stored)
         return compression.unpack(entry.name, entry.codec, stored, entry.raw)
@@ -35,8 +37,9 @@ def read_entry(descriptor: int, entry: Entry) -> bytes | None:
         return None
 
 
-class Inventory:
-    """Maps each chunk to the first added pack that has an intact copy.
+class PackInventory:
+    """Maps chunk hashes to the first added pack file in which the chunk is
+    intact.
 
     The map is a temporary SQLite database, because it grows with the store.
     """
@@ -74,13 +77,17 @@ class Inventory:
                 ),
             )
 
-    def sources(self, name: bytes) -> Sources:
-        """Return the packs that hold a manifest and its chunks."""
+    def sources(self, name: bytes) -> ManifestPacks:
+        """Return the packs that contain the manifest with hash ``name`` and
+        its chunks.
+        """
         files = set(map(self._file_of, self._chunks(name)))
-        return Sources(frozenset(filter(None, files)), None not in files)
+        return ManifestPacks(frozenset(filter(None, files)), None not in files)
 
     def _chunks(self, name: bytes) -> Iterator[bytes | None]:
-        """Yield the names that a manifest needs; None for an unknown part."""
+        """Yield the hashes that a manifest needs, and None for each unreadable
+        part.
+        """
         yield name
         try:
             root = manifest.parse_root(self._read(name))
@@ -105,13 +112,15 @@ class Inventory:
         return None if row is None else (self._files[row[0]], Entry(*row[1:]))
 
     def _file_of(self, name: bytes | None) -> Path | None:
-        found = self._find(name)
-        return None if found is None else found[0]
+        located = self._find(name)
+        return None if located is None else located[0]
 
     def _read(self, name: bytes) -> bytes:
-        if found := self._find(name):
-            with open(found[0], 'rb') as file:
-                data = read_entry(file.fileno(), found[1])
+        if located := self._find(name):
+            with open(located[0], 'rb') as file:
+                data = read_entry(file.fileno(), located[1])
             if data is not None:
                 return data
-        raise errors.ChunkMissing(f'chunk {name.hex()} is in no pack')
+        raise errors.ChunkMissing(
+            f'chunk {name.hex()} is not intact in any pack of the backup'
+        )

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who works on a chunk store: told by locks, which the system frees when a
-process ends."""
+"""File locks that coordinate the processes using a chunk store.
+
+The kernel releases these locks when a process exits, so a crash leaves no
+stale lock.
+"""
 
 from __future__ import annotations
 
@@ -15,29 +18,33 @@ from glance_geo.disk import ownership
 from glance_geo.store.chunks.directory import disk_errors
 from glance_geo.store.chunks.shared_state import OpenStore
 
-PATIENCE_SECONDS = 60.0
-_LOOK_SECONDS = 0.05
+LOCK_TIMEOUT_SECONDS = 60.0
+_POLL_SECONDS = 0.05
 
 
 @contextmanager
-def exclusive(store: OpenStore, patience: float = 0.0) -> Iterator[bool]:
-    """Say whether no other collection or compaction runs; keep it so.
+def exclusive(store: OpenStore, timeout: float = 0.0) -> Iterator[bool]:
+    """Try to hold the store's maintenance lock, and yield True if it was
+    acquired.
 
-    :param patience: seconds to wait for another to end
+    The lock allows only one garbage collection, compaction or index repair at
+    a time.
+
+    :param timeout: maximum wait for the lock, in seconds
     """
     with disk_errors(str(store.path)):
         lock = open(store.path / 'collect.lock', 'w', opener=ownership.opener)
-    ends = time.monotonic() + patience
+    deadline = time.monotonic() + timeout
     with lock:
-        while not _locked(lock):
-            if time.monotonic() >= ends:
+        while not _try_lock(lock):
+            if time.monotonic() >= deadline:
                 yield False
                 return
-            time.sleep(_LOOK_SECONDS)
+            time.sleep(_POLL_SECONDS)
         yield True
 
 
-def _locked(lock: IO[str]) -> bool:
+def _try_lock(lock: IO[str]) -> bool:
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -46,15 +53,12 @@ def _locked(lock: IO[str]) -> bool:
 
 
 def unlocked_packs(store: OpenStore) -> list[Path]:
-    """Return the packs that no live writer can be writing."""
+    """Return the paths of the packs that no running writer has open."""
     return [path for path in store.pack_files() if is_unused(path)]
 
 
 def is_unused(path: Path) -> bool:
-    """Say whether no live writer can be writing a pack.
-
-    A writer holds a lock on its pack's file while it lives.
-    """
+    """Return True if a pack file exists and no running writer holds its lock."""
     try:
         with open(path, 'rb') as file:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a collection must keep: the chunks that references need."""
+"""The mark phase of garbage collection: finds the chunks that references need."""
 
 from __future__ import annotations
 
@@ -11,18 +11,22 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from glance_geo.core.images.manifest import Keeps, all_of
-from glance_geo.store.chunks.marks import Marks
+from glance_geo.store.chunks.marks import MarkSet
 from glance_geo.store.chunks.shared_state import OpenStore
 from glance_geo.store.chunks.view import SnapshotView
 
 NOTHING: Mapping[tuple[str, bytes], Keeps] = types.MappingProxyType({})
 
 
-class Kept(NamedTuple):
-    """A reference, as a collection needs it: there may be very many.
+class GCRoot(NamedTuple):
+    """A root for garbage collection: a compact form of one image reference.
 
-    :ivar is_copy: whether it was fetched, and not uploaded here
-    :ivar entry: the name of its own entry in a pack, if it has one
+    :ivar manifest: hash of the manifest whose chunks must be kept
+    :ivar domain: the deduplication domain of these chunks
+    :ivar is_copy: True if the image was downloaded, False if it was uploaded
+        here
+    :ivar entry: hash of the pack entry that stores the reference itself, if
+        any
     """
 
     manifest: bytes
@@ -32,15 +36,20 @@ class Kept(NamedTuple):
     entry: bytes | None
 
 
-def by_manifest(refs: Iterable[Kept]) -> Iterator[tuple[bytes, list[Kept]]]:
-    """Yield each manifest with its references."""
+def group_by_manifest(
+    refs: Iterable[GCRoot],
+) -> Iterator[tuple[bytes, list[GCRoot]]]:
+    """Group references by manifest, and yield (manifest hash, references)."""
     manifest = operator.attrgetter('manifest')
-    for name, its in itertools.groupby(sorted(refs, key=manifest), manifest):
-        yield name, list(its)
+    for name, group in itertools.groupby(sorted(refs, key=manifest), manifest):
+        yield name, list(group)
 
 
-class Unreadable(Exception):
-    """Manifests can't be read, of images that were whole here."""
+class UnreadableManifests(Exception):
+    """Garbage collection cannot read manifests that were stored on this node.
+
+    :ivar images: ids of the affected images
+    """
 
     def __init__(self, images: set[str]):
         super().__init__(images)
@@ -48,8 +57,12 @@ class Unreadable(Exception):
 
 
 @dataclasses.dataclass
-class _Needed:
-    """Who needs a manifest's chunks, in which domains."""
+class _ManifestUsage:
+    """The images and deduplication domains that use one manifest.
+
+    :ivar kept: domains in which the chunks are required
+    :ivar spare: domains in which evictable replicas use the chunks
+    """
 
     images: set[str]
     uploaded: bool
@@ -57,72 +70,78 @@ class _Needed:
     spare: set[int]
 
 
-def _needs(
-    refs: Iterable[Kept], evictable: Container[tuple[str, bytes]]
-) -> _Needed:
-    """Return what needs a manifest, of its references."""
-    found = _Needed(set(), False, set(), set())
+def _summarize_usage(
+    refs: Iterable[GCRoot], evictable: Container[tuple[str, bytes]]
+) -> _ManifestUsage:
+    """Summarize the references to one manifest."""
+    usage = _ManifestUsage(set(), False, set(), set())
     for ref in refs:
-        found.images.add(ref.image)
-        found.uploaded |= not ref.is_copy
+        usage.images.add(ref.image)
+        usage.uploaded |= not ref.is_copy
         (
-            found.spare
+            usage.spare
             if (ref.image, ref.manifest) in evictable
-            else found.kept
+            else usage.kept
         ).add(ref.domain)
-    return found
+    return usage
 
 
-def _keeps(
+def _combine_filters(
     manifest: bytes,
     images: Iterable[str],
-    partly: Mapping[tuple[str, bytes], Keeps],
+    partial: Mapping[tuple[str, bytes], Keeps],
 ) -> Keeps:
-    """Return which chunks any of some images needs."""
-    found = {partly.get((image, manifest), all_of) for image in images}
-    if all_of in found:
+    """Return a predicate that selects the chunks that any of the images needs."""
+    predicates = {partial.get((image, manifest), all_of) for image in images}
+    if all_of in predicates:
         return all_of
-    return lambda chunk: any(keeps(chunk) for keeps in found)
+    return lambda chunk: any(keeps(chunk) for keeps in predicates)
 
 
 def mark(
     store: OpenStore,
-    refs: Sequence[Kept],
+    refs: Sequence[GCRoot],
     low: bytes,
     high: bytes,
     evictable: Container[tuple[str, bytes]],
-    partly: Mapping[tuple[str, bytes], Keeps] = NOTHING,
-) -> tuple[Marks, Marks]:
-    """Return the names in a range that must stay, and those that only
-    evictable copies need.
+    partial: Mapping[tuple[str, bytes], Keeps] = NOTHING,
+) -> tuple[MarkSet, MarkSet]:
+    """Mark the chunks in use whose hashes are in the range [low, high).
 
-    :param partly: (image, manifest) of those of which only some chunks are
-        needed -> which
-    :raises Unreadable: what some images need is not known
+    :param evictable: (image id, manifest hash) of the replicas that could be
+        evicted
+    :param partial: for partial replicas, maps (image id, manifest hash) to a
+        predicate that selects the chunks to keep
+    :returns: (chunks of required images, chunks of evictable replicas)
+    :raises UnreadableManifests: a damaged manifest hides which chunks an image
+        needs
     """
-    kept, spare = Marks(low, high), Marks(low, high)
+    required, evictable_marks = MarkSet(low, high), MarkSet(low, high)
     for ref in refs:
         if ref.entry:
-            kept.add(ref.domain, [ref.entry])
+            required.add(ref.domain, [ref.entry])
     unreadable: set[str] = set()
-    for manifest, its in by_manifest(refs):
-        need = _needs(its, evictable)
+    for manifest, group in group_by_manifest(refs):
+        usage = _summarize_usage(group, evictable)
         view = SnapshotView(
-            store, need.images, manifest, sorted(need.kept | need.spare)
+            store, usage.images, manifest, sorted(usage.kept | usage.spare)
         )
-        for names, whole in view.walk(_keeps(manifest, need.images, partly)):
-            for domain in need.kept:
-                kept.add(domain, names)
-            for domain in need.spare:
-                spare.add(domain, names)
-            # Of a copy, a part may be on its way: then it never was here,
-            # nor can be what it names.
-            if not whole and (
-                need.uploaded
+        for names, is_readable in view.walk(
+            _combine_filters(manifest, usage.images, partial)
+        ):
+            for domain in usage.kept:
+                required.add(domain, names)
+            for domain in usage.spare:
+                evictable_marks.add(domain, names)
+            # A replica's manifest part may not have been downloaded yet. That
+            # is not damage, and the chunks that the part lists cannot be here
+            # either.
+            if not is_readable and (
+                usage.uploaded
                 or view.places(names)
                 or store.damaged.has(names[0])
             ):
-                unreadable |= need.images
+                unreadable |= usage.images
     if unreadable:
-        raise Unreadable(unreadable)
-    return kept, spare
+        raise UnreadableManifests(unreadable)
+    return required, evictable_marks

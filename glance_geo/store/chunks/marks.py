@@ -1,17 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The names that a collection must keep, in a few bytes each."""
+"""A memory-efficient set of the chunk hashes that garbage collection must
+keep.
+"""
 
 from collections.abc import Iterable, Iterator
 
 _MARK_BYTES = 6
 
 
-class Marks:
-    """Names that must stay, by domain; a few bytes of memory for each.
+class MarkSet:
+    """A compact set of chunk hashes in the range [low, high), per
+    deduplication domain.
 
-    Of a name it keeps the first seven bytes: that two names begin alike is as
-    likely as losing a disk (2 to the power of -56 for each pair), and keeps
-    garbage then, never the other way round.
+    Only the first seven bytes of each hash are stored. Two hashes collide with
+    a probability of 2**-56, and a collision can only retain garbage, never
+    remove a live chunk.
     """
 
     def __init__(self, low: bytes, high: bytes):
@@ -20,6 +23,9 @@ class Marks:
         self._sets: tuple[int, dict[int, set[bytes]]] = (-1, {})
 
     def add(self, domain: int, names: Iterable[bytes]) -> None:
+        """Mark chunk hashes in a domain, ignoring those outside the set's
+        range.
+        """
         buckets = self._packed.get(domain)
         if buckets is None:
             buckets = self._packed[domain] = [bytearray() for _ in range(256)]
@@ -29,7 +35,11 @@ class Marks:
                 buckets[name[0]] += name[1:end]
 
     def has(self, domain: int, name: bytes) -> bool:
-        """Say whether a name is marked; asked in the order of the names."""
+        """Return True if a chunk hash is marked in a domain.
+
+        Query hashes in sorted order: only the bucket of one leading byte is
+        unpacked at a time.
+        """
         if self._sets[0] != name[0]:
             self._sets = (name[0], {})
         sets = self._sets[1]
@@ -40,17 +50,22 @@ class Marks:
                 else b''
             )
             sets[domain] = {
-                packed[at : at + _MARK_BYTES]
-                for at in range(0, len(packed), _MARK_BYTES)
+                packed[offset : offset + _MARK_BYTES]
+                for offset in range(0, len(packed), _MARK_BYTES)
             }
         return name[1 : _MARK_BYTES + 1] in sets[domain]
 
 
-def ranges(rows: int, at_a_time: int) -> Iterator[tuple[bytes, bytes]]:
-    """Yield [from, to) over all names, so many at a time as memory allows."""
-    parts = max(1, -(-rows // at_a_time))
+def ranges(rows: int, rows_per_range: int) -> Iterator[tuple[bytes, bytes]]:
+    """Split the space of chunk hashes into ranges, and yield each as [low,
+    high).
+
+    :param rows: total number of chunks
+    :param rows_per_range: approximate maximum number of chunks in one range
+    """
+    parts = max(1, -(-rows // rows_per_range))
     edges = [
-        (place * 65536 // parts).to_bytes(3, 'big')[1:]
-        for place in range(parts)
+        (position * 65536 // parts).to_bytes(3, 'big')[1:]
+        for position in range(parts)
     ]
     yield from zip([b'', *edges[1:]], [*edges[1:], b'\xff' * 33], strict=True)

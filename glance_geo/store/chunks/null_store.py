@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The chunk store of a node that has none: only an ``ipfs`` store."""
+"""A null chunk store, for nodes that have only an ``ipfs`` store."""
 
 from __future__ import annotations
 
@@ -24,20 +24,21 @@ from glance_geo.core.images.manifest import (
 )
 from glance_geo.core.interfaces.chunks import ChunkView, StoredReplica
 from glance_geo.core.placement.capacity import Capacity
-from glance_geo.store.chunks.compact import Compacted
-from glance_geo.store.chunks.gc import Collected
+from glance_geo.store.chunks.compact import CompactionResult
+from glance_geo.store.chunks.gc import ChunkGCResult
 from glance_geo.store.chunks.mark import NOTHING
 from glance_geo.store.chunks.scrub import Scrubbed
 
 
-def _none() -> NoReturn:
+def _raise_no_store() -> NoReturn:
     raise errors.StoreUnusable(
-        'this node has no geo store (enabled_backends names none)'
+        'this node has no geo store: add one to enabled_backends in '
+        'glance-api.conf'
     )
 
 
-class _AbsentView:
-    """Nothing of an image."""
+class _NullView:
+    """A view in which every chunk is missing."""
 
     def missing(self, names: Iterable[bytes]) -> list[bytes]:
         return list(dict.fromkeys(names))
@@ -48,13 +49,20 @@ class _AbsentView:
         return {}, self.missing(names)
 
     def read(self, name: bytes) -> bytes:
-        raise errors.ChunkMissing(f'chunk {name.hex()} is not here')
+        raise errors.ChunkMissing(
+            f'chunk {name.hex()} is not stored on this node'
+        )
 
     def manifest(self) -> Manifest:
-        raise errors.ChunkMissing('no manifest is here')
+        raise errors.ChunkMissing(
+            'the manifest is not stored on this node, which has no geo store'
+        )
 
     def segment(self, ref: SegmentRef) -> list[Extent]:
-        raise errors.ChunkMissing('no segment is here')
+        raise errors.ChunkMissing(
+            'the manifest segment is not stored on this node, which has no '
+            'geo store'
+        )
 
     def chunk_counts(self, keeps: Keeps = all_of) -> tuple[int, int, int]:
         return 0, 0, 0
@@ -66,27 +74,30 @@ class _AbsentView:
         return False
 
 
-class AbsentChunks:
-    """Holds nothing, and takes nothing (a ``LocalChunks``)."""
+class NullChunkStore:
+    """An always empty ``LocalChunks`` for a node without a chunk store.
+
+    Attempts to write raise StoreUnusable.
+    """
 
     limit = awaited = 0
 
     def view(self, images: Collection[str], manifest: bytes) -> ChunkView:
-        return _AbsentView()
+        return _NullView()
 
     def session(self, project: str, copies: bool = False) -> NoReturn:
-        _none()
+        _raise_no_store()
 
     def compress(self, data: bytes) -> NoReturn:
-        _none()
+        _raise_no_store()
 
     def add_replica(
         self, image: str, manifest: bytes, project: str
     ) -> NoReturn:
-        _none()
+        _raise_no_store()
 
     def drop_replica(self, image: str, manifest: bytes) -> None:
-        """There is none."""
+        """Do nothing, because this store has no replicas."""
 
     def replicas(self) -> set[tuple[str, bytes]]:
         return set()
@@ -125,10 +136,10 @@ class AbsentChunks:
     def lease(
         self, copies: Iterable[tuple[str, bytes]], node: str
     ) -> NoReturn:
-        _none()
+        _raise_no_store()
 
     def share(self, image: str, project: str) -> None:
-        """There is nothing to share."""
+        """Do nothing, because this store has no chunks."""
 
     def release_obsolete(
         self, image: str, listed: Collection[tuple[bytes, str]], deleted: bool
@@ -154,14 +165,16 @@ class AbsentChunks:
         evictable: Container[tuple[str, bytes]],
         always: bool,
         kept: Mapping[tuple[str, bytes], Keeps] = NOTHING,
-    ) -> Collected:
-        return Collected(ran=True)
+    ) -> ChunkGCResult:
+        return ChunkGCResult(ran=True)
 
     def mark_partial(self, image: str, manifest: bytes) -> None:
-        """There is nothing to keep."""
+        """Do nothing, because this store has no images."""
 
     def scrub(self, most: int) -> Scrubbed:
         return Scrubbed()
 
-    def compact(self, rate: float, stopped: Callable[[], bool]) -> Compacted:
-        return Compacted()
+    def compact(
+        self, rate: float, stopped: Callable[[], bool]
+    ) -> CompactionResult:
+        return CompactionResult()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Packs that writers go on with."""
+"""A pool of small, open packs that later write sessions append to."""
 
 from __future__ import annotations
 
@@ -10,35 +10,38 @@ from glance_geo.forks import PerProcess
 from glance_geo.store.chunks.index import ChunkIndex
 from glance_geo.store.chunks.packs import PackWriter
 
-# Little: what is deleted takes its space until the pack is closed.
-_ROOMY = 1024 * 1024
+# Small, because deleted data in a pack is not freed until the pack is closed.
+_REUSE_BELOW_BYTES = 1024 * 1024
 
 
-class RoomyPacks:
-    """Packs that writers of this process have left, and that have room.
+class OpenPacks:
+    """A per-process pool of packs that finished write sessions left open.
 
-    So small images share packs, and most uploads need not have one entered,
-    and named, durably, before they write. They stay locked: others take them
-    for being written, and nobody collects them.
+    Reusing them lets small images share a pack, and saves most uploads from
+    durably registering and creating a file. Pooled packs stay locked, so other
+    processes treat them as being written and do not garbage-collect them.
     """
 
     def __init__(self, index: ChunkIndex):
         self._index = index
-        # Two processes that append to one opening write over each other.
-        self._left: PerProcess[list[PackWriter]] = PerProcess(list)
+        # After a fork, two processes sharing a file would overwrite each
+        # other.
+        self._pool: PerProcess[list[PackWriter]] = PerProcess(list)
 
-    def _each(self) -> Iterator[PackWriter]:
-        """Yield them; each goes to one thread."""
-        left = self._left.get()
+    def _drain(self) -> Iterator[PackWriter]:
+        """Remove and yield the pooled packs; each is given to only one thread."""
+        pool = self._pool.get()
         with suppress(IndexError):
             while True:
-                yield left.pop()
+                yield pool.pop()
 
-    def take(self) -> PackWriter | None:
-        """Return one that its taker goes on with."""
-        for pack in self._each():
-            # What was lost of it, or of an index that was put back from a
-            # backup, would be hidden by what is written behind it.
+    def acquire(self) -> PackWriter | None:
+        """Remove a pack from the pool for the caller to append to; None if
+        there is none.
+        """
+        for pack in self._drain():
+            # Appending would hide that the file was truncated, or that an
+            # older index was restored from a backup.
             if pack.is_whole and self._index.query(
                 'SELECT 1 FROM packs WHERE file = ? AND entered = ?',
                 (pack.file, pack.size),
@@ -47,14 +50,18 @@ class RoomyPacks:
             pack.close()
         return None
 
-    def leave(self, pack: PackWriter) -> None:
-        """Take a pack back, all of which is durable and entered."""
-        if pack.size < _ROOMY:
-            self._left.get().append(pack)
+    def release(self, pack: PackWriter) -> None:
+        """Return a fully synced and indexed pack to the pool, or close it if
+        it has reached 1 MiB.
+        """
+        if pack.size < _REUSE_BELOW_BYTES:
+            self._pool.get().append(pack)
         else:
             pack.close()
 
     def close(self) -> None:
-        """Make them packs that nobody writes."""
-        for pack in self._each():
+        """Close all pooled packs, which makes them eligible for garbage
+        collection.
+        """
+        for pack in self._drain():
             pack.close()

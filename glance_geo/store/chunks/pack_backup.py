@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Copies of packs outside of a chunk store: made while it is used, and brought
-back.
+"""Backs up the packs of a chunk store while it is in use, and restores them.
 
-No lock is needed to copy them. A pack is only appended to, and what the index
-has entered of it is durable. A compaction makes chunks durable in a new pack,
-and enters that, before the old one goes: so if no pack vanished since the
-packs were listed, every chunk that was here then is in the copies.
+Copying needs no lock. Packs are append-only, and their indexed part is
+durable. Compaction syncs and indexes a new pack before it removes the old one.
+So if no pack disappeared after the packs were listed, the backup contains
+every chunk that was stored at that time.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from glance_geo.core.interfaces.progress import (
 )
 from glance_geo.disk import free_space, ownership
 from glance_geo.store.chunks import consistency, packs
-from glance_geo.store.chunks.directory import StoreFolder, sync_folder
+from glance_geo.store.chunks.directory import StoreDirectory, sync_directory
 from glance_geo.store.chunks.shared_state import OpenStore
 
 _PIECE = 1024 * 1024
@@ -35,13 +34,14 @@ _NAME = 'name'
 
 
 @dataclasses.dataclass(frozen=True)
-class Saved:
-    """Result of copying a store's packs.
+class PackBackupResult:
+    """The result of copying a chunk store's packs into a backup directory.
 
-    :ivar copied_bytes: that were not in the folder before
-    :ivar lost: files of packs that are missing in the store, or cut short
-    :ivar store: names the store, as long as its index is not made anew
-    :ivar repaired: copies of an earlier backup that were found damaged
+    :ivar packs: all pack files that belong to the backup
+    :ivar copied_bytes: bytes copied in this run, excluding reused files
+    :ivar lost: names of the packs that are missing or truncated in the store
+    :ivar store: id of the store, which changes when its index is rebuilt
+    :ivar repaired: damaged files of an earlier backup that were copied again
     """
 
     packs: Sequence[BackupFile]
@@ -58,9 +58,9 @@ def _pieces(file: IO[bytes], length: int) -> Iterator[bytes]:
 
 
 def digest(path: Path) -> str:
-    """Return the BLAKE3 of a file, in hex.
+    """Return the BLAKE3 hash of a file, in hex.
 
-    :raises OSError: it is not there, or can't be read
+    :raises OSError: the file is missing or unreadable
     """
     hasher = blake3.blake3()
     with open(path, 'rb') as file:
@@ -70,9 +70,10 @@ def digest(path: Path) -> str:
 
 
 def _copy(source: IO[bytes], length: int, target: Path, mode: int) -> str:
-    """Copy the first bytes of a file; return their digest.
+    """Copy the first ``length`` bytes of a file, and return their BLAKE3 hash.
 
-    The copy has its name only when it is whole, and durable but for the name.
+    The target appears only when it is complete and synced. The caller must
+    sync the directory.
     """
     hasher = blake3.blake3()
 
@@ -94,54 +95,59 @@ def _copy(source: IO[bytes], length: int, target: Path, mode: int) -> str:
     return hasher.hexdigest()
 
 
-class _Saver:
-    """Copies packs into a folder, each once."""
+class _PackCopier:
+    """Copies packs into a backup directory, skipping those that are already
+    there.
+    """
 
-    def __init__(self, store: OpenStore, folder: Path, known: dict[str, str]):
+    def __init__(
+        self, store: OpenStore, directory: Path, digests: dict[str, str]
+    ):
         self._store = store
-        self._folder = folder
-        self._known = known
+        self._directory = directory
+        self._digests = digests
         self._verified: dict[str, str] = {}
         self.copied_bytes = 0
         self.repaired: list[str] = []
-        self.short: set[str] = set()
+        self.truncated: set[str] = set()
 
-    def save(self, file: str, entered: int) -> BackupFile:
-        """Copy what the index has entered of a pack.
+    def save(self, file: str, indexed_bytes: int) -> BackupFile:
+        """Copy the indexed part of a pack.
 
-        :raises FileNotFoundError: it has gone since it was listed, or is lost
+        :raises FileNotFoundError: the pack is lost, or was removed after it
+            was listed
         """
-        present = self._present(file, entered)
+        present = self._find_existing(file, indexed_bytes)
         if present is not None:
             return present
         with open(self._store.folder.packs / f'{file}.pack', 'rb') as source:
-            size = min(entered, os.fstat(source.fileno()).st_size)
-            if size < entered:
-                self.short.add(file)
+            size = min(indexed_bytes, os.fstat(source.fileno()).st_size)
+            if size < indexed_bytes:
+                self.truncated.add(file)
             name = backups.pack_name(file, size)
             self._verified[name] = _copy(
-                source, size, self._folder / name, 0o600
+                source, size, self._directory / name, 0o600
             )
             self.copied_bytes += size
             return BackupFile(name, size, self._verified[name])
 
-    def _present(self, file: str, size: int) -> BackupFile | None:
-        """Return the intact copy that an earlier backup made, if there is one.
+    def _find_existing(self, file: str, size: int) -> BackupFile | None:
+        """Return the intact copy that an earlier backup made, or None.
 
-        A damaged copy gets another name, because it may still have chunks that
-        the store has lost.
+        A damaged copy is renamed, because it may still have chunks that the
+        store has lost.
         """
         name = backups.pack_name(file, size)
-        path = self._folder / name
+        path = self._directory / name
         if name not in self._verified:
             try:
                 actual = digest(path)
             except FileNotFoundError:
                 return None
-            except OSError:  # a bad sector: the new copy replaces the file
+            except OSError:  # A bad sector: the new copy replaces the file.
                 self.repaired.append(name)
                 return None
-            if path.stat().st_size != size or actual != self._known.get(
+            if path.stat().st_size != size or actual != self._digests.get(
                 name, actual
             ):
                 path.rename(_unused_name(path))
@@ -157,39 +163,45 @@ def _unused_name(path: Path) -> Path:
 
 
 def retain(path: Path, current: Iterable[BackupFile]) -> BackupFile:
-    """Keep a pack of an earlier backup in the next one.
+    """Carry a pack file of an earlier backup over into the next backup.
 
     :param current: the other packs of the next backup. If one of them is a
-        copy of the same pack, the retained one is copied to a new name, so
-        that a restore brings back both.
+        copy of the same pack, the retained file is copied to a new name, so
+        that both are restored.
+    :returns: the entry to list in the next backup
     """
     size = path.stat().st_size
     pack = backups.pack_of(path.name)
-    if all(backups.pack_of(each.name) != pack for each in current):
+    if all(
+        backups.pack_of(backup_file.name) != pack for backup_file in current
+    ):
         return BackupFile(path.name, size, digest(path))
     target = _unused_name(path)
     with open(path, 'rb') as source:
         copied = BackupFile(
             target.name, size, _copy(source, size, target, 0o600)
         )
-    sync_folder(path.parent)
+    sync_directory(path.parent)
     return copied
 
 
 def save(
     store: OpenStore,
-    folder: Path,
-    known: Mapping[str, str],
+    directory: Path,
+    digests: Mapping[str, str],
     progress: ProgressReporter = ignore_progress,
-) -> Saved:
-    """Copy a store's packs, but for those that the folder has.
+) -> PackBackupResult:
+    """Copy a chunk store's packs into a backup directory, reusing intact
+    copies.
 
-    May run beside uploads, collections and compactions, and be repeated.
+    Safe to run again, and to run during uploads, garbage collection and
+    compaction.
 
-    :param known: name -> digest of the copies that an earlier backup lists
-    :raises DiskFull: the folder's disk has no room for them
+    :param digests: file name -> BLAKE3 hash of the copies that an earlier
+        backup lists
+    :raises DiskFull: the backup's disk does not have enough free space
     """
-    saver = _Saver(store, folder, dict(known))
+    saver = _PackCopier(store, directory, dict(digests))
     lost: set[str] = set()
     while True:
         listed = dict(
@@ -197,98 +209,122 @@ def save(
                 'SELECT file, entered FROM packs WHERE entered > 0'
             )
         )
-        saved, gone = [], set()
+        saved, vanished = [], set()
         done, total = 0, sum(listed.values())
-        for file, entered in sorted(listed.items()):
+        for file, indexed_bytes in sorted(listed.items()):
             progress('packs', done, total)
             try:
-                saved.append(saver.save(file, entered))
+                saved.append(saver.save(file, indexed_bytes))
             except FileNotFoundError:
-                gone.add(file)
-            done += entered
-        # What was compacted meanwhile is in packs that are listed now. What
-        # was missing before already is lost: no pack's name comes back.
-        if gone <= lost:
+                vanished.add(file)
+            done += indexed_bytes
+        # If a pack disappeared, compaction moved its chunks, so list the packs
+        # again. A pack that is missing twice is lost: names are never reused.
+        if vanished <= lost:
             break
-        lost |= gone
+        lost |= vanished
     progress('packs', total, total)
-    sync_folder(folder)
-    return Saved(
+    sync_directory(directory)
+    return PackBackupResult(
         tuple(saved),
         saver.copied_bytes,
-        sorted(gone | (saver.short & listed.keys())),
-        _name(store),
+        sorted(vanished | (saver.truncated & listed.keys())),
+        _store_id(store),
         saver.repaired,
     )
 
 
-def _name(store: OpenStore) -> str:
-    """Return the name of a store, given when it is asked for first."""
-    name = store.index.noted(_NAME)
+def _store_id(store: OpenStore) -> str:
+    """Return the store's random id, generating it on first use."""
+    name = store.index.get_meta(_NAME)
     if name is None:
         name = uuid.uuid4().hex
-        store.index.note(_NAME, name)
+        store.index.set_meta(_NAME, name)
     return str(name)
 
 
-# -- back into a store ----------------------------------------------------
-def newer(path: str | os.PathLike[str], saved: Iterable[BackupFile]) -> int:
-    """Return how many packs a store has that a backup lacks, or has only in
-    part. Makes nothing there."""
-    sizes = {backups.pack_of(each.name): each.size for each in saved}
+# -- restore --------------------------------------------------------------
+def count_newer_packs(
+    path: str | os.PathLike[str], saved: Iterable[BackupFile]
+) -> int:
+    """Count the packs of the store at ``path`` that have data missing from a
+    backup.
+
+    Does not create or change anything in the store.
+
+    :param saved: the pack files that the backup lists
+    """
+    sizes = {
+        backups.pack_of(backup_file.name): backup_file.size
+        for backup_file in saved
+    }
     return sum(
-        found.stat().st_size > sizes.get(found.stem, 0)
-        and not (found.stem not in sizes and consistency.holds_nothing(found))
-        for found in (Path(path) / 'packs').glob('*.pack')
+        pack_path.stat().st_size > sizes.get(pack_path.stem, 0)
+        and not (
+            pack_path.stem not in sizes
+            and consistency.is_empty_pack(pack_path)
+        )
+        for pack_path in (Path(path) / 'packs').glob('*.pack')
     )
 
 
-def put_back(
+def restore_packs(
     source: Path,
     saved: Iterable[BackupFile],
     path: str | os.PathLike[str],
     owner: str,
     progress: ProgressReporter = ignore_progress,
 ) -> int:
-    """Copy packs of a backup into a store; its index is to be made anew then.
+    """Copy the packs of a backup into a store, whose index must then be
+    rebuilt.
 
-    May be repeated: what is there as it should be stays, and so does what is
-    newer.
+    Safe to run again: packs that are identical or longer in the store are left
+    unchanged.
 
-    :param owner: the one store that may use the folder
-    :returns: how many bytes were copied
-    :raises StoreFull: there is no room for them; nothing was copied
-    :raises BackupInvalid: a pack has changed since it was verified
+    :param source: the backup's pack directory
+    :param path: the store's directory
+    :param owner: identifies the store and node that may use that directory
+    :returns: number of bytes copied
+    :raises StoreFull: there is not enough free space; nothing was copied
+    :raises BackupInvalid: a pack has changed since the backup was verified
     """
-    folder = StoreFolder(path, owner)
-    packs.remove_unnamed(folder.packs)
-    lacking = [each for each in saved if not _is_there(folder.packs, each)]
-    total = sum(each.size for each in lacking)
-    if total > folder.free():
+    directory = StoreDirectory(path, owner)
+    packs.remove_unnamed(directory.packs)
+    missing = [
+        backup_file
+        for backup_file in saved
+        if not _is_restored(directory.packs, backup_file)
+    ]
+    total = sum(backup_file.size for backup_file in missing)
+    if total > directory.free():
         raise errors.StoreFull(
-            f'{folder.path}: the packs of the backup need '
-            f'{units.size(total)}, and {units.size(max(0, folder.free()))} '
-            f'are free'
+            f'cannot restore the packs into {directory.path}: they need '
+            f'{units.size(total)}, but only '
+            f'{units.size(max(0, directory.free()))} are free'
         )
     done = 0
-    for each in lacking:
+    for backup_file in missing:
         progress('restore', done, total)
-        target = folder.packs / f'{backups.pack_of(each.name)}.pack'
-        with open(source / each.name, 'rb') as file:
-            if _copy(file, each.size, target, 0o666) != each.digest:
+        target = directory.packs / f'{backups.pack_of(backup_file.name)}.pack'
+        with open(source / backup_file.name, 'rb') as file:
+            if (
+                _copy(file, backup_file.size, target, 0o666)
+                != backup_file.digest
+            ):
                 target.unlink()
                 raise errors.BackupInvalid(
-                    f'{source / each.name} has changed while it was copied'
+                    f'backup file {source / backup_file.name} changed while it was '
+                    'being restored: verify the backup and restore it again'
                 )
-        done += each.size
+        done += backup_file.size
     progress('restore', total, total)
-    sync_folder(folder.packs)
+    sync_directory(directory.packs)
     return total
 
 
-def _is_there(folder: Path, saved: BackupFile) -> bool:
-    """Say whether a store has what a backup has of a pack, or more."""
-    path = folder / f'{backups.pack_of(saved.name)}.pack'
+def _is_restored(directory: Path, saved: BackupFile) -> bool:
+    """Return True if the store's pack is identical to the backup's, or longer."""
+    path = directory / f'{backups.pack_of(saved.name)}.pack'
     size = path.stat().st_size if path.exists() else 0
     return size > saved.size or (
         size == saved.size and digest(path) == saved.digest

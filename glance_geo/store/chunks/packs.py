@@ -23,7 +23,7 @@ from glance_geo import green
 from glance_geo.core import errors
 from glance_geo.core.images.chunker import Data
 from glance_geo.disk import ownership
-from glance_geo.store.chunks.directory import sync_folder
+from glance_geo.store.chunks.directory import sync_directory
 
 MAGIC = b'GGPACK2\n'
 _ENTRY = b'GGCE'
@@ -164,7 +164,7 @@ class PackWriter:
                 f'{self._path} was removed while it was written'
             )
         if not self._durable:
-            sync_folder(self._path.parent)
+            sync_directory(self._path.parent)
         self._durable = self.size
 
     def give_up(self) -> None:

@@ -25,7 +25,7 @@ from glance_geo.core.interfaces.progress import (
 )
 from glance_geo.store.chunks import compression, inventory, packs, references
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from glance_geo.store.chunks.directory import sync_folder
+from glance_geo.store.chunks.directory import sync_directory
 from glance_geo.store.chunks.locks import exclusive
 from glance_geo.store.chunks.packs import Entry
 
@@ -140,7 +140,7 @@ def _swap(folder: Path) -> None:
             old.rename(folder / f'{kept}{suffix}')
     (folder / _NEW).rename(index)
     _remove(folder / _NEW)
-    sync_folder(folder)
+    sync_directory(folder)
 
 
 def _scan(
@@ -176,7 +176,7 @@ def _prefer_intact(
     A chunk that was damaged and fetched again is in two packs, and the copy
     that was entered first may be the damaged one.
     """
-    entered = store.index.places([entry.name for entry in batch], [domain])
+    entered = store.index.locate([entry.name for entry in batch], [domain])
     if not entered:
         return
     with open(path, 'rb') as file:
@@ -245,7 +245,7 @@ def _enter(
         refs.items()
     ):
         progress('images', done, len(refs))
-        if nonce == COPY and not store.index.places([manifest], [domain]):
+        if nonce == COPY and not store.index.locate([manifest], [domain]):
             continue  # no part of it is here
         store.refs.enter(image, manifest, nonce, domain)
         here, total, _ = store.view([image], manifest).chunk_counts()

@@ -158,14 +158,14 @@ class References:
         :raises StoreUnusable: the writer was forgotten
         """
         with self._index.transaction() as connection:
-            self._epochs.end_within(connection, session)
-            self._index.enter_chunks(connection, epoch, domain, file, entries)
+            self._epochs.end_in_transaction(connection, session)
+            self._index.insert_chunks(connection, epoch, domain, file, entries)
             here = self._give_up(
                 connection, image, manifest, nonce, (domain, stored_as)
             )
             if here or moved:
                 # Its rows of another domain are not needed any more.
-                self._index.more_garbage(connection)
+                self._index.flag_garbage(connection)
             if moved and not here:
                 connection.execute(_GIVEN_UP, (domain, stored_as))
                 return
@@ -262,7 +262,7 @@ class References:
                 'DELETE FROM leases WHERE image = ? AND manifest = ?',
                 (image, manifest),
             )
-        self._index.more_garbage(connection)
+        self._index.flag_garbage(connection)
 
     def become_copy(self, image: str, manifest: bytes) -> None:
         """Have what keeps an image's chunks be a copy's reference alone."""
@@ -286,7 +286,7 @@ class References:
                 'DELETE FROM counts WHERE image = ? AND manifest = ?',
                 (image, manifest),
             )
-            self._index.more_garbage(connection)
+            self._index.flag_garbage(connection)
 
     # -- deletions --------------------------------------------------------
     def queue_check(self, image: str, manifest: bytes, nonce: str) -> None:

@@ -64,7 +64,7 @@ class Scrub:
         self.state = Scrubbed()
         # What a damaged index says is made anew.
         with contextlib.suppress(TypeError, ValueError):
-            found = Scrubbed(**(store.index.noted(_NOTE) or {}))
+            found = Scrubbed(**(store.index.get_meta(_NOTE) or {}))
             if all(type(each) in (int, bool) for each in vars(found).values()):
                 self.state = found
 
@@ -100,7 +100,7 @@ class Scrub:
         self._noted_at = time.monotonic()
         # A full disk is read all the same.
         with contextlib.suppress(errors.StoreFull):
-            self._store.index.note(_NOTE, dataclasses.asdict(self.state))
+            self._store.index.set_meta(_NOTE, dataclasses.asdict(self.state))
 
     def _read(self, pack: int, file: str, entered: int, ends: int) -> None:
         """Read what follows in a pack.
@@ -182,7 +182,7 @@ def verify(
     except (errors.ChunkCorrupt, errors.ChunkMissing) as error:
         where = f'{error} in pack {store.index.pack_file(place.pack)}'
         try:
-            if store.damaged.set_aside(name, place, str(error)):
+            if store.damaged.quarantine(name, place, str(error)):
                 return f'{where}; set aside'
         except errors.GeoError as refused:
             return f'{where}; not set aside: {refused}'

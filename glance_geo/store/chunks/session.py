@@ -42,7 +42,7 @@ class WriteSession:
         self.id = uuid.uuid4().hex
         self._lock = packs.locked_file(store.folder.sessions / self.id)
         self.domain = store.index.dedup_domain(project)
-        self._pack = store.roomy.take()
+        self._pack = store.roomy.acquire()
         self.epoch = store.epochs.begin(
             self.id, self._pack.file if self._pack else None
         )
@@ -55,7 +55,9 @@ class WriteSession:
         asked = [
             name for name in dict.fromkeys(names) if name not in self._fresh
         ]
-        present = self._store.index.rely_on(self.epoch, self.domain, asked)
+        present = self._store.index.protect_existing(
+            self.epoch, self.domain, asked
+        )
         return [name for name in asked if name not in present]
 
     def put(
@@ -148,7 +150,7 @@ class WriteSession:
         else:
             self._keep(ref, moved)
         if self._pack is not None:
-            self._store.roomy.leave(self._pack)
+            self._store.roomy.release(self._pack)
             self._pack = None
         self._end()
 

@@ -17,10 +17,10 @@ from glance_geo.core.images.manifest import Extent
 from glance_geo.core.placement.capacity import Capacity
 from glance_geo.store.chunks import packs
 from glance_geo.store.chunks.damaged import DamagedChunks
-from glance_geo.store.chunks.directory import RESERVE, StoreFolder
+from glance_geo.store.chunks.directory import RESERVE, StoreDirectory
 from glance_geo.store.chunks.epochs import Epochs
 from glance_geo.store.chunks.index import ChunkIndex
-from glance_geo.store.chunks.open_packs import RoomyPacks
+from glance_geo.store.chunks.open_packs import OpenPacks
 from glance_geo.store.chunks.references import References
 
 # Segments kept parsed for readers of ranges: 10 MB at most.
@@ -71,7 +71,7 @@ class OpenStore:
         index: str,
         upload_share: float,
     ):
-        self.folder = StoreFolder(path, owner)
+        self.folder = StoreDirectory(path, owner)
         self.path = self.folder.path
         self.limit = limit
         self.awaited = 0
@@ -80,12 +80,12 @@ class OpenStore:
         beside = index != self.folder.index.name
         self.index = ChunkIndex(
             self.path / index,
-            (lambda: None) if beside else self.folder.refuse_new_index,
+            (lambda: None) if beside else self.folder.check_no_packs,
         )
         self.damaged = DamagedChunks(self.index)
         self.epochs = Epochs(self.index)
         self.refs = References(self.index, self.epochs)
-        self.roomy = RoomyPacks(self.index)
+        self.roomy = OpenPacks(self.index)
         self.parsed: LRUCache[tuple[list[Extent], list[int]]] = LRUCache(
             _PARSED_SEGMENTS
         )
@@ -104,7 +104,7 @@ class OpenStore:
             return sum(self.folder.pack_sizes().values())
         return entered + sum(
             max(0, self.folder.pack_size(file) - size)
-            for file, size in self.index.being_written()
+            for file, size in self.index.active_packs()
         )
 
     def live_bytes(self) -> int:
@@ -125,7 +125,7 @@ class OpenStore:
     def capacity(self) -> Capacity:
         """Return what the packs take and may take."""
         used = self.used_bytes()
-        most = used + max(0, self.folder.free())
+        most = used + max(0, self.folder.free_bytes())
         if self.limit:
             most = min(most, self.limit)
         return Capacity(
@@ -138,14 +138,14 @@ class OpenStore:
 
     def statistics(self) -> dict[str, Any]:
         """Return what the last collection counted."""
-        return self.index.noted('statistics') or {}
+        return self.index.get_meta('statistics') or {}
 
     def check_reserve(self) -> None:
         """Refuse early what the disk would refuse late.
 
         :raises StoreFull: only the reserve is left
         """
-        if self.folder.free() < 0:
+        if self.folder.free_bytes() < 0:
             raise errors.StoreFull(
                 f'{self.path}: less than {RESERVE >> 20} MiB free, which '
                 f'are kept for deletions'

@@ -16,8 +16,8 @@ from typing import Any
 from glance_geo.core import errors, progress_context
 from glance_geo.core.images.manifest import Keeps
 from glance_geo.store.chunks import packs
-from glance_geo.store.chunks.mark import Kept, by_manifest, mark
-from glance_geo.store.chunks.marks import Marks, ranges
+from glance_geo.store.chunks.mark import GCRoot, group_by_manifest, mark
+from glance_geo.store.chunks.marks import MarkSet, ranges
 from glance_geo.store.chunks.shared_state import OpenStore
 from glance_geo.store.chunks.view import SnapshotView
 
@@ -35,7 +35,7 @@ class Counts:
     :ivar removed_bytes: what those take in their packs
     """
 
-    def __init__(self, store: OpenStore, refs: Sequence[Kept]):
+    def __init__(self, store: OpenStore, refs: Sequence[GCRoot]):
         self.removed = self.removed_bytes = 0
         self.live: dict[int, int] = defaultdict(int)
         self.totals: dict[str, Any] = dict.fromkeys(
@@ -49,7 +49,7 @@ class Counts:
             0,
         )
         images: set[str] = set()
-        for manifest, its in by_manifest(refs):
+        for manifest, its in group_by_manifest(refs):
             domains = {ref.image: ref.domain for ref in its}
             for image, domain in domains.items():
                 images.add(image)
@@ -86,7 +86,9 @@ class Counts:
             connection.execute(
                 "UPDATE meta SET value = ? WHERE key = 'collected'", (garbage,)
             )
-        store.index.note('statistics', {**self.totals, 'at': int(time.time())})
+        store.index.set_meta(
+            'statistics', {**self.totals, 'at': int(time.time())}
+        )
 
 
 def _rows(
@@ -117,7 +119,7 @@ def _rows(
 
 def sweep(
     store: OpenStore,
-    refs: Sequence[Kept],
+    refs: Sequence[GCRoot],
     before: int,
     evictable: Container[tuple[str, bytes]],
     partly: Mapping[tuple[str, bytes], Keeps],
@@ -187,7 +189,7 @@ def _delete(
 
 
 def _forgive(
-    store: OpenStore, low: bytes, high: bytes, marks: Collection[Marks]
+    store: OpenStore, low: bytes, high: bytes, marks: Collection[MarkSet]
 ) -> None:
     """Forget what was set aside and nothing needs any more, or is here
     again."""
@@ -200,7 +202,7 @@ def _forgive(
         (name, domain)
         for name, domain in rows
         if not any(each.has(domain, name) for each in marks)
-        or store.index.places([name], [domain])
+        or store.index.locate([name], [domain])
     ]
     if done:
         with store.index.transaction(durable=False) as connection:

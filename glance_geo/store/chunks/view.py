@@ -83,7 +83,7 @@ class ChunkView:
 
     def places(self, names: Iterable[bytes]) -> dict[bytes, Place]:
         """Return where those of the chunks are that are here."""
-        return self._store.index.places(names, self._domains())
+        return self._store.index.locate(names, self._domains())
 
     def missing(self, names: Iterable[bytes]) -> list[bytes]:
         """Return those of the chunks that are not here, each once."""
@@ -141,7 +141,7 @@ class ChunkView:
             # Set aside, so that it can be fetched again.
             said = f'{error}; set aside'
             try:
-                if not self._store.damaged.set_aside(name, place, str(error)):
+                if not self._store.damaged.quarantine(name, place, str(error)):
                     said = ''
             except errors.GeoError as refused:
                 said = f'{error}; not set aside: {refused}'
@@ -239,7 +239,7 @@ class ChunkView:
                 data += ref.length
                 missing += ref.length
                 continue
-            places = self._store.index.places(names, domains)
+            places = self._store.index.locate(names, domains)
             present = sum(place.raw for place in places.values())
             data += present
             here += times * ref.length

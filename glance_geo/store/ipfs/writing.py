@@ -118,7 +118,7 @@ def write(
     """
     check_room(node, size)
     with ImageBody(image, source, size, hashing_algo, verifier) as body:
-        leaves = _Leaves(body, body.workers(1))
+        leaves = _Leaves(body, body.create_executor(1))
         try:
             cid = node.add(leaves, refs.pin_name)
         except Exception:
