@@ -127,8 +127,8 @@ class SQLRecords(RecordStore):
     ConfigurationInvalid.
     """
 
-    def __init__(self, engine: MetadataBackend, site: str, source: SQLSource):
-        super().__init__(engine, site)
+    def __init__(self, backend: MetadataBackend, site: str, source: SQLSource):
+        super().__init__(backend, site)
         self._source = source
         self._yielded_images: dict[str, bytes] = {}
         self._fingerprints: set[int] = set()

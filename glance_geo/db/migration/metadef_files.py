@@ -149,19 +149,19 @@ def _record(kind: str, id: str, fields: dict[str, Any]) -> Record:
 
 def _load_one(store: RecordStore, record: Record) -> bool:
     """Store the record unless a live one exists. Return True if it was stored."""
-    present = store.get(record.kind, record.id)
-    if present is not None and not shown(present).get('deleted'):
+    stored = store.get(record.kind, record.id)
+    if stored is not None and not shown(stored).get('deleted'):
         return False
-    if present is None:
+    if stored is None:
         store.import_record(record)
         # Sites replicate only records that some site wrote, so add a local
         # write.
-        store.update(record.kind, record.id, lambda present: {'loaded': True})
+        store.update(record.kind, record.id, lambda stored: {'loaded': True})
     else:
         store.create(
             record.kind,
             record.id,
-            lambda present: {**shown(record), 'loaded': True},
+            lambda stored: {**shown(record), 'loaded': True},
         )
     return True
 

@@ -24,9 +24,9 @@ class _NoWriter:
     It only provides the site's stored incarnation, or '' if there is none.
     """
 
-    def __init__(self, engine: MetadataBackend, site: str):
-        self.numbered = Trait.SIBLINGS not in engine.traits
-        entry = engine.get(f'local/{site}/identity')
+    def __init__(self, backend: MetadataBackend, site: str):
+        self.numbered = Trait.SIBLINGS not in backend.traits
+        entry = backend.get(f'local/{site}/identity')
         self.incarnation = (
             '' if entry is None else entry.values[0].decode().partition(' ')[0]
         )
