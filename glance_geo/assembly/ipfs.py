@@ -17,7 +17,7 @@ from glance_geo.replication.replicas.pins import PinHolder
 from glance_geo.replication.replicas.publisher import Publisher
 
 if TYPE_CHECKING:
-    from glance_geo.store.ipfs.chunks import SwarmChunks
+    from glance_geo.store.ipfs.chunks import IPFSChunkProvider
     from glance_geo.store.ipfs.node import IPFSNode
 
 
@@ -100,15 +100,18 @@ def _for_chunks(
     chunks: LocalChunks,
     store: str,
     probes: dict[str, Probe],
-) -> tuple[Publisher | None, SwarmChunks]:
+) -> tuple[Publisher | None, IPFSChunkProvider]:
     made = node(conf, store)
-    from glance_geo.store.ipfs.chunks import SwarmChunks, SwarmPublisher
+    from glance_geo.store.ipfs.chunks import (
+        IPFSChunkProvider,
+        IPFSChunkPublisher,
+    )
     from glance_geo.store.ipfs.pins import PinReferences
 
     probes[store] = made.state
     if not conf[store].geo_ipfs_publish:
-        return None, SwarmChunks(made)
-    publisher = SwarmPublisher(made, PinReferences(made, store))
-    return Publisher(log, chunks, publisher, publisher.repair), SwarmChunks(
-        made
-    )
+        return None, IPFSChunkProvider(made)
+    publisher = IPFSChunkPublisher(made, PinReferences(made, store))
+    return Publisher(
+        log, chunks, publisher, publisher.repair
+    ), IPFSChunkProvider(made)

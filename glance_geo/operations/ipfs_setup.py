@@ -74,14 +74,14 @@ def make_private(wanted: Wanted) -> PrivateNode:
 
     :raises ConfigurationInvalid: saying what is wrong or missing
     """
-    peers = dict(kubo_config.peer(text) for text in wanted.peers)
+    peers = dict(kubo_config.parse_peer(text) for text in wanted.peers)
     program = _program(wanted.program)
     config = wanted.repo / 'config'
     key = _swarm_key(wanted)
     is_new = not config.exists()
     if is_new:
         _init(program, wanted.repo)
-    made = kubo_config.private(
+    made = kubo_config.make_private(
         json.loads(config.read_text()),
         wanted.api,
         wanted.listen,
@@ -158,7 +158,7 @@ def _swarm_key(wanted: Wanted) -> Path:
             raise errors.ConfigurationInvalid(
                 f'{target} is there already: leave --new-swarm-key out'
             )
-        _write(target, kubo_config.swarm_key())
+        _write(target, kubo_config.generate_swarm_key())
     elif not target.exists():
         raise errors.ConfigurationInvalid(
             'a private network needs a key: at the first site '
@@ -187,5 +187,5 @@ def _secret(path: Path | None) -> str:
         return ''
     if not path.exists():
         # Its group may read the file, since Glance has to.
-        _write(path, kubo_config.bearer() + '\n', 0o640)
+        _write(path, kubo_config.generate_bearer_secret() + '\n', 0o640)
     return path.read_text().strip()

@@ -18,9 +18,9 @@ from glance_geo.operations.bundle_files import Carried
 from glance_geo.operations.site_inventory import SiteChunks
 from glance_geo.replication.replicas import replica_status
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from glance_geo.store.chunks.view import ChunkView
+from glance_geo.store.chunks.view import LocalChunkView
 
-Place = tuple[ChunkView, bytes]
+Place = tuple[LocalChunkView, bytes]
 """(where a chunk can be read, its name)"""
 
 
@@ -68,7 +68,7 @@ class _Listed:
 
     carried: Carried
     project: str
-    view: ChunkView
+    view: LocalChunkView
 
 
 class Lacking:
@@ -231,13 +231,13 @@ class Lacking:
         for view, names in self._walk():
             yield from self._take(view, names[1:])
 
-    def _walk(self) -> Iterator[tuple[ChunkView, list[bytes]]]:
+    def _walk(self) -> Iterator[tuple[LocalChunkView, list[bytes]]]:
         for each in self._listed:
             for names, _ in each.view.walk():
                 yield each.view, names
 
     def _take(
-        self, view: ChunkView, names: Iterable[bytes]
+        self, view: LocalChunkView, names: Iterable[bytes]
     ) -> Iterator[Place]:
         for name in names:
             if self._pop(name):

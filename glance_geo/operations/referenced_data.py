@@ -24,7 +24,7 @@ from glance_geo.core.records.record import Record
 from glance_geo.core.records.replica_index import FILES
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.store.chunks.check import ExpectedReplica
-from glance_geo.store.chunks.rebuild import Listed
+from glance_geo.store.chunks.rebuild import ListedLocation
 
 # No project can be called so: these chunks are shared with nobody.
 _UNKNOWN = '\n(of image {})'
@@ -38,13 +38,13 @@ class Known:
     :ivar knows: says of an image whether its record was read
     """
 
-    listed: Iterable[Listed]
+    listed: Iterable[ListedLocation]
     knows: Callable[[str], bool]
 
 
 def listed(
     records: RecordStore, site: str, node: str, site_wide: bool
-) -> Iterator[Listed]:
+) -> Iterator[ListedLocation]:
     """Yield the locations of images, and what holdings say is at the node of
     those whose records can't be read, or are not here.
 
@@ -71,7 +71,7 @@ def listed(
         bits = read_image_info(record)
         project = chunk_project(bits, site_wide)
         for loc in bits.locations:
-            yield Listed(
+            yield ListedLocation(
                 loc.image,
                 loc.manifest,
                 loc.nonce if bits.home == site else COPY,
@@ -79,7 +79,7 @@ def listed(
             )
     for image, manifest in held:
         if image not in read:
-            yield Listed(
+            yield ListedLocation(
                 image,
                 manifest,
                 COPY,

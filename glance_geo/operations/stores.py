@@ -18,7 +18,7 @@ from glance_geo.operations.referenced_data import Known
 from glance_geo.store.chunks import check, rebuild
 from glance_geo.store.chunks.check import ExpectedReplica, StoreProblem
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from glance_geo.store.chunks.rebuild import Rebuilt
+from glance_geo.store.chunks.rebuild import IndexRebuildResult
 
 # A repair asks the agent for so many chunks at a time.
 _BATCH = 128
@@ -213,7 +213,7 @@ def rebuild_index(
     owner: str,
     known: Known,
     progress: ProgressReporter = ignore_progress,
-) -> Rebuilt:
+) -> IndexRebuildResult:
     """Make a store's index anew, from its packs and metadata. The old one is
     kept beside.
 

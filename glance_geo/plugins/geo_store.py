@@ -77,7 +77,7 @@ class Store(SignedStore):
                         self.conf, self.backend_group
                     ),
                 )
-                self._opened.ask_room = self._ask_room
+                self._opened.request_space = self._ask_room
             return self._opened
 
     def _source(self) -> Any:
@@ -170,7 +170,7 @@ class Store(SignedStore):
     ) -> tuple[Iterator[bytes], int]:
         from glance_geo.assembly import stores
 
-        with self._reading(location.store_location.image):
+        with self._position(location.store_location.image):
             geo = self._listed(location)
             stores.check_read_zone(self.conf, geo.image, geo.manifest)
             reader = ImageReader(
@@ -190,7 +190,7 @@ class Store(SignedStore):
         finally:
             agent = local.chunk_source(self.conf)
             if agent is not None:
-                agent.was_read(reader.found, reader.missed)
+                agent.was_read(reader.hits, reader.misses)
 
     def get_size(self, location: Any, context: Any = None) -> int:
         """Return the size of what a location names that is to be set."""

@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reading an image: a manifest's byte range becomes verified bytes.
+"""Streams a byte range of an image from the chunk store, verifying every
+chunk.
 
-The range is read in windows, a few ahead of the reader. What a window lacks
-is asked of a ``ChunkSource`` (the agent, which fetches it from other nodes),
-which is told where the reader is and fetches ahead of it. The first bytes are
-here before reading begins, so that an error there can still become an HTTP
-status.
+The range is loaded in windows, a few ahead of the client. Missing chunks are
+requested from a ``ChunkSource``, normally the agent, which downloads them from
+other nodes and uses the reported read position for read-ahead. The first bytes
+are loaded before streaming starts, so that an early failure can still become
+an HTTP error status.
 """
 
 from __future__ import annotations
@@ -30,26 +31,27 @@ from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.shared_state import LRUCache
 
 _WINDOW = 1024 * 1024
-# Windows that are decoded ahead of the reader, and windows after the one that
-# lacks something whose chunks are fetched with it.
-_AHEAD = 4
+# Windows decoded ahead of the client, and further windows whose missing chunks
+# are added to a request.
+_READ_AHEAD_WINDOWS = 4
 _FETCH_AHEAD = 4
 _FETCH_MAXIMUM = 128
-# How often the source is told where the reader is.
-_TOLD_SECONDS = 0.25
+# Interval between reports of the read position to the source.
+_REPORT_SECONDS = 0.25
 _END = 1 << 62
-# Chunks in hand that came and could not be stored: of two threads.
-_PASSED = 2 * _FETCH_MAXIMUM
+# Downloaded chunks that could not be stored, buffered for two threads.
+_PASS_THROUGH_CHUNKS = 2 * _FETCH_MAXIMUM
 _ATTEMPTS = 3
 _ZEROS = bytes(1024 * 1024)
 _PIECE = 256 * 1024
 
 
-class Window(NamedTuple):
-    """A part of the image.
+class ReadWindow(NamedTuple):
+    """A contiguous part of an image, about 1 MiB, that is loaded as one unit.
 
-    :ivar start: where it begins in the image
-    :ivar pieces: (extent, from, to) of what it is made of, in order
+    :ivar start: byte offset in the image
+    :ivar pieces: (extent, start, end) of each slice in order, with offsets
+        relative to the extent
     """
 
     start: int
@@ -57,11 +59,14 @@ class Window(NamedTuple):
 
     @property
     def names(self) -> list[bytes]:
+        """The hashes of the chunks that this window needs."""
         return [extent.name for extent, _, _ in self.pieces if extent.name]
 
 
 class NoSource:
-    """The source of a node without an agent: what is missing stays so."""
+    """A ``ChunkSource`` for a node without an agent, which fails every
+    request.
+    """
 
     def ensure(
         self,
@@ -73,16 +78,20 @@ class NoSource:
         reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
         raise errors.ImageDataUnavailable(
-            f'image {image_id}: {len(names)} chunks are not at this node '
-            f'and no agent is configured to fetch them'
+            f'image {image_id}: {len(names)} chunks are not stored on this '
+            'node, and no agent is configured to download them'
         )
 
 
 class ImageReader:
-    """Reads one image through the chunk store.
+    """Reads one image from the chunk store, and downloads missing chunks on
+    demand.
 
-    :ivar found: how many chunks were here, about: two threads count
-    :ivar missed: how many were not
+    :param name: hash of the image's manifest
+    :param source: provides the chunks that are not stored locally
+    :ivar hits: approximate number of chunks found locally; two threads update
+        it without a lock
+    :ivar misses: approximate number of chunks not found locally
     """
 
     def __init__(
@@ -94,14 +103,13 @@ class ImageReader:
         self._image = image
         self._name = name
         self._source = source
-        self._passed: LRUCache[bytes] = LRUCache(_PASSED)
-        self._reads: dict[str, Any] = {}
+        self._pass_through: LRUCache[bytes] = LRUCache(_PASS_THROUGH_CHUNKS)
+        self._request_options: dict[str, Any] = {}
         self._reader = uuid.uuid4().hex
         self._start = self._stop = 0
-        # When the source was told where the reader is; None: nothing was
-        # missing yet.
-        self._told: float | None = None
-        self.found = self.missed = 0
+        # Time of the last position report; None until a chunk is missing.
+        self._reported_at: float | None = None
+        self.hits = self.misses = 0
 
     def _chunks(
         self,
@@ -109,92 +117,111 @@ class ImageReader:
         start: int,
         following: Sequence[bytes] = (),
     ) -> dict[bytes, bytes]:
-        """Return verified chunks, fetching what is missing or corrupt.
+        """Return hash -> verified data, downloading missing or corrupt chunks.
 
-        :param start: where in the image they are needed
-        :param following: what will be wanted next, to be fetched along
+        :param start: image offset at which the chunks are needed
+        :param following: chunks that are needed next, to add to the same
+            request
         """
-        found: dict[bytes, bytes] = {}
+        chunks: dict[bytes, bytes] = {}
         missing: Sequence[bytes] = names
         for attempt in range(_ATTEMPTS):
-            here, missing = self._view.load(missing)
+            local_chunks, missing = self._view.load(missing)
             if not attempt:
-                self.found += len(here)
-                self.missed += len(missing)
-            found.update(here)
-            missing = self._not_passed(missing, found)
+                self.hits += len(local_chunks)
+                self.misses += len(missing)
+            chunks.update(local_chunks)
+            missing = self._take_pass_through(missing, chunks)
             if not missing:
-                return found
-            more = self._view.missing(
+                return chunks
+            read_ahead = self._view.missing(
                 n
                 for n in following
-                if n not in missing and self._passed.get(n) is None
+                if n not in missing and self._pass_through.get(n) is None
             )
-            # What is stored and stays unreadable can't be replaced there.
-            last: dict[str, Any] = (
+            # On the last attempt, bypass the store, which keeps corrupting the
+            # chunk.
+            bypass_store: dict[str, Any] = (
                 {'kept': False} if attempt == _ATTEMPTS - 1 else {}
             )
-            self._told = time.monotonic()
-            given = self._source.ensure(
+            self._reported_at = time.monotonic()
+            passed_through = self._source.ensure(
                 self._image,
                 self._name,
-                [*missing, *more[: max(0, _FETCH_MAXIMUM - len(missing))]],
-                reading=self._reading(start, len(missing)),
-                **last,
-                **self._reads,
+                [
+                    *missing,
+                    *read_ahead[: max(0, _FETCH_MAXIMUM - len(missing))],
+                ],
+                reading=self._position(start, len(missing)),
+                **bypass_store,
+                **self._request_options,
             )
-            if given:
-                for name, data in given.items():
-                    self._passed.put(name, data)
-                missing = self._not_passed(missing, found)
+            if passed_through:
+                for name, data in passed_through.items():
+                    self._pass_through.put(name, data)
+                missing = self._take_pass_through(missing, chunks)
                 if not missing:
-                    return found
+                    return chunks
         raise errors.ImageDataUnavailable(
             f'image {self._image}: chunk {missing[0].hex()} keeps failing '
-            f'verification on this node'
+            "verification on this node. Check the node's disk, and run "
+            '"glance-geo store check --repair"'
         )
 
-    def _reading(self, start: int, needed: int) -> ReadPosition:
-        # Only of what comes first a failure can still become a status.
+    def _position(self, start: int, needed: int) -> ReadPosition:
+        # Only a failure in the first window can still become an HTTP status.
         return ReadPosition(
             self._reader, start, self._stop, needed, start > self._start
         )
 
-    def _tell(self, start: int) -> None:
-        """Tell the source, now and then, where the reader is."""
+    def _report_position(self, start: int) -> None:
+        """Report the read position to the source, at most four times per
+        second.
+        """
         now = time.monotonic()
-        if self._told is not None and now - self._told > _TOLD_SECONDS:
-            self._told = now
-            # What the reader needs may be here, with no source to be told.
+        if (
+            self._reported_at is not None
+            and now - self._reported_at > _REPORT_SECONDS
+        ):
+            self._reported_at = now
+            # The remaining chunks may be local, so an unreachable source is no
+            # error.
             with contextlib.suppress(errors.GeoError):
                 self._source.ensure(
                     self._image,
                     self._name,
                     [],
-                    reading=self._reading(start, 0),
-                    **self._reads,
+                    reading=self._position(start, 0),
+                    **self._request_options,
                 )
-            # An agent that is slow to answer must not be told at each window.
-            self._told = time.monotonic()
+            # Restart the interval, so that a slow agent is not called for each
+            # window.
+            self._reported_at = time.monotonic()
 
-    def _not_passed(
-        self, names: Sequence[bytes], found: dict[bytes, bytes]
+    def _take_pass_through(
+        self, names: Sequence[bytes], chunks: dict[bytes, bytes]
     ) -> list[bytes]:
-        """Take what came and could not be stored; return the others."""
-        left = []
+        """Add buffered pass-through chunks to ``chunks``, and return the other
+        hashes.
+        """
+        missing = []
         for name in names:
-            data = self._passed.get(name)
+            data = self._pass_through.get(name)
             if data is None:
-                left.append(name)
+                missing.append(name)
             else:
-                found[name] = data
-        return left
+                chunks[name] = data
+        return missing
 
     def manifest(self, start: int = 0) -> Manifest:
-        """Return the image's manifest, fetched if need be.
+        """Return the image's parsed manifest, downloading it if it is not
+        stored locally.
 
-        :param start: where reading is to begin
-        :raises BitsElsewhere, BitsUnavailable, ManifestInvalid: see there
+        :param start: byte offset at which reading will begin, as a hint for
+            read-ahead
+        :raises ImageDataUnavailable: the manifest cannot be obtained on this
+            node
+        :raises ManifestInvalid: the manifest is malformed
         """
         return manifest.parse_root(
             self._chunks([self._name], start)[self._name]
@@ -203,7 +230,9 @@ class ImageReader:
     def _extents(
         self, root: Manifest, start: int, stop: int
     ) -> Iterator[tuple[int, Extent]]:
-        """Yield (image offset, extent) of those that overlap a range."""
+        """Yield (image offset, extent) for each extent that overlaps [start,
+        stop).
+        """
         for offset, ref in manifest.within(root.segments, start, stop):
             extents, ends = self._segment(ref, max(start, offset))
             first = bisect.bisect_right(ends, start - offset)
@@ -217,28 +246,29 @@ class ImageReader:
     def _segment(
         self, ref: SegmentRef, start: int
     ) -> tuple[list[Extent], list[int]]:
-        """Return a segment's extents, and where each ends in it.
+        """Return a segment's extents, and the end offset of each within the
+        segment.
 
-        :param start: where in the image it is needed
+        :param start: image offset at which the segment is needed
         """
-        # Named by its bytes: what was parsed once stays true.
-        found = self._parsed.get(ref.name)
-        if found is None:
+        # Segments are content-addressed, so cache entries never become stale.
+        parsed = self._parsed.get(ref.name)
+        if parsed is None:
             extents = manifest.parse_segment(
                 ref, self._chunks([ref.name], start)[ref.name]
             )
-            found = (
+            parsed = (
                 extents,
                 list(
                     itertools.accumulate(extent.length for extent in extents)
                 ),
             )
-            self._parsed.put(ref.name, found)
-        return found
+            self._parsed.put(ref.name, parsed)
+        return parsed
 
     def _windows(
         self, root: Manifest, start: int, stop: int
-    ) -> Iterator[Window]:
+    ) -> Iterator[ReadWindow]:
         """Yield windows that cover the range in order."""
         window: list[tuple[Extent, int, int]] = []
         length = 0
@@ -246,21 +276,22 @@ class ImageReader:
             low = max(start - offset, 0)
             high = min(stop - offset, extent.length)
             while low < high:
-                # A hole can be larger than memory: take it in parts.
+                # A run of zeros can be larger than memory, so split it.
                 part = min(high, low + _WINDOW)
                 window.append((extent, low, part))
                 length += part - low
                 low = part
                 if length >= _WINDOW:
-                    yield Window(start, window)
+                    yield ReadWindow(start, window)
                     start += length
                     window, length = [], 0
         if window:
-            yield Window(start, window)
+            yield ReadWindow(start, window)
 
-    def _first(self, window: Window) -> list[Window]:
-        """Divide the first window, so that bytes go out as soon as the first
-        chunk is here."""
+    def _split_first(self, window: ReadWindow) -> list[ReadWindow]:
+        """Split the first window, so that streaming starts as soon as one
+        chunk is available.
+        """
         missing = set(self._view.missing(window.names))
         count = length = 0
         for extent, low, high in window.pieces:
@@ -273,12 +304,14 @@ class ImageReader:
         if count == len(window.pieces):
             return [window]
         return [
-            Window(window.start, window.pieces[:count]),
-            Window(window.start + length, window.pieces[count:]),
+            ReadWindow(window.start, window.pieces[:count]),
+            ReadWindow(window.start + length, window.pieces[count:]),
         ]
 
-    def _load(self, window: Window, following: Sequence[bytes]) -> list[bytes]:
-        self._tell(window.start)
+    def _load(
+        self, window: ReadWindow, following: Sequence[bytes]
+    ) -> list[bytes]:
+        self._report_position(window.start)
         chunks = self._chunks(window.names, window.start, following)
         pieces: list[bytes] = []
         batch: list[bytes] = []
@@ -293,7 +326,7 @@ class ImageReader:
 
         for extent, low, high in window.pieces:
             if extent.name is None:
-                # The same zeros again and again: nothing is copied.
+                # Reuse one buffer of zeros to avoid copying.
                 close()
                 pieces += [_ZEROS] * ((high - low) // len(_ZEROS))
                 rest = (high - low) % len(_ZEROS)
@@ -303,9 +336,9 @@ class ImageReader:
             data = chunks[extent.name]
             if len(data) != extent.length:
                 raise errors.ManifestInvalid(
-                    f'image {self._image}: its manifest says '
-                    f'{extent.length} bytes of chunk {extent.name.hex()}, '
-                    f'which has {len(data)}'
+                    f'image {self._image}: the manifest lists '
+                    f'{extent.length} bytes for chunk {extent.name.hex()}, '
+                    f'but the chunk has {len(data)} bytes'
                 )
             if (low, high) != (0, len(data)):
                 data = data[low:high]
@@ -319,29 +352,37 @@ class ImageReader:
     def read(
         self, start: int = 0, length: int | None = None
     ) -> tuple[Iterator[bytes], int]:
-        """Return (iterator over the range's bytes, image size).
+        """Start reading a byte range, and return (iterator over its data,
+        image size).
 
-        :raises BitsElsewhere, BitsUnavailable, ManifestInvalid: at once, or
-            from the iterator, which never ends early as if whole
+        Errors are raised either immediately or by the iterator, which never
+        ends early without one.
+
+        :param length: number of bytes to read; None reads to the end
+        :raises ImageDataUnavailable: a chunk cannot be obtained on this node
+        :raises ManifestInvalid: the manifest is malformed
         """
-        # So reads a guest that boots; nobody else waits for each range.
-        self._reads = {} if length is None else {'purpose': Priority.BOOT}
+        # Range reads come from booting guests, which wait for each one.
+        self._request_options = (
+            {} if length is None else {'purpose': Priority.BOOT}
+        )
         self._start = start
-        # No image is as long as what stands for its end.
+        # _END is larger than any image.
         self._stop = _END if length is None else start + length
         root = self.manifest(start)
-        self._refs.used(self._image, self._name)
+        self._refs.touch(self._image, self._name)
         stop = root.size if length is None else min(root.size, start + length)
         with contextlib.ExitStack() as cleanup:
-            # One window is loaded before this method returns.
+            # A single window is loaded before this method returns and needs no
+            # lock.
             if stop - start > _WINDOW:
                 cleanup.push(self._view.lock())
-            ahead = _Prefetcher(
+            prefetcher = _WindowPrefetcher(
                 self._windows(root, start, max(start, stop)),
                 self._load,
-                self._first,
+                self._split_first,
             )
-            first = ahead.take()
+            first = prefetcher.take()
             lock = cleanup.pop_all()
 
         def stream() -> Iterator[bytes]:
@@ -349,9 +390,9 @@ class ImageReader:
             try:
                 while pieces is not None:
                     yield from pieces
-                    pieces = ahead.take()
+                    pieces = prefetcher.take()
             finally:
-                ahead.close()
+                prefetcher.close()
                 lock.close()
 
         iterator = stream()
@@ -360,18 +401,18 @@ class ImageReader:
         return iterator, root.size
 
 
-class _Prefetcher:
-    """Loads windows ahead of the reader, in two threads."""
+class _WindowPrefetcher:
+    """Loads windows ahead of the client, in two threads."""
 
     def __init__(
         self,
-        windows: Iterator[Window],
-        load: Callable[[Window, Sequence[bytes]], list[bytes]],
-        first: Callable[[Window], list[Window]],
+        windows: Iterator[ReadWindow],
+        load: Callable[[ReadWindow, Sequence[bytes]], list[bytes]],
+        first: Callable[[ReadWindow], list[ReadWindow]],
     ):
         self._windows = windows
         self._load = load
-        self._planned: deque[Window] = deque()
+        self._planned: deque[ReadWindow] = deque()
         for window in itertools.islice(windows, 1):
             self._planned.extend(first(window))
         self._is_divided = len(self._planned) > 1
@@ -379,25 +420,26 @@ class _Prefetcher:
         self._pool = ThreadPoolExecutor(2, thread_name_prefix='geo-read')
 
     def take(self) -> list[bytes] | None:
-        """Return the next window's pieces; None at the end.
+        """Return the data of the next window, or None at the end.
 
-        :raises GeoError: as ``ImageReader.read``; nothing more comes then
+        :raises GeoError: see ``ImageReader.read``; the prefetcher is then
+            closed
         """
         try:
             if self._is_divided:
-                # Those who know what comes next may be far away.
+                # Do not plan ahead yet: the next manifest segment may be
+                # remote.
                 self._is_divided = False
                 return self._load(
                     self._planned.popleft(), self._planned[0].names
                 )
-            while len(self._loading) < _AHEAD and self._plan():
+            while len(self._loading) < _READ_AHEAD_WINDOWS and self._plan():
                 window = self._planned.popleft()
                 if not (self._loading or self._planned):
-                    # The only one, or the last: a thread would have nothing
-                    # to run beside.
+                    # A thread gains nothing for the only or last window.
                     return self._load(window, [])
                 following = [
-                    name for each in self._planned for name in each.names
+                    name for planned in self._planned for name in planned.names
                 ]
                 self._loading.append(
                     self._pool.submit(self._load, window, following)
@@ -411,7 +453,7 @@ class _Prefetcher:
             raise
 
     def _plan(self) -> bool:
-        """Look at the next windows; say whether there is one."""
+        """Queue the upcoming windows, and return True if any remain."""
         while len(self._planned) <= _FETCH_AHEAD:
             window = next(self._windows, None)
             if window is None:

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writing an image: a stream becomes chunks, a manifest and a reference.
+"""Stores an uploaded image as chunks, a manifest and a reference.
 
-These run beside each other (the libraries release the GIL), a few blocks
-apart: md5, the multihash, splitting with the chunks' hashes and look-ups,
-compression, and writing. Memory is bounded by the blocks in flight.
+The stages run in parallel, a few blocks apart, because the libraries release
+the GIL: MD5, the multihash, chunking with hashing and index lookups,
+compression, and writing. The number of blocks in flight bounds the memory use.
 """
 
 import dataclasses
@@ -25,10 +25,14 @@ _CLAIMS = 200_000
 
 
 @dataclasses.dataclass(frozen=True)
-class Uploaded:
-    """What an upload stored.
+class ChunkUploadResult:
+    """The result of an upload into the chunk store.
 
-    :ivar new_bytes: stored bytes that were not here before
+    :ivar manifest: hash of the image's manifest
+    :ivar size: image size in bytes
+    :ivar checksum: MD5 in hex
+    :ivar multihash: Glance's ``os_hash_value`` in hex
+    :ivar new_bytes: compressed bytes added to the store, after deduplication
     """
 
     manifest: bytes
@@ -40,7 +44,9 @@ class Uploaded:
 
 @dataclasses.dataclass
 class _Split:
-    """A block's extents, and its new chunks on their way."""
+    """The extents of one block, and its new chunks while they are being
+    compressed.
+    """
 
     extents: list[Extent]
     names: list[bytes]
@@ -49,7 +55,9 @@ class _Split:
 
 
 class _Splitter:
-    """Chunks blocks, stores what is new, builds the manifest."""
+    """Splits blocks into chunks, stores the new chunks, and builds the
+    manifest.
+    """
 
     def __init__(self, session: WriteSession, compressors: Executor):
         self._session = session
@@ -59,15 +67,18 @@ class _Splitter:
         self._claimed: set[bytes] = set()
 
     def split(self, data: bytes | None) -> _Split:
-        """Split a block, or what is left at the end; compress what is new."""
+        """Split a block into chunks, and start compressing the new ones; None
+        ends the input.
+        """
         pieces = list(
             self._chunker.finish()
             if data is None
             else self._chunker.feed(data)
         )
         extents = [extent_of(piece) for piece in pieces]
-        # What an earlier block of this image brings is on its way already.
-        wanted = set(
+        # Skip the chunks that an earlier block of this image is already
+        # writing.
+        new_names = set(
             self._session.unknown(
                 [
                     e.name
@@ -78,13 +89,13 @@ class _Splitter:
         )
         if len(self._claimed) > _CLAIMS:
             self._claimed.clear()
-        self._claimed |= wanted
+        self._claimed |= new_names
         names: list[bytes] = []
         new: list[Data] = []
         for extent, piece in zip(extents, pieces, strict=True):
-            if extent.name in wanted:
+            if extent.name in new_names:
                 assert extent.name is not None and not isinstance(piece, Hole)
-                wanted.discard(extent.name)
+                new_names.discard(extent.name)
                 names.append(extent.name)
                 new.append(piece)
         return _Split(
@@ -100,16 +111,18 @@ class _Splitter:
         )
 
     def store(self, split: Future[Any]) -> None:
-        """Write a block's new chunks in order; go on with the manifest."""
-        found: _Split = split.result()
-        done = (
-            item for future in found.compressed for item in future.result()
+        """Write a block's new chunks in order, and add its extents to the
+        manifest.
+        """
+        block: _Split = split.result()
+        compressed = (
+            item for future in block.compressed for item in future.result()
         )
         for name, raw, (codec, stored) in zip(
-            found.names, found.raw, done, strict=True
+            block.names, block.raw, compressed, strict=True
         ):
             self._session.put(name, codec, stored, raw)
-        for extent in found.extents:
+        for extent in block.extents:
             for segment in self._builder.add(extent):
                 self._session.put_blob(segment)
 
@@ -128,14 +141,19 @@ def upload(
     hashing_algo: str,
     verifier: Any = None,
     project: str = '',
-) -> Uploaded:
-    """Store an image's bytes; durable when this returns.
+) -> ChunkUploadResult:
+    """Split an image into chunks, and durably store them with a manifest.
 
-    :param size: bytes announced; 0: unknown
-    :param verifier: gets every block (Glance's signature check)
-    :param project: whose chunks it may share; '' for what all share
-    :raises SizeMismatch: nothing is kept
-    :raises StoreFull: nothing is kept
+    :param nonce: distinguishes this upload from others of the same image
+    :param size: declared size in bytes; 0 if unknown
+    :param hashing_algo: ``hashlib`` name of Glance's multihash algorithm
+    :param verifier: Glance's signature verifier, which is updated with the
+        data
+    :param project: project to deduplicate with; '' for the data that all
+        projects share
+    :raises SizeMismatch: the data does not have the declared size; nothing is
+        kept
+    :raises StoreFull: the store is full; nothing is kept
     """
     session = store.session(project)
     in_flight: deque[list[Future[Any]]] = deque()
@@ -161,12 +179,12 @@ def upload(
         session.commit((image, root, nonce))
     except errors.StoreFull:
         session.abort()
-        # What was written is what filled the disk.
+        # Free the space that the failed upload has filled.
         store.collect(always=False)
         raise
     except BaseException:
-        session.abort()  # a collection takes what it leaves
+        session.abort()  # Garbage collection removes its flushed chunks.
         raise
-    return Uploaded(
+    return ChunkUploadResult(
         root, body.size, body.checksum, body.multihash, session.stored_bytes
     )

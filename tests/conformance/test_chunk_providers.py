@@ -10,7 +10,7 @@ from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.replication.pki import identity
-from glance_geo.store.ipfs.chunks import SwarmChunks, SwarmPublisher
+from glance_geo.store.ipfs.chunks import IPFSChunkProvider, IPFSChunkPublisher
 from glance_geo.store.ipfs.pins import PinReferences
 from tests.support.agents import IMAGE, Site, data_of
 
@@ -65,11 +65,11 @@ def case(request, tmp_path):
     else:
         node = nodes[0].node()
         name = uuid.uuid4().hex[:8]
-        SwarmPublisher(node, PinReferences(node, name)).publish(
+        IPFSChunkPublisher(node, PinReferences(node, name)).publish(
             IMAGE, manifest, paris.store.view([IMAGE], manifest), lambda: False
         )
         far = nodes[1].node(timeout=1.0)
-        provider = SwarmChunks(far)
+        provider = IPFSChunkProvider(far)
 
         def away():
             provider._node = nodes[1].node(

@@ -45,7 +45,7 @@ class Node(nodes.RunningNode):
     @property
     def store(self):
         found = super().store
-        found.ask_room = self._make_room  # as its glance-api does
+        found.request_space = self._make_room  # as its glance-api does
         return found
 
     def _make_room(self):

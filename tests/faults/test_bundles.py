@@ -188,7 +188,7 @@ def test_p3_a_full_store_keeps_no_deletion_out(sites, tmp_path):
     assert done.incomplete == [OTHER] and not is_listed(rennes, IMAGE)
     rennes.store.release_obsolete(IMAGE, frozenset(), deleted=True)
     rennes.store.collect()
-    rennes.store.roomy.close()
+    rennes.store.open_packs.close()
     rennes.store.compact()
     assert take(rennes, tmp_path / 'next', 'paris').images == [OTHER]
 

@@ -86,7 +86,9 @@ class Image:
 
     @property
     def listed(self):
-        return rebuild.Listed(self.id, self.manifest, self.nonce, self.project)
+        return rebuild.ListedLocation(
+            self.id, self.manifest, self.nonce, self.project
+        )
 
     def reads(self, store):
         try:

@@ -14,8 +14,8 @@ from glance_geo.core.ipfs import cids
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.ipfs.chunks import (
     _FETCH_PIN,
-    SwarmChunks,
-    SwarmPublisher,
+    IPFSChunkProvider,
+    IPFSChunkPublisher,
 )
 from glance_geo.store.ipfs.pins import PinReferences
 from glance_geo.store.upload import upload
@@ -60,7 +60,7 @@ class Image:
 
 def publisher_at(kubo_node, name='geo', timeout=5.0):
     node = kubo_node.node(timeout=timeout)
-    return SwarmPublisher(node, PinReferences(node, name))
+    return IPFSChunkPublisher(node, PinReferences(node, name))
 
 
 def root_of(kubo_node, image, name='geo'):
@@ -72,7 +72,7 @@ def root_of(kubo_node, image, name='geo'):
 
 
 def fetch(kubo_node, names, timeout=5.0):
-    with SwarmChunks(kubo_node.node(timeout=timeout)).chunks(
+    with IPFSChunkProvider(kubo_node.node(timeout=timeout)).chunks(
         'image', bytes(32), names
     ) as frames:
         return list(frames)
@@ -142,7 +142,7 @@ def test_p5_an_update_sends_only_what_is_new_to_the_node(
             super().import_car(counted())
 
     node = Counting(f'{nodes[0].site["ipfs_api"]}/http', nodes[0].secret)
-    publisher = SwarmPublisher(node, PinReferences(node, 'update'))
+    publisher = IPFSChunkPublisher(node, PinReferences(node, 'update'))
     first = Image(store, bytes(data))
     first.publish(publisher)
     whole = sum(sent)
@@ -220,9 +220,9 @@ def test_a_node_that_is_down_is_unreachable(store):
     node = IPFSNode('/ip4/127.0.0.1/tcp/9/http', timeout=1)
     image = Image(store, b'x')
     with pytest.raises(errors.Unreachable):
-        image.publish(SwarmPublisher(node, PinReferences(node, 'geo')))
+        image.publish(IPFSChunkPublisher(node, PinReferences(node, 'geo')))
     with (
         pytest.raises(errors.Unreachable),
-        SwarmChunks(node).chunks('i', bytes(32), [bytes(32)]),
+        IPFSChunkProvider(node).chunks('i', bytes(32), [bytes(32)]),
     ):
         pass

@@ -15,7 +15,7 @@ from glance_geo.core.records.resolution import shown
 from glance_geo.replication.pki import identity
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.store.chunks.view import ChunkView
+from glance_geo.store.chunks.view import LocalChunkView
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, read, wait, whole
 
@@ -225,7 +225,7 @@ def test_p2_wrong_bytes_from_a_peer_are_never_stored(sites, monkeypatch):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(500_000))
     wait(lambda: rennes.records.get('image', IMAGE))
-    honest = ChunkView.load
+    honest = LocalChunkView.load
 
     def lying(view, names):
         found, missing = honest(view, names)
@@ -234,7 +234,7 @@ def test_p2_wrong_bytes_from_a_peer_are_never_stored(sites, monkeypatch):
         }, missing
 
     # The reader's own view of an empty store has nothing to lie about.
-    monkeypatch.setattr(ChunkView, 'load', lying)
+    monkeypatch.setattr(LocalChunkView, 'load', lying)
     with pytest.raises(errors.ImageDataUnavailable, match='wrong bytes'):
         read(rennes, manifest)
     assert rennes.store.index.totals()[0] == 0

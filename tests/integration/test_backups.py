@@ -129,7 +129,7 @@ def test_p1_packs_are_compacted_while_they_are_copied(paris, monkeypatch):
             path = paris.store.pack_files()
             # As if a part of each were dead.
             paris.store.index.query('UPDATE packs SET live = 1')
-            paris.store.roomy.close()
+            paris.store.open_packs.close()
             paris.store.compact()
             assert not set(path) & set(paris.store.pack_files())
         return copy(*arguments)
@@ -443,7 +443,7 @@ def test_a_store_whose_packs_were_all_rewritten_is_the_same(paris):
     paris.save()
     before = paris.store.pack_files()
     paris.store.index.query('UPDATE packs SET live = 1')
-    paris.store.roomy.close()
+    paris.store.open_packs.close()
     paris.store.compact()
     assert not set(before) & set(paris.store.pack_files())
     assert paris.save().packs == 1

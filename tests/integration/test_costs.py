@@ -32,7 +32,7 @@ from glance_geo.replication.transfer.manifest_members import ManifestMembers
 from glance_geo.store.chunks import chunkstore, compact, directory, packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.database import IndexDatabase
-from glance_geo.store.chunks.view import ChunkView
+from glance_geo.store.chunks.view import LocalChunkView
 from glance_geo.store.upload import upload
 
 BIG = (
@@ -149,7 +149,7 @@ def everything_often(node, manifest):
     kept = node.agent.chunks
     view = store.view([id], manifest)
     yield 'read', lambda: view.load([manifest])
-    yield 'is read', lambda: store.refs.used(id, manifest)
+    yield 'is read', lambda: store.refs.touch(id, manifest)
     yield 'room', store.check_space
     yield 'tight', store.has_disk_pressure
     yield 'room soon', kept.upkeep.make_room_soon
@@ -310,7 +310,7 @@ def test_with_nothing_to_do_more_images_cost_no_more(
         for number in range(count):
             manifest = bytes([number]) * 32
             if home == 'rennes':
-                node.store.refs.enter(image_id(number), manifest, 'copy', 0)
+                node.store.refs.add(image_id(number), manifest, 'copy', 0)
             node.create(
                 number,
                 b'all alike',
@@ -353,7 +353,7 @@ def test_starting_costs_each_image_as_much_however_many_there_are(
         node = Node(tmp_path / f'{count}')
         for number in range(count):
             manifest = bytes([number]) * 32
-            node.store.refs.enter(image_id(number), manifest, '0' * 16, 0)
+            node.store.refs.add(image_id(number), manifest, '0' * 16, 0)
             node.create(number, manifest=manifest)
         node.agent.storage.follower.once()
         again = ImageFollower(node.records, [chunk_holder(node)])
@@ -403,7 +403,7 @@ def test_p8_what_was_heard_of_late_is_settled_all_the_same(
     assert not store.refs.all(image_id(3))
     # Behind everybody's back.
     for number in (1, 2):
-        store.refs.enter(image_id(number), manifests[number], '0' * 16, 0)
+        store.refs.add(image_id(number), manifests[number], '0' * 16, 0)
     with store.index.transaction() as connection:
         connection.execute('DELETE FROM unsettled')
     for _ in range(4):
@@ -535,9 +535,11 @@ def test_p7_strangers_have_no_manifest_read_again_and_again(
     manifest = node.create(1, rng.randbytes(200_000))
     view = node.store.view([image_id(1)], manifest)
     members, reads = ManifestMembers(), []
-    read = ChunkView.manifest
+    read = LocalChunkView.manifest
     monkeypatch.setattr(
-        ChunkView, 'manifest', lambda self: reads.append(self) or read(self)
+        LocalChunkView,
+        'manifest',
+        lambda self: reads.append(self) or read(self),
     )
     (ref, *_) = read(view).segments
     for _ in range(5):
@@ -594,13 +596,13 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
     node.create(1, home='rennes', manifest=manifest)
     kept, told, counted = node.agent.chunks, [], []
     node.agent.storage.follower.once()
-    held = ChunkView.chunk_counts
+    held = LocalChunkView.chunk_counts
 
     def count(view):
         counted.append(threading.get_ident())
         return held(view)
 
-    monkeypatch.setattr(ChunkView, 'chunk_counts', count)
+    monkeypatch.setattr(LocalChunkView, 'chunk_counts', count)
 
     def given():
         kept.held.report_touched()

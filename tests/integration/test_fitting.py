@@ -162,7 +162,7 @@ def test_p8_the_end_of_the_disk_is_a_limit(sites, rng, monkeypatch):
     )
     copy = create(paris, SMALL, rng.randbytes(6 * MB))
     fetch(rennes, SMALL, copy)
-    rennes.store.ask_room = rennes.agent.chunks.upkeep.make_room
+    rennes.store.request_space = rennes.agent.chunks.upkeep.make_room
     kept = create(rennes, OTHER, rng.randbytes(8 * MB))
     assert is_whole(rennes, OTHER, kept)
     assert not rennes.store.find_image_id([SMALL], copy), 'it made room'

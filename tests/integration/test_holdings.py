@@ -166,8 +166,8 @@ def test_p8_a_promise_that_takes_long_is_given_later(sites, monkeypatch):
     read_on.set()
     wait(
         lambda: (
-            verifier._reading
-            and all(each.done() for each in verifier._reading.values())
+            verifier._position
+            and all(each.done() for each in verifier._position.values())
         )
     )
     evictor.promise('rennes', IMAGE, manifest)

@@ -61,7 +61,7 @@ def test_p8_copies_of_a_site_that_stays_silent_are_made_elsewhere(start):
     for site in sites:
         site.agent.exchange.absent.patience = PATIENCE
         # On a busy machine a copy takes longer than that.
-        site.agent.storage.copies._give_up = lambda image, site: None
+        site.agent.storage.copies._release_entry = lambda image, site: None
     manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
     wait(lambda: len(holders(sites, manifest)) == 2)
     (lost,) = (site for site in sites[1:] if whole(site, manifest))

@@ -202,7 +202,7 @@ def upload(rpc):
     [
         lambda rpc: rpc._call('/id'),
         lambda rpc: b''.join(rpc._pieces('/cat', 'x')),
-        lambda rpc: list(rpc._documents('/pin/ls')),
+        lambda rpc: list(rpc._stream_json('/pin/ls')),
         upload,
     ],
     ids=['call', 'pieces', 'documents', 'upload'],

@@ -168,7 +168,9 @@ def test_p2_wrong_bytes_are_not_passed(pair, monkeypatch):
             }
         return found, missing
 
-    monkeypatch.setattr('glance_geo.store.chunks.view.ChunkView.load', flipped)
+    monkeypatch.setattr(
+        'glance_geo.store.chunks.view.LocalChunkView.load', flipped
+    )
     with pytest.raises(errors.ImageDataUnavailable, match='wrong bytes'):
         read(rennes, manifest)
 

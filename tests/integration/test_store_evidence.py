@@ -21,7 +21,7 @@ from glance_geo.store.chunks import (
     sweep,
 )
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from glance_geo.store.chunks.view import ChunkView
+from glance_geo.store.chunks.view import LocalChunkView
 from glance_geo.store.download import ImageReader
 from tests.support import chunks
 from tests.support.chunks import IMAGE, OTHER, data_of, get, put
@@ -105,13 +105,13 @@ def test_p8_a_reference_dropped_while_it_moves_stays_dropped(
     store, monkeypatch
 ):
     stored = put(store, data_of(300_000, holes=False))
-    walk = ChunkView.walk
+    walk = LocalChunkView.walk
 
     def drop_then(view):
         store.refs.drop(IMAGE, stored.manifest, '0' * 16)
         return walk(view)
 
-    monkeypatch.setattr(ChunkView, 'walk', drop_then)
+    monkeypatch.setattr(LocalChunkView, 'walk', drop_then)
     store.share(IMAGE, 'red')
     monkeypatch.undo()
     assert not store.refs.all()
@@ -388,7 +388,7 @@ def test_p3_what_is_here_is_read_with_nothing_writable(
 ):
     from glance_geo.store.chunks import directory, references
 
-    monkeypatch.setattr(references, '_USED_GRAIN', -10)
+    monkeypatch.setattr(references, '_TOUCH_INTERVAL_SECONDS', -10)
     monkeypatch.setattr(directory, 'RESERVE', 0)
     path = small_disk / 'c'
     killed(

@@ -13,7 +13,7 @@ from glance_geo.core.transfer import schedule
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.transfer import writer
 from glance_geo.replication.transfer.transfer import Transfer
-from glance_geo.store.chunks.view import ChunkView
+from glance_geo.store.chunks.view import LocalChunkView
 from glance_geo.store.download import ImageReader
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, read, wait, whole
@@ -175,7 +175,7 @@ def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
     manifest = paris.create(data)
     known(manifest, rennes)
     segment_wanted = threading.Event()
-    want, write = Transfer.want, writer.Arrivals._keep
+    want, write = Transfer.want, writer.Arrivals._commit_reference
 
     def want_and_signal(transfer, waiter, places):
         want(transfer, waiter, places)
@@ -188,7 +188,7 @@ def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
     monkeypatch.setattr(Transfer, 'want', want_and_signal)
     monkeypatch.setattr(writer, 'BATCH', 1)
     monkeypatch.setattr(
-        writer.Arrivals, '_keep', write_only_the_manifest_early
+        writer.Arrivals, '_commit_reference', write_only_the_manifest_early
     )
     assert read(rennes, manifest) == data
     total = paris.store.view([IMAGE], manifest).chunk_counts()[1]
@@ -209,7 +209,7 @@ def test_what_is_here_ahead_of_a_slow_reader_is_not_looked_for_again(
     fetcher, looks, missing = (
         rennes.agent.transfers.fetcher,
         [],
-        ChunkView.missing,
+        LocalChunkView.missing,
     )
 
     def counted(view, names):
@@ -222,7 +222,7 @@ def test_what_is_here_ahead_of_a_slow_reader_is_not_looked_for_again(
         fetcher.ensure(IMAGE, manifest, [], reading=reading)
 
     reader_is_at(0)
-    monkeypatch.setattr(ChunkView, 'missing', counted)
+    monkeypatch.setattr(LocalChunkView, 'missing', counted)
     for start in range(50):
         reader_is_at(start)
     assert not looks

@@ -305,7 +305,7 @@ def test_a_reader_that_lacks_something_fetches_ahead(store, tmp_path):
 def test_p2_a_read_goes_on_though_nobody_can_be_told_where_it_is(
     store, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(download, '_TOLD_SECONDS', -1.0)
+    monkeypatch.setattr(download, '_REPORT_SECONDS', -1.0)
     data = data_of(8_000_000, holes=False)
     good = ChunkStore(tmp_path / 'good')
     stored = put(good, data)

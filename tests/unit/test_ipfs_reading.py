@@ -5,7 +5,7 @@ import threading
 import time
 
 from glance_geo.core.ipfs import cids, unixfs
-from glance_geo.store.ipfs.reading import AHEAD, FileReader
+from glance_geo.store.ipfs.reading import PARALLEL_LEAVES, FileReader
 
 _LEAVES = [
     bytes([number % 256]) * 100 + number.to_bytes(2, 'big')
@@ -52,7 +52,7 @@ def test_what_is_far_is_asked_for_by_name_and_what_is_near_is_not():
     node = Node(slow=1)
     stream, size = FileReader(node, 'image-1', node.root).read()
     assert b''.join(stream) == b''.join(_LEAVES) and size == 600 * 102
-    assert AHEAD <= node.by_name < 300
+    assert PARALLEL_LEAVES <= node.by_name < 300
 
 
 def test_what_is_near_is_one_stream():

@@ -14,7 +14,7 @@ from glance_geo.replication.transfer.delta_bases import Base
 from glance_geo.replication.transfer.manifest_index import TableCache
 from glance_geo.replication.transfer.manifest_members import ManifestMembers
 from glance_geo.store.chunks import compression
-from glance_geo.store.chunks.view import ChunkView
+from glance_geo.store.chunks.view import LocalChunkView
 from tests.support import chunks
 from tests.support.chunks import IMAGE
 
@@ -42,9 +42,9 @@ def stored(store):
 
 def test_p7_each_segment_is_looked_at_once(store, monkeypatch):
     view = store.view([IMAGE], stored(store))
-    reads, read = [], ChunkView.read
+    reads, read = [], LocalChunkView.read
     monkeypatch.setattr(
-        ChunkView, 'read', lambda *its: reads.append(its) or read(*its)
+        LocalChunkView, 'read', lambda *its: reads.append(its) or read(*its)
     )
     assert view.chunk_counts()[:2] == (3, 4)
     found = view.coverage()

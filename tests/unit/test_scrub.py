@@ -20,7 +20,7 @@ ALL = 1 << 40
 def two(store):
     """A store with two images, in a pack each."""
     put(store, data_of(900_000, 1, False))
-    store.roomy.close()
+    store.open_packs.close()
     put(store, data_of(900_000, 2, False), OTHER)
     assert len(store.pack_files()) == 2
     return store
@@ -53,7 +53,7 @@ def test_p2_damage_is_found_and_set_aside(two):
 
 
 def test_p2_it_goes_on_where_it_was_after_a_restart(two, monkeypatch):
-    monkeypatch.setattr(scrub, '_NOTED_SECONDS', 0)
+    monkeypatch.setattr(scrub, '_CHECKPOINT_SECONDS', 0)
     monkeypatch.setattr(scrub, '_BATCH', 2)
     first = two.scrub(1)
     assert 0 < first.bytes < two.index.totals()[2] and not first.is_over

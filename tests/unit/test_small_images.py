@@ -100,7 +100,7 @@ def test_p8_what_was_deleted_as_index_and_packs_were_held_against_each_other(
         if not store.refs.all():
             writer.commit((IMAGE, name, '0' * 16))
             store.refs.drop(IMAGE, name, '0' * 16)
-            store.roomy.close()
+            store.open_packs.close()
         return is_unused(path)
 
     monkeypatch.setattr(consistency, 'is_unused', after_all)

@@ -130,8 +130,8 @@ def test_p1_the_index_is_made_anew_from_the_packs(store, lost, tmp_path, rng):
         store.path,
         '',
         [
-            rebuild.Listed(THIRD, copy.manifest, COPY, 'red'),
-            rebuild.Listed(OTHER, bytes(32), COPY, 'red'),
+            rebuild.ListedLocation(THIRD, copy.manifest, COPY, 'red'),
+            rebuild.ListedLocation(OTHER, bytes(32), COPY, 'red'),
         ],
     )
     assert (done.images, done.unknown, done.damaged) == (3, 2, 0)
@@ -245,7 +245,7 @@ def test_p8_no_rebuild_gives_up_what_metadata_can_not_say(
         store.path,
         '',
         referenced_data.listed(records, 'paris', 'paris/paris', False),
-        knows=lambda image: referenced_data.knows(records, image),
+        has_metadata=lambda image: referenced_data.knows(records, image),
     )
     again = ChunkStore(store.path)
     again.collect()
@@ -279,7 +279,7 @@ def test_p8_a_rebuild_gives_up_what_metadata_has_deleted(store, records):
             store.path,
             '',
             referenced_data.listed(records, 'paris', 'paris/paris', False),
-            knows=lambda image: referenced_data.knows(records, image),
+            has_metadata=lambda image: referenced_data.knows(records, image),
         )
         again = ChunkStore(store.path)
         assert again.refs.all() == [], end
@@ -309,7 +309,7 @@ def test_a_rebuild_goes_past_damaged_headers(store):
         rebuild.rebuild(
             store.path,
             '',
-            [rebuild.Listed(IMAGE, stored.manifest, '0' * 16, '')],
+            [rebuild.ListedLocation(IMAGE, stored.manifest, '0' * 16, '')],
         ).damaged
         == 1
     )

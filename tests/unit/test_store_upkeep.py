@@ -30,7 +30,7 @@ store = chunks.store  # a fixture
 
 def put_apart(store, data, *arguments):
     """Store an image in a pack that it does not share."""
-    store.roomy.close()
+    store.open_packs.close()
     return put(store, data, *arguments)
 
 

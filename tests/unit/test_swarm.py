@@ -109,7 +109,7 @@ CONFIG = {
 
 
 def private(**changes):
-    return kubo_config.private(
+    return kubo_config.make_private(
         CONFIG,
         **{
             'api': '/ip4/127.0.0.1/tcp/5001',
@@ -144,7 +144,7 @@ def test_p7_a_private_node_talks_to_nobody_else():
 
 
 def test_what_is_not_given_stays_where_a_private_network_can():
-    again = kubo_config.private(
+    again = kubo_config.make_private(
         private(api='/unix/run/x', listen=['/ip4/10.0.0.1/tcp/4009']),
         None,
         None,
@@ -155,7 +155,7 @@ def test_what_is_not_given_stays_where_a_private_network_can():
     )
     assert again['Addresses']['API'] == '/unix/run/x'
     assert again['Addresses']['Swarm'] == ['/ip4/10.0.0.1/tcp/4009']
-    fresh = kubo_config.private(
+    fresh = kubo_config.make_private(
         {
             **CONFIG,
             'Addresses': {
@@ -186,10 +186,10 @@ def test_what_is_announced():
 
 
 def test_keys_are_fresh_and_of_the_form_that_kubo_reads():
-    key = kubo_config.swarm_key()
-    assert key != kubo_config.swarm_key()
+    key = kubo_config.generate_swarm_key()
+    assert key != kubo_config.generate_swarm_key()
     assert len(bytes.fromhex(key.splitlines()[2])) == 32
-    assert len(kubo_config.bearer()) > 40
+    assert len(kubo_config.generate_bearer_secret()) > 40
 
 
 @pytest.mark.parametrize(
@@ -204,4 +204,4 @@ def test_keys_are_fresh_and_of_the_form_that_kubo_reads():
 )
 def test_a_peer_of_another_form_is_refused(text):
     with pytest.raises(errors.ConfigurationInvalid, match='/p2p/'):
-        kubo_config.peer(text)
+        kubo_config.parse_peer(text)

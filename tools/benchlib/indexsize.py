@@ -76,7 +76,7 @@ def _fill(store, chunks, seed, progress):
         for part in builder.finish():
             session.put_blob(part)
         root = session.put_blob(builder.root())
-        store.refs.enter(str(uuid.UUID(int=number)), root, '0' * 16, 0)
+        store.refs.add(str(uuid.UUID(int=number)), root, '0' * 16, 0)
     session.commit()
 
 

@@ -21,7 +21,7 @@ from geolab.processes import LabError
 from benchlib import Unavailable
 from benchlib.ipfs import needed, spread
 from glance_geo.store.ipfs.node import IPFSNode
-from glance_geo.store.ipfs.reading import AHEAD, FileReader
+from glance_geo.store.ipfs.reading import PARALLEL_LEAVES, FileReader
 
 _MIB = 1 << 20
 _SITES = ('paris', 'rennes')
@@ -44,7 +44,7 @@ def _stream(node, cid):
 
 def _by_name(node, cid):
     leaves = [leaf.cid for leaf in FileReader(node, 'bench', cid).leaves()]
-    with ThreadPoolExecutor(AHEAD) as pool:
+    with ThreadPoolExecutor(PARALLEL_LEAVES) as pool:
         return sum(map(len, pool.map(node.block, leaves)))
 
 
@@ -55,7 +55,7 @@ def _pin(node, cid):
 
 WAYS = {
     'one stream': _stream,
-    f'leaves by name, {AHEAD} at once': _by_name,
+    f'leaves by name, {PARALLEL_LEAVES} at once': _by_name,
     'pin': _pin,
 }
 

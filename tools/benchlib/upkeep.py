@@ -230,7 +230,7 @@ def _report(node, chunks, found):
     for part in builder.finish():
         session.put_blob(part)
     manifest = session.put_blob(builder.root())
-    store.refs.enter(id, manifest, 'copy', 0)
+    store.refs.add(id, manifest, 'copy', 0)
     session.commit()
     with store.index.transaction() as connection:
         connection.executemany(

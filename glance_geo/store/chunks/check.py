@@ -20,7 +20,7 @@ from glance_geo.core.interfaces.progress import (
     ignore_progress,
 )
 from glance_geo.store.chunks import consistency, packs, scrub
-from glance_geo.store.chunks.packs import PackReader, Place
+from glance_geo.store.chunks.packs import ChunkLocation, PackReader
 
 if TYPE_CHECKING:
     from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -131,7 +131,7 @@ def _check_packs(
     for done, (pack, end) in enumerate(sorted(pack_ends.items())):
         progress('packs', done, len(pack_ends))
         file = pack_files.get(pack, str(pack))
-        path = store.folder.packs / f'{file}.pack'
+        path = store.directory.packs / f'{file}.pack'
         try:
             size = path.stat().st_size
         except FileNotFoundError:
@@ -189,7 +189,7 @@ def _quarantine_beyond(store: ChunkStore, pack: int, size: int) -> int:
         for row in rows:
             store.damaged.quarantine(
                 row[0],
-                Place(*row[1:]),
+                ChunkLocation(*row[1:]),
                 "the chunk's pack is missing or truncated",
             )
     except errors.GeoError:
@@ -204,7 +204,7 @@ def _check_data(
     progress: ProgressReporter,
 ) -> Iterator[StoreProblem]:
     ((total,),) = store.index.query('SELECT count(*) FROM chunks')
-    reader = PackReader(store.folder.packs, store.index.pack_file)
+    reader = PackReader(store.directory.packs, store.index.pack_file)
     after, domain, done = b'', -1, 0
     while True:
         rows = store.index.query(
@@ -220,7 +220,9 @@ def _check_data(
         }
         # Sort by position on disk, for sequential reads.
         for name, location in sorted(sample, key=lambda c: c[1]):
-            failure = scrub.verify(store, reader, name, Place(*location))
+            failure = scrub.verify(
+                store, reader, name, ChunkLocation(*location)
+            )
             if failure:
                 yield StoreProblem('chunk', name.hex(), failure)
         done += len(rows)

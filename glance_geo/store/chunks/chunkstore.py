@@ -27,13 +27,13 @@ from glance_geo.store.chunks import (
 from glance_geo.store.chunks.directory import disk_errors
 from glance_geo.store.chunks.mark import NOTHING
 from glance_geo.store.chunks.references import Reference, blob
-from glance_geo.store.chunks.scrub import Scrub, Scrubbed
+from glance_geo.store.chunks.scrub import Scrubber, ScrubProgress
 from glance_geo.store.chunks.session import WriteSession
-from glance_geo.store.chunks.shared_state import OpenStore
-from glance_geo.store.chunks.view import ChunkView
+from glance_geo.store.chunks.shared_state import StoreState
+from glance_geo.store.chunks.view import LocalChunkView
 
 
-class ChunkStore(OpenStore):
+class ChunkStore(StoreState):
     """A deduplicating store of content-addressed chunks in a local directory.
 
     See ``StoreState`` for the parameters.
@@ -52,22 +52,22 @@ class ChunkStore(OpenStore):
     ):
         chunker.check_library()
         super().__init__(path, owner, limit, index, upload_share)
-        if index == self.folder.index.name:
-            files = self.folder.pack_sizes()
+        if index == self.directory.index.name:
+            files = self.directory.pack_sizes()
             consistency.check_packs_indexed(
                 self, files, set(self.index.packs().values())
             )
-        self._scrub: Scrub | None = None
+        self._scrub: Scrubber | None = None
         self.index.close_idle()  # Some servers fork now without running hooks.
 
     # -- reading ----------------------------------------------------------
-    def view(self, images: Collection[str], manifest: bytes) -> ChunkView:
+    def view(self, images: Collection[str], manifest: bytes) -> LocalChunkView:
         """Return a reader for the locally stored chunks of one image.
 
         :param images: all image ids under which the data may be stored
         :param manifest: hash of the image's manifest
         """
-        return ChunkView(self, images, manifest)
+        return LocalChunkView(self, images, manifest)
 
     # -- references -------------------------------------------------------
     def add_replica(self, image: str, manifest: bytes, project: str) -> str:
@@ -100,7 +100,7 @@ class ChunkStore(OpenStore):
         Garbage collection may then remove the chunks that other nodes are
         responsible for.
         """
-        self.refs.become_copy(image, manifest)
+        self.refs.convert_to_replica(image, manifest)
 
     def cached_replicas(self, image: str | None = None) -> list[Reference]:
         """Return the references of replicas that were downloaded, not uploaded
@@ -123,7 +123,7 @@ class ChunkStore(OpenStore):
         These are the project's own images and those that all projects share,
         most recently read first. Completeness is as of the last count.
         """
-        return self.refs.whole(self.index.dedup_domain(project), limit)
+        return self.refs.list_complete(self.index.dedup_domain(project), limit)
 
     def find_image_id(
         self, images: Collection[str], manifest: bytes
@@ -238,11 +238,11 @@ class ChunkStore(OpenStore):
         ) != (counts if is_complete else None):
             with suppress(errors.StoreFull, errors.StoreUnusable):
                 if is_complete:
-                    self.refs.note_whole(
+                    self.refs.mark_complete(
                         stored_id, manifest, present, stored, damage
                     )
                 else:
-                    self.refs.note_partial(stored_id, manifest)
+                    self.refs.mark_partial(stored_id, manifest)
         return counts
 
     def damage_count(self) -> int:
@@ -294,7 +294,7 @@ class ChunkStore(OpenStore):
         """
         return compact.compact(self, rate, stopped)
 
-    def scrub(self, most: int) -> Scrubbed:
+    def scrub(self, most: int) -> ScrubProgress:
         """Verify about the given number of further bytes of stored chunks.
 
         Each call continues where the previous one ended, and quarantines
@@ -303,7 +303,7 @@ class ChunkStore(OpenStore):
         :returns: the progress of the current pass over the store
         """
         if self._scrub is None:
-            self._scrub = Scrub(self)
+            self._scrub = Scrubber(self)
         return self._scrub.step(most)
 
     # -- writing ----------------------------------------------------------

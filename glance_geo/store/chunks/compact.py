@@ -24,8 +24,8 @@ from glance_geo.store.chunks import compression, consistency, locks, packs
 from glance_geo.store.chunks.directory import RESERVE
 from glance_geo.store.chunks.gc import unregister_packs
 from glance_geo.store.chunks.locks import LOCK_TIMEOUT_SECONDS, exclusive
-from glance_geo.store.chunks.packs import Entry, PackWriter, Place
-from glance_geo.store.chunks.shared_state import OpenStore
+from glance_geo.store.chunks.packs import ChunkLocation, PackEntry, PackWriter
+from glance_geo.store.chunks.shared_state import StoreState
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
@@ -56,11 +56,11 @@ class CompactionResult:
     freed_bytes: int = 0
 
 
-def _candidates(store: OpenStore) -> list[tuple[int, int, Path]]:
+def _candidates(store: StoreState) -> list[tuple[int, int, Path]]:
     """Return (number, live bytes, path) of the packs to rewrite, most garbage
     first.
     """
-    sizes = store.folder.pack_sizes()
+    sizes = store.directory.pack_sizes()
     candidates: list[tuple[float, int, int, Path]] = []
     small: list[tuple[float, int, int, Path]] = []
     threshold = (
@@ -77,7 +77,7 @@ def _candidates(store: OpenStore) -> list[tuple[int, int, Path]]:
             continue  # The file was removed or truncated.
         garbage_fraction, path = (
             1 - live / size,
-            store.folder.packs / f'{file}.pack',
+            store.directory.packs / f'{file}.pack',
         )
         if (
             garbage_fraction < threshold
@@ -116,7 +116,7 @@ class _Rewriter:
 
     def __init__(
         self,
-        store: OpenStore,
+        store: StoreState,
         throttle: _CompactionThrottle,
         result: CompactionResult,
     ):
@@ -158,9 +158,9 @@ class _Rewriter:
         self._update_index(pack, moved)
         return True
 
-    def _indexed_entries(self, pack: int) -> list[Entry]:
+    def _indexed_entries(self, pack: int) -> list[PackEntry]:
         return [
-            Entry(name, packs.DATA, codec, offset, stored, raw)
+            PackEntry(name, packs.DATA, codec, offset, stored, raw)
             for name, codec, offset, stored, raw in self._store.index.query(
                 'SELECT DISTINCT name, codec, offset, stored, raw FROM '
                 'chunks WHERE pack = ? ORDER BY offset',
@@ -172,10 +172,10 @@ class _Rewriter:
         self,
         pack: int,
         path: Path,
-        entries: Iterable[Entry],
+        entries: Iterable[PackEntry],
         stopped: Callable[[], bool],
-    ) -> list[tuple[Entry, Entry]] | None:
-        moved: list[tuple[Entry, Entry]] = []
+    ) -> list[tuple[PackEntry, PackEntry]] | None:
+        moved: list[tuple[PackEntry, PackEntry]] = []
         entries = iter(entries)
         with open(path, 'rb') as file:
             while batch := list(itertools.islice(entries, _BATCH)):
@@ -184,7 +184,9 @@ class _Rewriter:
                 moved += self._copy(pack, file.fileno(), batch)
         return moved
 
-    def _live(self, pack: int, batch: list[Entry]) -> set[tuple[bytes, int]]:
+    def _live(
+        self, pack: int, batch: list[PackEntry]
+    ) -> set[tuple[bytes, int]]:
         placeholders = ','.join('?' * len(batch))
         return set(
             self._store.index.query(
@@ -195,8 +197,8 @@ class _Rewriter:
         )
 
     def _copy(
-        self, pack: int, descriptor: int, batch: list[Entry]
-    ) -> list[tuple[Entry, Entry]]:
+        self, pack: int, descriptor: int, batch: list[PackEntry]
+    ) -> list[tuple[PackEntry, PackEntry]]:
         moved = []
         live = self._live(pack, batch)
         for entry in batch:
@@ -214,7 +216,7 @@ class _Rewriter:
                 )
                 self._store.damaged.quarantine(
                     entry.name,
-                    Place(
+                    ChunkLocation(
                         pack,
                         entry.offset,
                         entry.stored,
@@ -226,7 +228,7 @@ class _Rewriter:
                 continue
             if self._writer is None:
                 self._writer = PackWriter(
-                    self._store.folder.packs, self._store.index.register
+                    self._store.directory.packs, self._store.index.register
                 )
             moved.append(
                 (
@@ -241,7 +243,7 @@ class _Rewriter:
         return moved
 
     def _update_index(
-        self, pack: int, moved: list[tuple[Entry, Entry]]
+        self, pack: int, moved: list[tuple[PackEntry, PackEntry]]
     ) -> None:
         """Sync the copied chunks, then update their index rows to the new
         pack.
@@ -287,7 +289,7 @@ class _Rewriter:
 
 
 def _remove(
-    store: OpenStore,
+    store: StoreState,
     rewriter: _Rewriter,
     copied: list[tuple[int, Path, int]],
     result: CompactionResult,
@@ -314,7 +316,7 @@ def _remove(
 
 
 def compact(
-    store: OpenStore, rate: float, stopped: Callable[[], bool]
+    store: StoreState, rate: float, stopped: Callable[[], bool]
 ) -> CompactionResult:
     """Rewrite the packs in which the last garbage collection left unused
     space.
@@ -343,12 +345,12 @@ def compact(
                 size = path.stat().st_size
                 if (
                     live + _MIN_FREE_BYTES
-                    > store.folder.free_bytes() + RESERVE
+                    > store.directory.free_bytes() + RESERVE
                 ):
                     _remove(store, rewriter, copied, result)
                 if (
                     live + _MIN_FREE_BYTES
-                    > store.folder.free_bytes() + RESERVE
+                    > store.directory.free_bytes() + RESERVE
                 ):
                     INCIDENTS.failed(
                         work,

@@ -18,9 +18,9 @@ from pathlib import Path
 from glance_geo.core import errors
 from glance_geo.store.chunks import compression, packs, references
 from glance_geo.store.chunks.locks import is_unused
-from glance_geo.store.chunks.packs import Entry, PackReader
-from glance_geo.store.chunks.shared_state import OpenStore
-from glance_geo.store.chunks.view import ChunkView
+from glance_geo.store.chunks.packs import PackEntry, PackReader
+from glance_geo.store.chunks.shared_state import StoreState
+from glance_geo.store.chunks.view import LocalChunkView
 
 LOG = logging.getLogger(__name__)
 
@@ -35,26 +35,26 @@ def is_empty_pack(path: Path) -> bool:
         return True
 
 
-def unknown_packs(store: OpenStore) -> list[Path]:
+def unknown_packs(store: StoreState) -> list[Path]:
     """Return the non-empty pack files that the index does not list."""
     # List the files first: a pack is registered before its file is created,
     # and unregistered after its file is removed.
-    files = store.folder.pack_sizes()
+    files = store.directory.pack_sizes()
     return _filter_unindexed(store, files, set(store.index.packs().values()))
 
 
 def _filter_unindexed(
-    store: OpenStore, files: Iterable[str], indexed: set[str]
+    store: StoreState, files: Iterable[str], indexed: set[str]
 ) -> list[Path]:
     paths = (
-        store.folder.packs / f'{file}.pack'
+        store.directory.packs / f'{file}.pack'
         for file in sorted(set(files) - indexed)
     )
     return [path for path in paths if not is_empty_pack(path)]
 
 
 def check_packs_indexed(
-    store: OpenStore, files: Iterable[str], indexed: set[str]
+    store: StoreState, files: Iterable[str], indexed: set[str]
 ) -> None:
     """Check that the index lists every non-empty pack file.
 
@@ -66,14 +66,14 @@ def check_packs_indexed(
     unindexed = _filter_unindexed(store, files, indexed)
     if unindexed:
         raise errors.StoreUnusable(
-            f'index {store.folder.index} does not list {len(unindexed)} of the '
+            f'index {store.directory.index} does not list {len(unindexed)} of the '
             f"store's packs (such as {unindexed[0].name}): the index was lost "
             'or replaced by an older one. Run "glance-geo store '
             'rebuild-index" to rebuild it from the packs'
         )
 
 
-def reconcile(store: OpenStore, thorough: bool = False) -> bool:
+def reconcile(store: StoreState, thorough: bool = False) -> bool:
     """Update the index to match the pack files, and return True if it changed.
 
     Quarantines chunks in missing or truncated packs, and recovers images that
@@ -83,7 +83,7 @@ def reconcile(store: OpenStore, thorough: bool = False) -> bool:
         lost references
     :raises StoreUnusable: the directory has packs that the index does not list
     """
-    sizes = store.folder.pack_sizes()
+    sizes = store.directory.pack_sizes()
     pack_rows = store.index.query('SELECT id, file, entered FROM packs')
     check_packs_indexed(store, sizes, {file for _, file, _ in pack_rows})
     lost: dict[int, int] = {}
@@ -92,10 +92,10 @@ def reconcile(store: OpenStore, thorough: bool = False) -> bool:
         size = sizes.get(file, 0)
         if size == indexed_bytes:
             continue
-        path = store.folder.packs / f'{file}.pack'
+        path = store.directory.packs / f'{file}.pack'
         if size < indexed_bytes:
             # The pack may have grown since its size was read.
-            size = store.folder.pack_size(file)
+            size = store.directory.pack_size(file)
             if size < indexed_bytes:
                 lost[pack] = size
         elif size > max(indexed_bytes, len(packs.MAGIC)) and is_unused(path):
@@ -132,7 +132,7 @@ def reconcile(store: OpenStore, thorough: bool = False) -> bool:
     return changed
 
 
-def restore_readable(store: OpenStore) -> bool:
+def restore_readable(store: StoreState) -> bool:
     """Restore the quarantined chunks that can be read and verified again.
 
     This recovers from a disk that was unmounted or failed temporarily.
@@ -140,7 +140,7 @@ def restore_readable(store: OpenStore) -> bool:
     :returns: True if any chunk was restored
     """
     changed = False
-    reader = PackReader(store.folder.packs, store.index.pack_file)
+    reader = PackReader(store.directory.packs, store.index.pack_file)
     for (name, location), _ in store.damaged.all().items():
         try:
             compression.unpack(
@@ -157,7 +157,7 @@ def restore_readable(store: OpenStore) -> bool:
 
 
 def _parse_references(
-    path: Path, entries: Iterable[Entry]
+    path: Path, entries: Iterable[PackEntry]
 ) -> dict[bytes, tuple[Key, str]]:
     """Parse the reference entries of a pack into entry name -> (key, project)."""
     parsed: dict[bytes, tuple[Key, str]] = {}
@@ -184,7 +184,7 @@ def _parse_references(
 
 
 def _filter_lost(
-    store: OpenStore, parsed: dict[bytes, tuple[Key, str]]
+    store: StoreState, parsed: dict[bytes, tuple[Key, str]]
 ) -> dict[bytes, tuple[Key, str]]:
     def is_known(key: Key) -> bool:
         # A reference that changed domain has an entry in its new domain. An
@@ -202,7 +202,7 @@ def _filter_lost(
     }
 
 
-def _recover_pack_tail(store: OpenStore, path: Path) -> bool:
+def _recover_pack_tail(store: StoreState, path: Path) -> bool:
     """Recover images from the unindexed end of a pack; return True if any was.
 
     If a power failure or a killed writer left the bytes, none of them was
@@ -220,8 +220,10 @@ def _recover_pack_tail(store: OpenStore, path: Path) -> bool:
     for name, (key, project) in missing.items():
         domain = store.index.dedup_domain(project)
         store.index.add(0, domain, path.stem, entries)
-        store.refs.enter(*key, domain, name)
-        present, total, _ = ChunkView(store, [key[0]], key[1]).chunk_counts()
+        store.refs.add(*key, domain, name)
+        present, total, _ = LocalChunkView(
+            store, [key[0]], key[1]
+        ).chunk_counts()
         if total and present == total:
             recovered = True
             LOG.warning(
@@ -241,13 +243,13 @@ def _recover_pack_tail(store: OpenStore, path: Path) -> bool:
     return recovered
 
 
-def _recover_references(store: OpenStore) -> bool:
+def _recover_references(store: StoreState) -> bool:
     """Restore the references that the index lost; return True if there were
     any.
     """
     lost = lost_references(store)
     for name, (key, domain) in lost.items():
-        store.refs.enter(*key, domain, name)
+        store.refs.add(*key, domain, name)
         LOG.warning(
             'Chunk store %s: the reference of image %s was missing from the '
             'index and has been recovered from a pack',
@@ -257,7 +259,7 @@ def _recover_references(store: OpenStore) -> bool:
     return bool(lost)
 
 
-def lost_references(store: OpenStore) -> dict[bytes, tuple[Key, int]]:
+def lost_references(store: StoreState) -> dict[bytes, tuple[Key, int]]:
     """Find image references that are stored in a pack but missing from the
     index.
 
@@ -274,7 +276,7 @@ def lost_references(store: OpenStore) -> dict[bytes, tuple[Key, int]]:
         '(SELECT blob FROM refs WHERE blob IS NOT NULL) ORDER BY pack, offset',
         (shortest, shortest + references.PROJECT_MAXIMUM),
     ):
-        path = store.folder.packs / f'{store.index.pack_file(pack)}.pack'
+        path = store.directory.packs / f'{store.index.pack_file(pack)}.pack'
         if not path.exists():
             continue
         entry = next(

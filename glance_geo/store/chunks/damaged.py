@@ -13,7 +13,7 @@ from typing import Any
 
 from glance_geo.store.chunks import packs
 from glance_geo.store.chunks.index import ChunkIndex
-from glance_geo.store.chunks.packs import Place
+from glance_geo.store.chunks.packs import ChunkLocation
 
 _PACKS_PER_QUERY = 500
 
@@ -26,7 +26,9 @@ class DamagedChunks:
     def __init__(self, index: ChunkIndex):
         self._index = index
 
-    def quarantine(self, name: bytes, location: Place, reason: str) -> bool:
+    def quarantine(
+        self, name: bytes, location: ChunkLocation, reason: str
+    ) -> bool:
         """Quarantine an unreadable chunk, so that it counts as missing.
 
         The bytes stay in the pack for as long as an image needs the chunk.
@@ -128,16 +130,18 @@ class DamagedChunks:
             self._index.flag_garbage(connection)
         return row_count
 
-    def all(self) -> dict[tuple[bytes, Place], list[int]]:
+    def all(self) -> dict[tuple[bytes, ChunkLocation], list[int]]:
         """Return the quarantined chunks as (hash, location) -> deduplication
         domains.
         """
-        quarantined: dict[tuple[bytes, Place], list[int]] = {}
+        quarantined: dict[tuple[bytes, ChunkLocation], list[int]] = {}
         for name, domain, *location in self._index.query(
             'SELECT name, scope, pack, offset, stored, raw, codec '
             'FROM damaged ORDER BY pack, offset'
         ):
-            quarantined.setdefault((name, Place(*location)), []).append(domain)
+            quarantined.setdefault(
+                (name, ChunkLocation(*location)), []
+            ).append(domain)
         return quarantined
 
     def has(self, name: bytes) -> bool:
@@ -148,7 +152,7 @@ class DamagedChunks:
             )
         )
 
-    def restore(self, name: bytes, location: Place) -> None:
+    def restore(self, name: bytes, location: ChunkLocation) -> None:
         """Move a chunk that is readable again from quarantine back into the
         index.
         """

@@ -25,8 +25,8 @@ from glance_geo.store.chunks.locks import (
     unlocked_packs,
 )
 from glance_geo.store.chunks.mark import NOTHING, GCRoot, UnreadableManifests
-from glance_geo.store.chunks.shared_state import OpenStore
-from glance_geo.store.chunks.sweep import Counts, sweep
+from glance_geo.store.chunks.shared_state import StoreState
+from glance_geo.store.chunks.sweep import SweepCounts, sweep
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
@@ -72,7 +72,7 @@ class _GCSnapshot:
 
 
 def collect(
-    store: OpenStore,
+    store: StoreState,
     evictable: Container[tuple[str, bytes]] = (),
     always: bool = True,
     kept: Mapping[tuple[str, bytes], Keeps] = NOTHING,
@@ -96,7 +96,7 @@ def collect(
     ) as is_locked:
         if not is_locked:
             return result
-        store.roomy.close()  # Allow their removal too.
+        store.open_packs.close()  # Allow their removal too.
         changed = consistency.reconcile(store)
         if not (
             always
@@ -109,7 +109,7 @@ def collect(
         _check_index(store)
         consistency.reconcile(store, thorough=True)
         start = _begin(store)
-        counts = Counts(store, start.refs)
+        counts = SweepCounts(store, start.refs)
         work = f'Garbage collection in chunk store {store.path}'
         try:
             roots = [*start.refs, *start.downloads]
@@ -128,14 +128,14 @@ def collect(
             INCIDENTS.worked(work)
             # This commit also makes the row deletions durable. Otherwise a
             # crash could bring back rows whose packs have been removed.
-            counts.note(store, start.garbage)
+            counts.save(store, start.garbage)
             _remove_packs(store, start, result)
         result.chunks = counts.removed
         result.stored_bytes = counts.removed_bytes
         for session in start.dead:
             store.remove_session_file(session)
-        for directory in (store.folder.packs, store.folder.sessions):
-            packs.remove_unnamed(directory)
+        for directory in (store.directory.packs, store.directory.sessions):
+            packs.remove_stale_temporary_files(directory)
     if result.chunks or result.packs:
         LOG.info(
             'Chunk store %s: garbage collection removed %d chunks (%d '
@@ -148,7 +148,7 @@ def collect(
     return result
 
 
-def _check_index(store: OpenStore) -> None:
+def _check_index(store: StoreState) -> None:
     """Check the integrity of the index before anything is removed based on it.
 
     :raises StoreUnusable: the index is damaged and must be rebuilt
@@ -166,16 +166,16 @@ def _check_index(store: OpenStore) -> None:
         )
     if verdict != 'ok':
         raise errors.StoreUnusable(
-            f'index {store.folder.index} is damaged ({verdict}): run '
+            f'index {store.directory.index} is damaged ({verdict}): run '
             '"glance-geo store rebuild-index" to rebuild it from the packs'
         )
     store.index.packs_in_use()
 
 
-def _begin(store: OpenStore) -> _GCSnapshot:
+def _begin(store: StoreState) -> _GCSnapshot:
     dead = store.dead_sessions()
     with store.index.transaction() as connection:
-        before = store.epochs.begin_gc(connection, store.alive)
+        before = store.epochs.begin_gc(connection, store.is_session_alive)
         refs = [
             GCRoot(*row)
             for row in connection.execute(
@@ -211,7 +211,7 @@ def _begin(store: OpenStore) -> _GCSnapshot:
 
 
 def _remove_packs(
-    store: OpenStore, start: _GCSnapshot, result: ChunkGCResult
+    store: StoreState, start: _GCSnapshot, result: ChunkGCResult
 ) -> None:
     """Delete the pack files that no index row refers to."""
     # Query the index again instead of trusting the counts of the sweep.
@@ -237,15 +237,15 @@ def _remove_packs(
     )
 
 
-def _has_file(store: OpenStore, file: str) -> bool:
+def _has_file(store: StoreState, file: str) -> bool:
     # Check the temporary name first: a new writer renames it to the final one.
     return any(
-        (store.folder.packs / f'{file}{suffix}').exists()
-        for suffix in (f'.pack{packs.UNNAMED}', '.pack')
+        (store.directory.packs / f'{file}{suffix}').exists()
+        for suffix in (f'.pack{packs.TEMPORARY_SUFFIX}', '.pack')
     )
 
 
-def unregister_packs(store: OpenStore, removed: list[int]) -> None:
+def unregister_packs(store: StoreState, removed: list[int]) -> None:
     """Remove the index rows of packs whose files have been deleted.
 
     :param removed: the numbers of these packs
@@ -253,7 +253,7 @@ def unregister_packs(store: OpenStore, removed: list[int]) -> None:
     if removed:
         # A power failure must not bring back a file that the index does not
         # list.
-        sync_directory(store.folder.packs)
+        sync_directory(store.directory.packs)
         with store.index.transaction(durable=False) as connection:
             connection.executemany(
                 'DELETE FROM packs WHERE id = ?', [(pack,) for pack in removed]

@@ -15,7 +15,7 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.store.chunks import schema
 from glance_geo.store.chunks.database import REBUILD, IndexDatabase
-from glance_geo.store.chunks.packs import Entry, Place
+from glance_geo.store.chunks.packs import ChunkLocation, PackEntry
 from glance_geo.store.chunks.schema import SHARED
 
 _NAMES_PER_QUERY = 500
@@ -183,14 +183,14 @@ class ChunkIndex(IndexDatabase):
     # -- chunks -----------------------------------------------------------
     def locate(
         self, names: Iterable[bytes], domains: Sequence[int]
-    ) -> dict[bytes, Place]:
+    ) -> dict[bytes, ChunkLocation]:
         """Look up chunk hashes, and return hash -> location for those that are
         stored.
 
         :param domains: the deduplication domains to search
         :raises StoreUnusable: an index row is damaged
         """
-        locations: dict[bytes, Place] = {}
+        locations: dict[bytes, ChunkLocation] = {}
         if not domains:
             return locations
         for batch in _batches(names):
@@ -205,7 +205,7 @@ class ChunkIndex(IndexDatabase):
                         f'index {self.path} is damaged: chunk {name.hex()} '
                         f'has the invalid location {location}{REBUILD}'
                     )
-                locations[name] = Place(*location)
+                locations[name] = ChunkLocation(*location)
         return locations
 
     def protect_existing(
@@ -295,7 +295,7 @@ class ChunkIndex(IndexDatabase):
                 )
 
     def add(
-        self, epoch: int, domain: int, file: str, entries: Iterable[Entry]
+        self, epoch: int, domain: int, file: str, entries: Iterable[PackEntry]
     ) -> None:
         """Durably index chunks that have already been synced to the pack
         ``file``.
@@ -313,7 +313,7 @@ class ChunkIndex(IndexDatabase):
         epoch: int,
         domain: int,
         file: str,
-        entries: Iterable[Entry],
+        entries: Iterable[PackEntry],
     ) -> None:
         """Index chunks of the pack ``file`` inside the caller's transaction.
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from glance_geo.core import errors
 from glance_geo.core.images import manifest
 from glance_geo.store.chunks import compression, packs
-from glance_geo.store.chunks.packs import Entry
+from glance_geo.store.chunks.packs import PackEntry
 
 
 class ManifestPacks(NamedTuple):
@@ -26,7 +26,7 @@ class ManifestPacks(NamedTuple):
     is_complete: bool
 
 
-def read_entry(descriptor: int, entry: Entry) -> bytes | None:
+def read_entry(descriptor: int, entry: PackEntry) -> bytes | None:
     """Read a pack entry from an open file, and return its verified data; None
     if damaged.
     """
@@ -103,13 +103,15 @@ class PackInventory:
             except (errors.ChunkMissing, errors.ManifestInvalid):
                 yield None
 
-    def _find(self, name: bytes | None) -> tuple[Path, Entry] | None:
+    def _find(self, name: bytes | None) -> tuple[Path, PackEntry] | None:
         row = self._db.execute(
             'SELECT file, name, kind, codec, offset, stored, raw FROM chunks '
             'WHERE name = ?',
             (name,),
         ).fetchone()
-        return None if row is None else (self._files[row[0]], Entry(*row[1:]))
+        return (
+            None if row is None else (self._files[row[0]], PackEntry(*row[1:]))
+        )
 
     def _file_of(self, name: bytes | None) -> Path | None:
         located = self._find(name)

@@ -16,14 +16,14 @@ from typing import IO
 
 from glance_geo.disk import ownership
 from glance_geo.store.chunks.directory import disk_errors
-from glance_geo.store.chunks.shared_state import OpenStore
+from glance_geo.store.chunks.shared_state import StoreState
 
 LOCK_TIMEOUT_SECONDS = 60.0
 _POLL_SECONDS = 0.05
 
 
 @contextmanager
-def exclusive(store: OpenStore, timeout: float = 0.0) -> Iterator[bool]:
+def exclusive(store: StoreState, timeout: float = 0.0) -> Iterator[bool]:
     """Try to hold the store's maintenance lock, and yield True if it was
     acquired.
 
@@ -52,7 +52,7 @@ def _try_lock(lock: IO[str]) -> bool:
     return True
 
 
-def unlocked_packs(store: OpenStore) -> list[Path]:
+def unlocked_packs(store: StoreState) -> list[Path]:
     """Return the paths of the packs that no running writer has open."""
     return [path for path in store.pack_files() if is_unused(path)]
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from glance_geo.core.images.manifest import Keeps, all_of
 from glance_geo.store.chunks.marks import MarkSet
-from glance_geo.store.chunks.shared_state import OpenStore
+from glance_geo.store.chunks.shared_state import StoreState
 from glance_geo.store.chunks.view import SnapshotView
 
 NOTHING: Mapping[tuple[str, bytes], Keeps] = types.MappingProxyType({})
@@ -99,7 +99,7 @@ def _combine_filters(
 
 
 def mark(
-    store: OpenStore,
+    store: StoreState,
     refs: Sequence[GCRoot],
     low: bytes,
     high: bytes,
@@ -138,7 +138,7 @@ def mark(
             # either.
             if not is_readable and (
                 usage.uploaded
-                or view.places(names)
+                or view.locate(names)
                 or store.damaged.has(names[0])
             ):
                 unreadable |= usage.images

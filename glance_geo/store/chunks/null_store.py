@@ -27,7 +27,7 @@ from glance_geo.core.placement.capacity import Capacity
 from glance_geo.store.chunks.compact import CompactionResult
 from glance_geo.store.chunks.gc import ChunkGCResult
 from glance_geo.store.chunks.mark import NOTHING
-from glance_geo.store.chunks.scrub import Scrubbed
+from glance_geo.store.chunks.scrub import ScrubProgress
 
 
 def _raise_no_store() -> NoReturn:
@@ -171,8 +171,8 @@ class NullChunkStore:
     def mark_partial(self, image: str, manifest: bytes) -> None:
         """Do nothing, because this store has no images."""
 
-    def scrub(self, most: int) -> Scrubbed:
-        return Scrubbed()
+    def scrub(self, most: int) -> ScrubProgress:
+        return ScrubProgress()
 
     def compact(
         self, rate: float, stopped: Callable[[], bool]

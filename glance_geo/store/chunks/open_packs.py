@@ -42,7 +42,7 @@ class OpenPacks:
         for pack in self._drain():
             # Appending would hide that the file was truncated, or that an
             # older index was restored from a backup.
-            if pack.is_whole and self._index.query(
+            if pack.is_intact and self._index.query(
                 'SELECT 1 FROM packs WHERE file = ? AND entered = ?',
                 (pack.file, pack.size),
             ):

@@ -27,7 +27,7 @@ from glance_geo.core.interfaces.progress import (
 from glance_geo.disk import free_space, ownership
 from glance_geo.store.chunks import consistency, packs
 from glance_geo.store.chunks.directory import StoreDirectory, sync_directory
-from glance_geo.store.chunks.shared_state import OpenStore
+from glance_geo.store.chunks.shared_state import StoreState
 
 _PIECE = 1024 * 1024
 _NAME = 'name'
@@ -82,7 +82,7 @@ def _copy(source: IO[bytes], length: int, target: Path, mode: int) -> str:
             hasher.update(piece)
             yield piece
 
-    part = target.with_name(f'{target.name}{packs.UNNAMED}')
+    part = target.with_name(f'{target.name}{packs.TEMPORARY_SUFFIX}')
     try:
         with open(part, 'wb', opener=ownership.with_mode(mode)) as file:
             free_space.write(hashed(), file, str(target.parent))
@@ -101,7 +101,7 @@ class _PackCopier:
     """
 
     def __init__(
-        self, store: OpenStore, directory: Path, digests: dict[str, str]
+        self, store: StoreState, directory: Path, digests: dict[str, str]
     ):
         self._store = store
         self._directory = directory
@@ -120,7 +120,9 @@ class _PackCopier:
         present = self._find_existing(file, indexed_bytes)
         if present is not None:
             return present
-        with open(self._store.folder.packs / f'{file}.pack', 'rb') as source:
+        with open(
+            self._store.directory.packs / f'{file}.pack', 'rb'
+        ) as source:
             size = min(indexed_bytes, os.fstat(source.fileno()).st_size)
             if size < indexed_bytes:
                 self.truncated.add(file)
@@ -186,7 +188,7 @@ def retain(path: Path, current: Iterable[BackupFile]) -> BackupFile:
 
 
 def save(
-    store: OpenStore,
+    store: StoreState,
     directory: Path,
     digests: Mapping[str, str],
     progress: ProgressReporter = ignore_progress,
@@ -234,7 +236,7 @@ def save(
     )
 
 
-def _store_id(store: OpenStore) -> str:
+def _store_id(store: StoreState) -> str:
     """Return the store's random id, generating it on first use."""
     name = store.index.get_meta(_NAME)
     if name is None:
@@ -289,7 +291,7 @@ def restore_packs(
     :raises BackupInvalid: a pack has changed since the backup was verified
     """
     directory = StoreDirectory(path, owner)
-    packs.remove_unnamed(directory.packs)
+    packs.remove_stale_temporary_files(directory.packs)
     missing = [
         backup_file
         for backup_file in saved

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Packs: files of many chunks, only ever appended to, by one writer at a time.
+"""Reads and writes packs: append-only files that each contain many chunks.
 
-The format, byte by byte, is in ``doc/source/formats.rst``. An entry's header
-carries a checksum and its data has its name, so that the index can be rebuilt
-from packs alone, also from damaged ones.
+A pack has one writer at a time. ``doc/source/formats.rst`` specifies the
+format. Each entry has a header with a checksum and the hash of its data, so
+the index can be rebuilt from the packs alone, even from damaged ones.
 """
 
 import dataclasses
@@ -32,20 +32,27 @@ _CRC = struct.Struct('<I')
 HEADER_BYTES = _FIELDS.size + _CRC.size
 
 DATA, PART, REFERENCE = 0, 1, 2
-"""What an entry holds: image bytes, a manifest's part, or a reference."""
+'Entry kinds: image data, a part of a manifest, or an image reference.'
 
 PACK_MAXIMUM = 256 * 1024 * 1024
 ENTRY_MAXIMUM = 8 * 1024 * 1024
 OFFSET_MAXIMUM = 2**40
-"""Beyond the end of any pack, however it was written."""
+'An upper bound for any valid offset in a pack.'
 
 _OPEN_PACKS = 64
 _BUFFER = 1024 * 1024
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class Place:
-    """Where a chunk's stored bytes are: in which pack of the index."""
+class ChunkLocation:
+    """The location of a chunk in a pack file.
+
+    :ivar pack: the pack's number in the index
+    :ivar offset: byte position of the data in the file
+    :ivar stored: size in the file, in bytes
+    :ivar raw: uncompressed size in bytes
+    :ivar codec: compression codec, ``RAW`` or ``ZSTD``
+    """
 
     pack: int
     offset: int
@@ -55,8 +62,15 @@ class Place:
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class Entry:
-    """An entry of a pack, as its header tells."""
+class PackEntry:
+    """The parsed header of one entry in a pack file.
+
+    :ivar name: hash of the uncompressed data
+    :ivar kind: ``DATA``, ``PART`` (of a manifest) or ``REFERENCE``
+    :ivar offset: byte position of the data, after the header
+    :ivar stored: size in the file, in bytes
+    :ivar raw: uncompressed size in bytes
+    """
 
     name: bytes
     kind: int
@@ -66,13 +80,15 @@ class Entry:
     raw: int
 
 
-UNNAMED = '.new'
-"""Suffix of a file whose writer has not locked and named it yet."""
+TEMPORARY_SUFFIX = '.new'
+'Suffix of a new file until its writer has locked and renamed it.'
 
 
-def remove_unnamed(folder: Path) -> None:
-    """Remove the files of writers that died before they had named them."""
-    for path in folder.glob(f'*{UNNAMED}'):
+def remove_stale_temporary_files(directory: Path) -> None:
+    """Delete the unlocked ``*.new`` files that crashed writers left in a
+    directory.
+    """
+    for path in directory.glob(f'*{TEMPORARY_SUFFIX}'):
         try:
             with open(path, 'rb') as file:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -81,16 +97,19 @@ def remove_unnamed(folder: Path) -> None:
             continue
 
 
-def locked_file(
+def create_locked_file(
     path: Path, buffering: int = -1, before: Callable[[], None] = lambda: None
 ) -> IO[bytes]:
-    """Create a file that is locked from the moment it has its name.
+    """Create and open a file that is already locked when it appears at
+    ``path``.
 
-    The lock goes when its process does: that is how others know.
+    The kernel releases the lock when the process exits, which lets other
+    processes detect a dead writer.
 
-    :param before: done while it is locked, and has no name yet
+    :param before: called after the temporary file is locked and before it is
+        renamed
     """
-    temporary = path.with_name(f'{path.name}{UNNAMED}')
+    temporary = path.with_name(f'{path.name}{TEMPORARY_SUFFIX}')
     while True:
         file = open(
             temporary, 'xb', buffering=buffering, opener=ownership.opener
@@ -107,103 +126,130 @@ def locked_file(
             temporary.unlink(missing_ok=True)
             file.close()
             raise
-        # A collector took it for a dead writer's before it was locked.
+        # Garbage collection removed the file before it was locked; try again.
         file.close()
 
 
 class PackWriter:
     """Appends chunks to a new pack file.
 
-    :param enter: told its name before there is such a file: one that the
-        index does not know says that the index is older than it
-    :ivar file: its name among the packs
+    :param register: called with the pack's name before the file appears, so
+        that a pack missing from the index proves that the index is outdated
+    :ivar file: the pack's file name, without suffix
+    :ivar size: bytes written so far, including buffered ones
     """
 
     def __init__(
-        self, folder: Path, enter: Callable[[str], None] = lambda file: None
+        self,
+        directory: Path,
+        register: Callable[[str], None] = lambda file: None,
     ):
         self.file = uuid.uuid4().hex
-        self._path = folder / f'{self.file}.pack'
-        # Locked while this writer lives, which tells a collector to keep
-        # off, and locked before a collector can see it.
-        self._stream = locked_file(
-            self._path, _BUFFER, lambda: enter(self.file)
+        self._path = directory / f'{self.file}.pack'
+        # The lock keeps garbage collection away while this writer lives. It is
+        # taken before the file becomes visible.
+        self._stream = create_locked_file(
+            self._path, _BUFFER, lambda: register(self.file)
         )
         self._stream.write(MAGIC)
         self._durable = 0
         self.size = len(MAGIC)
 
     @property
-    def is_whole(self) -> bool:
-        """Say whether its file is there, with all that was synced."""
-        found = os.fstat(self._stream.fileno())
-        return found.st_nlink > 0 and found.st_size >= self._durable
+    def is_intact(self) -> bool:
+        """True if the pack file still exists and is at least as long as its
+        synced part.
+        """
+        stats = os.fstat(self._stream.fileno())
+        return stats.st_nlink > 0 and stats.st_size >= self._durable
 
     def append(
         self, name: bytes, kind: int, codec: int, stored: Data, raw: int
-    ) -> Entry:
+    ) -> PackEntry:
+        """Append one entry to the pack without syncing it, and return its
+        header.
+
+        :param name: hash of the uncompressed data
+        :param kind: ``DATA``, ``PART`` (of a manifest) or ``REFERENCE``
+        :param stored: the data, encoded with ``codec``
+        :param raw: uncompressed size in bytes
+        """
         fields = _FIELDS.pack(_ENTRY, name, kind, codec, len(stored), raw)
         self._stream.write(fields + _CRC.pack(zlib.crc32(fields)))
         self._stream.write(stored)
-        entry = Entry(
+        entry = PackEntry(
             name, kind, codec, self.size + HEADER_BYTES, len(stored), raw
         )
         self.size += HEADER_BYTES + len(stored)
         return entry
 
-    def write_out(self) -> None:
-        """Have all that was appended count in the size of the file."""
+    def flush(self) -> None:
+        """Flush the write buffer to the file, without syncing it to disk."""
         self._stream.flush()
 
     def sync(self) -> None:
-        """Return when all that was appended is on stable storage."""
-        self.write_out()
+        """Write all appended entries to stable storage.
+
+        :raises StoreUnusable: the file was removed or truncated
+        """
+        self.flush()
         green.blocking(os.fdatasync, self._stream.fileno())
-        if not self.is_whole:
+        if not self.is_intact:
             raise errors.StoreUnusable(
-                f'{self._path} was removed while it was written'
+                f'pack {self._path} was removed or truncated while it was '
+                'being written'
             )
         if not self._durable:
             sync_directory(self._path.parent)
         self._durable = self.size
 
-    def give_up(self) -> None:
-        """Let go of the file, and of what was never synced.
+    def abort(self) -> None:
+        """Close the pack, and discard everything that was appended since the
+        last sync.
 
-        :raises OSError: that is still there
+        A pack that was never synced is deleted.
+
+        :raises OSError: the unsynced data could not be removed
         """
-        # The file stays locked until then: nobody is to ask its end.
-        still = os.dup(self._stream.fileno())
+        # Keep the lock until then, so that no image is recovered from the
+        # tail.
+        lock_descriptor = os.dup(self._stream.fileno())
         try:
             self.close()
             if self._durable:
-                os.ftruncate(still, self._durable)
+                os.ftruncate(lock_descriptor, self._durable)
             else:
                 self._path.unlink(missing_ok=True)
         finally:
-            os.close(still)
+            os.close(lock_descriptor)
 
     def close(self) -> None:
-        """Let go of the file; what was not synced may be lost."""
+        """Close the pack and release its lock; unsynced data may be lost."""
         try:
             self._stream.close()
         except OSError:
-            pass  # a full disk can't take what is being thrown away
+            pass  # A full disk rejected data that is being discarded anyway.
 
 
 def read_at(descriptor: int, offset: int, length: int) -> bytes:
-    """Return so many bytes of an open pack, or fewer if it ends before.
+    """Read ``length`` bytes at ``offset`` of an open pack, or fewer at its
+    end.
 
-    :raises OSError: the disk fails there, or no pack has such a place, which
-        a damaged index may name
+    :raises OSError: the read failed, or the arguments are out of range for any
+        pack, as they can be with a damaged index
     """
     if not (0 <= offset <= OFFSET_MAXIMUM and 0 <= length <= ENTRY_MAXIMUM):
-        raise OSError(errno.EINVAL, f'no pack has {length} bytes at {offset}')
+        raise OSError(
+            errno.EINVAL,
+            f'invalid pack location: {length} bytes at offset {offset}',
+        )
     return os.pread(descriptor, length, offset)
 
 
-class _Open:
-    """An open pack; closed when nobody uses it any more."""
+class _PackHandle:
+    """A pack's file descriptor, closed when the last reference to it is
+    dropped.
+    """
 
     def __init__(self, path: Path):
         self.descriptor = os.open(path, os.O_RDONLY)
@@ -214,109 +260,116 @@ class _Open:
 
 
 class PackReader:
-    """Reads stored bytes from packs; keeps the latest ones open.
+    """Reads bytes from pack files, and keeps the most recently used ones open.
 
-    Meant to live as long as one read: a removed pack's space is free only
-    when everyone has closed it.
+    Use one instance per download: the space of a deleted pack is freed only
+    after every reader has closed it.
 
-    :param file_of: returns the file name of a pack's number, None if unknown
+    :param file_of: maps a pack number to its file name, or to None if it is
+        unknown
     """
 
-    def __init__(self, folder: Path, file_of: Callable[[int], str | None]):
-        self._folder = folder
+    def __init__(self, directory: Path, file_of: Callable[[int], str | None]):
+        self._directory = directory
         self._file_of = file_of
         self._lock = threading.Lock()
-        self._open: OrderedDict[int, _Open] = OrderedDict()
+        self._open: OrderedDict[int, _PackHandle] = OrderedDict()
 
-    def _pack(self, pack: int) -> _Open:
+    def _pack(self, pack: int) -> _PackHandle:
         with self._lock:
-            found = self._open.get(pack)
-            if found is None:
+            handle = self._open.get(pack)
+            if handle is None:
                 file = self._file_of(pack)
                 try:
                     if file is None:
                         raise FileNotFoundError
-                    found = _Open(self._folder / f'{file}.pack')
+                    handle = _PackHandle(self._directory / f'{file}.pack')
                 except FileNotFoundError as error:
                     raise errors.ChunkMissing(
-                        f'pack {file or pack} is gone'
+                        f'pack {file or pack} is missing from the chunk store'
                     ) from error
-                self._open[pack] = found
+                self._open[pack] = handle
                 if len(self._open) > _OPEN_PACKS:
                     self._open.popitem(last=False)
             self._open.move_to_end(pack)
-            return found
+            return handle
 
     def read(self, pack: int, offset: int, length: int) -> bytes:
-        """Return so many bytes of a pack, or fewer if it ends before them.
+        """Read ``length`` bytes at ``offset`` of a pack, or fewer at its end.
 
-        :raises ChunkMissing: the pack is gone, the disk fails there, or no
-            pack has such a place: the index that names it is damaged
+        :param pack: the pack's number in the index
+        :raises ChunkMissing: the pack is missing, the read failed, or the
+            location is invalid because the index is damaged
         """
         try:
             return read_at(self._pack(pack).descriptor, offset, length)
-        except OSError as error:  # a bad block reads as a missing chunk
+        except OSError as error:  # Treat a bad block as a missing chunk.
             raise errors.ChunkMissing(
-                f'pack {self._file_of(pack)}: {error.strerror}'
+                f'cannot read pack {self._file_of(pack)}: {error.strerror}'
             ) from error
 
 
-def _header(data: bytes) -> tuple[bytes, int, int, int, int] | None:
+def _parse_header(data: bytes) -> tuple[bytes, int, int, int, int] | None:
     """Return (name, kind, codec, stored, raw), or None for a bad header."""
     if len(data) < HEADER_BYTES:
         return None
     magic, name, kind, codec, stored, raw = _FIELDS.unpack_from(data)
     (crc,) = _CRC.unpack_from(data, _FIELDS.size)
-    good = magic == _ENTRY and crc == zlib.crc32(data[: _FIELDS.size])
-    if not good or stored > ENTRY_MAXIMUM or raw > ENTRY_MAXIMUM:
+    is_valid = magic == _ENTRY and crc == zlib.crc32(data[: _FIELDS.size])
+    if not is_valid or stored > ENTRY_MAXIMUM or raw > ENTRY_MAXIMUM:
         return None
     return name, kind, codec, stored, raw
 
 
 def entries(
     path: Path,
-    damage: Callable[[int, str], None] = lambda *_: None,
+    on_damage: Callable[[int, str], None] = lambda *_: None,
     start: int = len(MAGIC),
-) -> Iterator[Entry]:
-    """Yield the entries of a pack in order, past damaged headers.
+) -> Iterator[PackEntry]:
+    """Yield the entry headers of a pack file in order, skipping damaged ones.
 
-    :param damage: told the offset and what is wrong there
-    :param start: where the first entry begins; the pack's first one if that
-        is before it, as a damaged index may say
+    :param on_damage: called with the byte offset and a description of each
+        damaged part
+    :param start: offset of the first header to read; a value before the pack's
+        first entry, as from a damaged index, starts at that entry
     """
     with open(path, 'rb') as file:
         size = os.fstat(file.fileno()).st_size
         if file.read(len(MAGIC)) != MAGIC:
-            damage(0, 'no pack of a known version')
+            on_damage(0, 'unrecognized pack format or version')
         position = max(start, len(MAGIC))
         while position < size:
-            found = _header(os.pread(file.fileno(), HEADER_BYTES, position))
-            if found is None:
-                damage(position, 'damaged entry header')
-                following = _resync(file.fileno(), position + 1)
-                if following is None:
+            header = _parse_header(
+                os.pread(file.fileno(), HEADER_BYTES, position)
+            )
+            if header is None:
+                on_damage(position, 'damaged entry header')
+                next_header = _resync(file.fileno(), position + 1)
+                if next_header is None:
                     return
-                position = following
+                position = next_header
                 continue
-            name, kind, codec, stored, raw = found
+            name, kind, codec, stored, raw = header
             offset = position + HEADER_BYTES
             if offset + stored > size:
-                damage(position, 'the pack ends within an entry')
+                on_damage(position, 'the pack is truncated inside an entry')
                 return
-            yield Entry(name, kind, codec, offset, stored, raw)
+            yield PackEntry(name, kind, codec, offset, stored, raw)
             position = offset + stored
 
 
 def _resync(descriptor: int, start: int) -> int | None:
-    """Return where the next good entry header begins."""
+    """Return the offset of the next valid entry header from ``start``, or
+    None.
+    """
     while True:
         data = os.pread(descriptor, _BUFFER, start)
-        at = data.find(_ENTRY)
-        while at >= 0:
-            header = os.pread(descriptor, HEADER_BYTES, start + at)
-            if _header(header) is not None:
-                return start + at
-            at = data.find(_ENTRY, at + 1)
+        position = data.find(_ENTRY)
+        while position >= 0:
+            header = os.pread(descriptor, HEADER_BYTES, start + position)
+            if _parse_header(header) is not None:
+                return start + position
+            position = data.find(_ENTRY, position + 1)
         if len(data) < _BUFFER:
             return None
         start += len(data) - len(_ENTRY) + 1

@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Read locks: a running download keeps its chunks from garbage collection.
+"""Read locks, which protect the chunks of running downloads from garbage
+collection.
 
 A lock is an empty, locked file in the store's ``sessions`` directory whose
-name holds the manifest and the deduplication domain. The kernel releases the
-lock when the process ends, and the next collection removes the file.
+name contains the manifest hash and the deduplication domain. The kernel
+releases the lock when the process exits, and the next garbage collection
+removes the file.
 """
 
 import contextlib
@@ -13,7 +15,7 @@ import uuid
 from collections.abc import Iterable, Iterator
 
 from glance_geo.store.chunks import packs
-from glance_geo.store.chunks.shared_state import OpenStore
+from glance_geo.store.chunks.shared_state import StoreState
 
 LOG = logging.getLogger(__name__)
 
@@ -21,34 +23,42 @@ _NAME = re.compile(r'read-([0-9a-f]{64})-([0-9]+)-[0-9a-f]{32}')
 
 
 def lock(
-    store: OpenStore, manifest: bytes, domains: Iterable[int]
+    store: StoreState, manifest: bytes, domains: Iterable[int]
 ) -> contextlib.ExitStack:
-    """Protect the chunks of a manifest until the returned object is closed.
+    """Protect a manifest's chunks from garbage collection until the result is
+    closed.
 
-    Never fails: a full or read-only disk must not prevent reads, which are
-    unprotected then.
+    Never fails: a full or read-only disk must not prevent reads, which then
+    proceed without protection.
+
+    :param domains: the deduplication domains in which the chunks are stored
     """
-    held = contextlib.ExitStack()
+    cleanup = contextlib.ExitStack()
     for domain in domains:
         name = f'read-{manifest.hex()}-{domain}-{uuid.uuid4().hex}'
         try:
-            file = packs.locked_file(store.folder.sessions / name)
+            file = packs.create_locked_file(store.directory.sessions / name)
         except OSError as error:
-            LOG.debug('No read lock in %s: %s', store.path, error)
+            LOG.debug(
+                'Chunk store %s: cannot create a read lock, so the download '
+                'continues without one: %s',
+                store.path,
+                error,
+            )
         else:
-            held.callback(file.close)
-            held.callback(_remove, store, name)
-    return held
+            cleanup.callback(file.close)
+            cleanup.callback(_remove, store, name)
+    return cleanup
 
 
-def _remove(store: OpenStore, name: str) -> None:
+def _remove(store: StoreState, name: str) -> None:
     with contextlib.suppress(OSError):
         store.remove_session_file(name)
 
 
-def locked(store: OpenStore) -> Iterator[tuple[bytes, int]]:
-    """Yield (manifest, domain) for each running download."""
-    for path in store.folder.sessions.iterdir():
+def locked(store: StoreState) -> Iterator[tuple[bytes, int]]:
+    """Yield (manifest hash, deduplication domain) for each running download."""
+    for path in store.directory.sessions.iterdir():
         match = _NAME.fullmatch(path.name)
-        if match and store.alive(path.name):
+        if match and store.is_session_alive(path.name):
             yield bytes.fromhex(match[1]), int(match[2])

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Making the index anew from the packs.
+"""Rebuilds a chunk store's index from its packs.
 
-Uploads wrote their references into the packs; copies are known from metadata
-alone. Everything is entered under a domain of its own first, and each image
-then takes what it refers to; the next collection removes the rest.
+Uploads store their references in the packs, but downloaded replicas are known
+only from the metadata. All chunks are first indexed in a temporary
+deduplication domain. Each image then moves the chunks that it needs into its
+own domain, and the next garbage collection removes the rest.
 """
 
 from __future__ import annotations
@@ -27,19 +28,25 @@ from glance_geo.store.chunks import compression, inventory, packs, references
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.directory import sync_directory
 from glance_geo.store.chunks.locks import exclusive
-from glance_geo.store.chunks.packs import Entry
+from glance_geo.store.chunks.packs import PackEntry
 
 LOG = logging.getLogger(__name__)
 
 _NEW = 'index.db.new'
-# No project can be called so.
-_FOUND = '\n(found in packs)'
+# The temporary domain. No project can have this name.
+_TEMPORARY_DOMAIN = '\n(found in packs)'
 _ENTRIES = 20_000
 
 
 @dataclasses.dataclass(frozen=True)
-class Listed:
-    """What metadata says of one location: whose it is, if uploaded here."""
+class ListedLocation:
+    """An image location from the metadata, used to rebuild the chunk index.
+
+    :ivar manifest: hash of the image's manifest
+    :ivar nonce: identifies the upload, or is ``COPY`` for a downloaded replica
+    :ivar project: project to deduplicate with; '' for the data that all
+        projects share
+    """
 
     image: str
     manifest: bytes
@@ -48,11 +55,12 @@ class Listed:
 
 
 @dataclasses.dataclass
-class Rebuilt:
-    """What a rebuild found.
+class IndexRebuildResult:
+    """The numbers of packs, chunks and images that an index rebuild found.
 
-    :ivar unknown: images among them that metadata does not list: deleted
-        before, more recent than the metadata, or not to be read in it
+    :ivar unknown: images that the metadata does not list, because they were
+        deleted, are newer than the metadata, or have unreadable records
+    :ivar damaged: damaged regions that were skipped in the packs
     """
 
     packs: int = 0
@@ -65,59 +73,63 @@ class Rebuilt:
 def rebuild(
     path: str | os.PathLike[str],
     owner: str,
-    listed: Iterable[Listed],
+    listed: Iterable[ListedLocation],
     progress: ProgressReporter = ignore_progress,
-    knows: Callable[[str], bool] = lambda image: False,
-) -> Rebuilt:
-    """Replace a store's index by one made from its packs.
+    has_metadata: Callable[[str], bool] = lambda image: False,
+) -> IndexRebuildResult:
+    """Replace a chunk store's index with one that is rebuilt from its packs.
 
-    Nothing else may use the store meanwhile. The old index is kept beside.
+    No other process may use the store meanwhile. The old index is kept under a
+    timestamped name.
 
-    :param listed: the images whose bits may be here, as metadata knows them
-    :param knows: says whether the metadata of an image was read, so that
-        what it does not list is given up
-    :raises StoreUnusable: something uses the store
+    :param owner: identifies the store and node that may use the directory
+    :param listed: the image locations in the metadata whose data may be in
+        this store
+    :param has_metadata: returns True if an image's record was readable;
+        incomplete data of such an image is dropped unless it is in ``listed``
+    :raises StoreUnusable: the store is in use
     """
-    folder = Path(path)
-    _remove(folder / _NEW)
-    result = Rebuilt()
+    directory = Path(path)
+    _remove(directory / _NEW)
+    result = IndexRebuildResult()
     store = ChunkStore(path, owner, index=_NEW)
-    with _unused(store), _removed_if_it_fails(store):
-        found = _scan(store, result, progress)
+    with _require_unused(store), _remove_on_failure(store):
+        pack_refs = _scan(store, result, progress)
         refs = {
             (image, manifest, nonce): (project, False)
-            for image, manifest, nonce, project in found
+            for image, manifest, nonce, project in pack_refs
         }
-        # Metadata knows better whose an image is now.
+        # The metadata has the image's current project.
         for item in listed:
             refs[item.image, item.manifest, item.nonce] = (item.project, True)
-        _enter(store, refs, knows, result, progress)
+        _restore_references(store, refs, has_metadata, result, progress)
         store.index.query('PRAGMA wal_checkpoint(TRUNCATE)')
         store.close()
-        _swap(folder)
-    LOG.info('Chunk store %s: index made anew: %s', path, result)
+        _swap(directory)
+    LOG.info('Chunk store %s: rebuilt the index: %s', path, result)
     return result
 
 
 @contextmanager
-def _unused(store: ChunkStore) -> Iterator[None]:
-    with exclusive(store) as free:
-        used = [
+def _require_unused(store: ChunkStore) -> Iterator[None]:
+    with exclusive(store) as is_locked:
+        active_sessions = [
             path
-            for path in store.folder.sessions.iterdir()
-            if path.suffix != packs.UNNAMED and store.alive(path.name)
+            for path in store.directory.sessions.iterdir()
+            if path.suffix != packs.TEMPORARY_SUFFIX
+            and store.is_session_alive(path.name)
         ]
-        if not free or used:
+        if not is_locked or active_sessions:
             raise errors.StoreUnusable(
-                f'{store.path} is in use: stop glance-api and '
-                f'glance-geo-agent of this node first'
+                f'chunk store {store.path} is in use: stop glance-api and '
+                'glance-geo-agent on this node first'
             )
         yield
 
 
 @contextmanager
-def _removed_if_it_fails(store: ChunkStore) -> Iterator[None]:
-    """Leave no half of an index: on a full disk it is in the way."""
+def _remove_on_failure(store: ChunkStore) -> Iterator[None]:
+    """Remove the partial index after a failure, since the disk may be full."""
     try:
         yield
     except BaseException:
@@ -131,29 +143,31 @@ def _remove(path: Path) -> None:
         path.with_name(path.name + suffix).unlink(missing_ok=True)
 
 
-def _swap(folder: Path) -> None:
-    index = folder / 'index.db'
-    kept = f'index.db.{time.strftime("%Y%m%dT%H%M%S")}'
+def _swap(directory: Path) -> None:
+    index = directory / 'index.db'
+    backup_name = f'index.db.{time.strftime("%Y%m%dT%H%M%S")}'
     for suffix in ('-wal', '-shm', ''):
-        old = folder / f'index.db{suffix}'
+        old = directory / f'index.db{suffix}'
         if old.exists():
-            old.rename(folder / f'{kept}{suffix}')
-    (folder / _NEW).rename(index)
-    _remove(folder / _NEW)
-    sync_directory(folder)
+            old.rename(directory / f'{backup_name}{suffix}')
+    (directory / _NEW).rename(index)
+    _remove(directory / _NEW)
+    sync_directory(directory)
 
 
 def _scan(
-    store: ChunkStore, result: Rebuilt, progress: ProgressReporter
+    store: ChunkStore, result: IndexRebuildResult, progress: ProgressReporter
 ) -> list[tuple[str, bytes, str, str]]:
-    """Enter every entry of every pack; return the references among them."""
-    domain = store.index.dedup_domain(_FOUND)
+    """Index every entry of every pack, and return the image references among
+    them.
+    """
+    domain = store.index.dedup_domain(_TEMPORARY_DOMAIN)
     refs: list[tuple[str, bytes, str, str]] = []
     files = store.pack_files()
 
     def damage(offset: int, text: str) -> None:
         result.damaged += 1
-        LOG.error('Pack %s, byte %d: %s', path.name, offset, text)
+        LOG.error('Pack %s is damaged at byte %d: %s', path.name, offset, text)
 
     for done, path in enumerate(files):
         progress('packs', done, len(files))
@@ -161,7 +175,7 @@ def _scan(
         entries = packs.entries(path, damage)
         while batch := list(itertools.islice(entries, _ENTRIES)):
             _prefer_intact(store, domain, path, batch)
-            _enter_entries(store, domain, path, batch)
+            _index_entries(store, domain, path, batch)
             result.chunks += len(batch)
             refs += _references(path, batch)
     progress('packs', len(files), len(files))
@@ -169,21 +183,21 @@ def _scan(
 
 
 def _prefer_intact(
-    store: ChunkStore, domain: int, path: Path, batch: list[Entry]
+    store: ChunkStore, domain: int, path: Path, batch: list[PackEntry]
 ) -> None:
     """Remove the rows of chunks of which a batch has another, intact copy.
 
-    A chunk that was damaged and fetched again is in two packs, and the copy
-    that was entered first may be the damaged one.
+    A chunk that was damaged and downloaded again is in two packs, and the copy
+    that was indexed first may be the damaged one.
     """
-    entered = store.index.locate([entry.name for entry in batch], [domain])
-    if not entered:
+    indexed = store.index.locate([entry.name for entry in batch], [domain])
+    if not indexed:
         return
     with open(path, 'rb') as file:
         intact = [
             (entry.name, domain)
             for entry in batch
-            if entry.name in entered
+            if entry.name in indexed
             and inventory.read_entry(file.fileno(), entry) is not None
         ]
     with store.index.transaction(durable=False) as connection:
@@ -192,12 +206,12 @@ def _prefer_intact(
         )
 
 
-def _enter_entries(
-    store: ChunkStore, domain: int, path: Path, batch: list[Entry]
+def _index_entries(
+    store: ChunkStore, domain: int, path: Path, batch: list[PackEntry]
 ) -> None:
-    # Each reference is entered once more with its image, where it is wanted.
-    # Its entry here must not pass for one that the index has lost: then a
-    # collection would take back what metadata gives up.
+    # Reference entries get epoch -1 (released), and are indexed again with
+    # their image if it is kept. Otherwise garbage collection would treat them
+    # as lost references and restore images that the metadata has deleted.
     for epoch, is_reference in ((0, False), (-1, True)):
         store.index.add(
             epoch,
@@ -212,7 +226,7 @@ def _enter_entries(
 
 
 def _references(
-    path: Path, batch: list[Entry]
+    path: Path, batch: list[PackEntry]
 ) -> Iterator[tuple[str, bytes, str, str]]:
     with open(path, 'rb') as file:
         for entry in batch:
@@ -226,19 +240,23 @@ def _references(
                     )
                 except (errors.ChunkCorrupt, errors.ManifestInvalid) as error:
                     LOG.error(
-                        'Pack %s: a reference is lost: %s', path.name, error
+                        'Pack %s: skipped an unreadable image reference: %s',
+                        path.name,
+                        error,
                     )
 
 
-def _enter(
+def _restore_references(
     store: ChunkStore,
     refs: dict[tuple[str, bytes, str], tuple[str, bool]],
-    knows: Callable[[str], bool],
-    result: Rebuilt,
+    has_metadata: Callable[[str], bool],
+    result: IndexRebuildResult,
     progress: ProgressReporter,
 ) -> None:
-    """Give each image what it refers to."""
-    domain = store.index.dedup_domain(_FOUND)
+    """Create each image's reference, and move its chunks into its project's
+    domain.
+    """
+    domain = store.index.dedup_domain(_TEMPORARY_DOMAIN)
     images: set[str] = set()
     unknown: set[str] = set()
     for done, ((image, manifest, nonce), (project, listed)) in enumerate(
@@ -246,11 +264,12 @@ def _enter(
     ):
         progress('images', done, len(refs))
         if nonce == COPY and not store.index.locate([manifest], [domain]):
-            continue  # no part of it is here
-        store.refs.enter(image, manifest, nonce, domain)
-        here, total, _ = store.view([image], manifest).chunk_counts()
-        if not listed and here != total and knows(image):
-            # It was given up, and its chunks have gone in part.
+            continue  # This node has no part of the replica.
+        store.refs.add(image, manifest, nonce, domain)
+        present, total, _ = store.view([image], manifest).chunk_counts()
+        if not listed and present != total and has_metadata(image):
+            # The image was deleted, and some of its chunks are already
+            # collected.
             store.refs.drop(image, manifest, nonce)
             continue
         store.share(image, project)

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What keeps chunks: references, the deletions asked for, and leases.
+"""Image references, deletion requests and leases in the chunk index.
 
-A reference is written into a pack as well, so that it survives the index.
+A reference protects the chunks of one manifest from garbage collection. The
+reference of an upload is also written into a pack, so that it survives the
+loss of the index.
 """
 
 from __future__ import annotations
@@ -18,15 +20,15 @@ from glance_geo.core import errors
 from glance_geo.core.images.unreferenced import COPY, unwanted_references
 from glance_geo.store.chunks.epochs import Epochs
 from glance_geo.store.chunks.index import ChunkIndex
-from glance_geo.store.chunks.packs import Entry
+from glance_geo.store.chunks.packs import PackEntry
 from glance_geo.store.chunks.schema import SHARED
 
 LOG = logging.getLogger(__name__)
 
-# How old the time of last use may be before it is written again: seconds.
-_USED_GRAIN = 60
-# An entry whose reference went, and was not lost.
-_GIVEN_UP = 'UPDATE chunks SET epoch = -1 WHERE scope = ? AND name = ?'
+# Minimum seconds between updates of a reference's time of last use.
+_TOUCH_INTERVAL_SECONDS = 60
+# Marks the pack entry of a reference as released, as opposed to lost.
+_RELEASE_ENTRY = 'UPDATE chunks SET epoch = -1 WHERE scope = ? AND name = ?'
 _BLOB = struct.Struct('<4s36s32s16s')
 _BLOB_MAGIC = b'GGR1'
 PROJECT_MAXIMUM = 1024
@@ -34,10 +36,12 @@ PROJECT_MAXIMUM = 1024
 
 @dataclasses.dataclass(frozen=True)
 class Reference:
-    """What keeps one manifest's chunks for one image.
+    """A record that protects the chunks of one image from garbage collection.
 
-    :ivar domain: number of the domain that its chunks are entered under
-    :ivar used: when it was read last, seconds since 1970
+    :ivar manifest: hash of the manifest that lists the chunks
+    :ivar nonce: identifies the upload, or is ``COPY`` for a downloaded replica
+    :ivar domain: number of the deduplication domain that contains the chunks
+    :ivar used: Unix time of the last read
     """
 
     image: str
@@ -48,7 +52,7 @@ class Reference:
 
 
 def blob(image: str, manifest: bytes, nonce: str, project: str) -> bytes:
-    """Return an upload's reference as it is stored in a pack."""
+    """Serialize the reference of an uploaded image for storage in a pack."""
     return (
         _BLOB.pack(_BLOB_MAGIC, image.encode(), manifest, nonce.encode())
         + project.encode()
@@ -56,9 +60,10 @@ def blob(image: str, manifest: bytes, nonce: str, project: str) -> bytes:
 
 
 def parse_blob(data: bytes) -> tuple[str, bytes, str, str]:
-    """Return (image, manifest, nonce, project).
+    """Parse a serialized reference into (image id, manifest hash, nonce,
+    project).
 
-    :raises ManifestInvalid: no reference
+    :raises ManifestInvalid: the data is not a valid reference
     """
     try:
         magic, image, manifest, nonce = _BLOB.unpack_from(data)
@@ -71,34 +76,42 @@ def parse_blob(data: bytes) -> tuple[str, bytes, str, str]:
             data[_BLOB.size :].decode(),
         )
     except (struct.error, ValueError) as error:
-        raise errors.ManifestInvalid('not a reference') from error
+        raise errors.ManifestInvalid(
+            'the pack entry is not a valid image reference'
+        ) from error
 
 
 class References:
-    """The references of a chunk store."""
+    """The index tables that record which images a chunk store must keep."""
 
     def __init__(self, index: ChunkIndex, epochs: Epochs):
         self._index = index
         self._epochs = epochs
 
     def all(self, image: str | None = None) -> list[Reference]:
-        """Return the references, of one image or of all."""
-        # Not one statement for both: it would read all for one, too.
-        which, arguments = (
+        """Return the references of one image, or of all images if ``image`` is
+        None.
+        """
+        # A single statement for both cases would always scan the table.
+        condition, arguments = (
             ('', ()) if image is None else ('WHERE image = ?', (image,))
         )
         return [
             Reference(*row)
             for row in self._index.query(
                 'SELECT image, manifest, nonce, scope, used FROM refs '
-                f'{which}',
+                f'{condition}',
                 arguments,
             )
         ]
 
-    def whole(self, domain: int, limit: int) -> list[Reference]:
-        """Return references of a domain, or of what all share, whose manifests
-        were found whole; one of each manifest, the last used first."""
+    def list_complete(self, domain: int, limit: int) -> list[Reference]:
+        """Return up to ``limit`` references to complete images, most recently
+        used first.
+
+        Searches the given deduplication domain and the one that all projects
+        share. Each manifest appears once.
+        """
         return [
             Reference(*row)
             for row in self._index.query(
@@ -112,7 +125,11 @@ class References:
     def stored_as(
         self, image: str, manifest: bytes, nonce: str
     ) -> tuple[int, bytes | None] | None:
-        """Return (domain, entry in a pack) of a reference, if there is one."""
+        """Return a reference's (deduplication domain, pack entry hash), or
+        None if absent.
+
+        The hash is None if the reference is not stored in a pack.
+        """
         return next(
             iter(
                 self._index.query(
@@ -125,13 +142,15 @@ class References:
         )
 
     def domains(self, images: Collection[str], manifest: bytes) -> list[int]:
-        """Return the domains under which images keep a manifest here."""
-        marks = ','.join('?' * len(images))
+        """Return the deduplication domains in which any of the images
+        references a manifest.
+        """
+        placeholders = ','.join('?' * len(images))
         return [
             row[0]
             for row in self._index.query(
                 'SELECT DISTINCT scope FROM refs WHERE image IN '
-                f'({marks}) AND manifest = ?',
+                f'({placeholders}) AND manifest = ?',
                 [*images, manifest],
             )
         ]
@@ -147,27 +166,31 @@ class References:
         moved: bool,
         epoch: int,
         file: str,
-        entries: Collection[Entry],
+        entries: Collection[PackEntry],
     ) -> None:
-        """Enter a writer's last chunks and its reference, and end it.
+        """Index a session's last chunks and its image reference, and end the
+        session.
 
-        In one step, so that the reference is there whenever the entry is
-        that stands for it in a pack.
+        A single transaction ensures that a reference's pack entry is never
+        indexed without the reference.
 
-        :param moved: enter no reference that was dropped meanwhile
-        :raises StoreUnusable: the writer was forgotten
+        :param stored_as: hash of the pack entry that stores the reference
+        :param moved: True if an existing reference changes its deduplication
+            domain; it is not recreated if it was dropped meanwhile
+        :param file: name of the pack that contains ``entries``
+        :raises StoreUnusable: the session is no longer registered
         """
         with self._index.transaction() as connection:
             self._epochs.end_in_transaction(connection, session)
             self._index.insert_chunks(connection, epoch, domain, file, entries)
-            here = self._give_up(
+            existed = self._release_entry(
                 connection, image, manifest, nonce, (domain, stored_as)
             )
-            if here or moved:
-                # Its rows of another domain are not needed any more.
+            if existed or moved:
+                # The rows in the previous domain are now garbage.
                 self._index.flag_garbage(connection)
-            if moved and not here:
-                connection.execute(_GIVEN_UP, (domain, stored_as))
+            if moved and not existed:
+                connection.execute(_RELEASE_ENTRY, (domain, stored_as))
                 return
             connection.execute(
                 'INSERT OR REPLACE INTO refs VALUES (?, ?, ?, ?, ?, ?)',
@@ -175,24 +198,26 @@ class References:
             )
 
     @staticmethod
-    def _give_up(
+    def _release_entry(
         connection: sqlite3.Connection,
         image: str,
         manifest: bytes,
         nonce: str,
         other_than: tuple[int, bytes | None] | None = None,
     ) -> bool:
-        """Note that a reference's entry goes; say if there is a reference."""
+        """Mark a reference's pack entry as released; return True if the
+        reference exists.
+        """
         row = connection.execute(
             'SELECT scope, blob FROM refs WHERE image = ? AND manifest = ? '
             'AND nonce = ?',
             (image, manifest, nonce),
         ).fetchone()
         if row is not None and row != other_than:
-            connection.execute(_GIVEN_UP, row)
+            connection.execute(_RELEASE_ENTRY, row)
         return row is not None
 
-    def enter(
+    def add(
         self,
         image: str,
         manifest: bytes,
@@ -200,7 +225,12 @@ class References:
         domain: int,
         stored_as: bytes | None = None,
     ) -> None:
-        """Enter a reference whose chunks are in a domain."""
+        """Add a reference that protects an image's chunks in a deduplication
+        domain.
+
+        :param stored_as: hash of the pack entry that stores the reference;
+            without it, an existing reference is left unchanged
+        """
         with self._index.transaction() as connection:
             connection.execute(
                 f'INSERT OR {"REPLACE" if stored_as else "IGNORE"} INTO refs '
@@ -209,22 +239,24 @@ class References:
             )
 
     def add_replica(self, image: str, manifest: bytes, domain: int) -> None:
-        """Enter the reference of a copy, unless there is any reference."""
+        """Add a reference for a downloaded replica, unless the image already
+        references the manifest.
+        """
         if self.domains([image], manifest):
             return
-        self.enter(image, manifest, COPY, domain)
+        self.add(image, manifest, COPY, domain)
 
-    def used(self, image: str, manifest: bytes) -> None:
-        """Note that an image is read now, if that is news, and can be.
+    def touch(self, image: str, manifest: bytes) -> None:
+        """Update an image's time of last use, at most once a minute.
 
-        Never fails: a read does not depend on it.
+        Errors are only logged, because a read must not depend on this update.
         """
         now = int(time.time())
         try:
             stale = self._index.query(
                 'SELECT 1 FROM refs WHERE image = ? AND manifest = ? AND '
                 'used < ? LIMIT 1',
-                (image, manifest, now - _USED_GRAIN),
+                (image, manifest, now - _TOUCH_INTERVAL_SECONDS),
             )
             if stale:
                 with self._index.transaction(durable=False) as connection:
@@ -234,9 +266,17 @@ class References:
                         (now, image, manifest),
                     )
         except errors.GeoError as error:
-            LOG.debug('Image %s: its use is not noted: %s', image, error)
+            LOG.debug(
+                'Image %s: cannot record the time of last use: %s',
+                image,
+                error,
+            )
 
     def drop(self, image: str, manifest: bytes, nonce: str) -> None:
+        """Remove a reference, so that its chunks can be garbage-collected.
+
+        Leases on the replica are removed together with its last reference.
+        """
         with self._index.transaction() as connection:
             self._drop(connection, image, manifest, nonce)
 
@@ -247,7 +287,7 @@ class References:
         manifest: bytes,
         nonce: str,
     ) -> None:
-        self._give_up(connection, image, manifest, nonce)
+        self._release_entry(connection, image, manifest, nonce)
         for table in ('refs', 'checks'):
             connection.execute(
                 f'DELETE FROM {table} WHERE image = ? '  # noqa: S608
@@ -264,8 +304,12 @@ class References:
             )
         self._index.flag_garbage(connection)
 
-    def become_copy(self, image: str, manifest: bytes) -> None:
-        """Have what keeps an image's chunks be a copy's reference alone."""
+    def convert_to_replica(self, image: str, manifest: bytes) -> None:
+        """Replace an image's upload references with one reference of a
+        downloaded replica.
+
+        Does nothing if the references are in several deduplication domains.
+        """
         with self._index.transaction() as connection:
             rows = connection.execute(
                 'SELECT nonce, scope FROM refs WHERE image = ? AND '
@@ -273,7 +317,7 @@ class References:
                 (image, manifest),
             ).fetchall()
             if len({scope for _, scope in rows}) != 1:
-                return  # each of several domains may have what others lack
+                return  # Each domain may have chunks that the others lack.
             connection.execute(
                 'INSERT OR IGNORE INTO refs VALUES (?, ?, ?, ?, NULL, ?)',
                 (image, manifest, COPY, rows[0][1], int(time.time())),
@@ -281,7 +325,7 @@ class References:
             for nonce, _ in rows:
                 if nonce != COPY:
                     self._drop(connection, image, manifest, nonce)
-            # It may be whole no more when the next collection is over.
+            # The next garbage collection may make the replica partial.
             connection.execute(
                 'DELETE FROM counts WHERE image = ? AND manifest = ?',
                 (image, manifest),
@@ -290,7 +334,9 @@ class References:
 
     # -- deletions --------------------------------------------------------
     def queue_check(self, image: str, manifest: bytes, nonce: str) -> None:
-        """Ask for the removal of a reference, if metadata agrees."""
+        """Request the removal of a reference, which happens once the metadata
+        confirms it.
+        """
         with self._index.transaction() as connection:
             connection.execute(
                 'INSERT OR IGNORE INTO checks VALUES (?, ?, ?)',
@@ -300,13 +346,13 @@ class References:
     def release_obsolete(
         self, image: str, listed: Collection[tuple[bytes, str]], deleted: bool
     ) -> int:
-        """Drop an image's references that metadata has given up.
+        """Remove those references of an image that the metadata no longer
+        needs.
 
-        :param listed: (manifest, nonce) of the locations in the image's
+        :param listed: (manifest hash, nonce) of the locations in the image's
             record
-        :param deleted: every image that the id stands for is deleted for
-            good
-        :returns: how many references went
+        :param deleted: True if every image with this id is permanently deleted
+        :returns: number of references removed
         """
 
         def gone(
@@ -330,35 +376,41 @@ class References:
         if not gone(self._index.query):
             return 0
         with self._index.transaction() as connection:
-            # Looked at again in the step that drops them.
+            # Check again inside the transaction that removes them.
             found = gone(connection.execute)
             for pair in found:
                 self._drop(connection, image, *pair)
         return len(found)
 
     def take_unchecked(self, limit: int) -> list[str]:
-        """Return images that nobody has checked since they got a
-        reference, or a deletion was asked for; each is told once."""
-        found = [
+        """Dequeue up to ``limit`` ids of images to compare with the metadata.
+
+        An image is queued when it gains a reference or its deletion is
+        requested.
+        """
+        images = [
             image
             for (image,) in self._index.query(
                 'SELECT image FROM unsettled LIMIT ?', (limit,)
             )
         ]
-        if found:
-            # Before they are checked: what comes meanwhile is told again.
+        if images:
+            # Dequeue before the check, so that a concurrent change queues the
+            # image again.
             with self._index.transaction(durable=False) as connection:
                 connection.executemany(
                     'DELETE FROM unsettled WHERE image = ?',
-                    [(image,) for image in found],
+                    [(image,) for image in images],
                 )
-        return found
+        return images
 
     def after(self, image: str, limit: int) -> list[str]:
-        """Return the images that follow one, in their order."""
+        """Return the next ``limit`` ids of referenced images that sort after
+        ``image``.
+        """
         return [
-            found
-            for (found,) in self._index.query(
+            image_id
+            for (image_id,) in self._index.query(
                 'SELECT DISTINCT image FROM refs WHERE image > ? '
                 'ORDER BY image LIMIT ?',
                 (image, limit),
@@ -369,8 +421,11 @@ class References:
     def cached_count(
         self, image: str, manifest: bytes
     ) -> tuple[int, int, int] | None:
-        """Return what ``ChunkView.held`` said of a whole manifest, if
-        nothing was set aside or taken back since."""
+        """Return the cached chunk count of a complete image.
+
+        :returns: (chunks present, total chunks, stored bytes); None if there
+            is no count, or a chunk was quarantined or restored since
+        """
         found = self._index.query(
             'SELECT chunks, stored FROM counts, meta WHERE image = ? AND '
             "manifest = ? AND key = 'damage' AND damage = value",
@@ -378,7 +433,7 @@ class References:
         )
         return (found[0][0], *found[0]) if found else None
 
-    def note_whole(
+    def mark_complete(
         self,
         image: str,
         manifest: bytes,
@@ -386,12 +441,16 @@ class References:
         stored: int,
         damage: int,
     ) -> None:
-        """Note that all of a manifest is here.
+        """Cache the fact that all chunks of an image are stored, with their
+        number and size.
 
-        :param damage: as it was before that was looked for
+        :param stored: total compressed size in bytes
+        :param damage: value of the quarantine counter before the chunks were
+            counted; the cache entry is valid only while the counter has this
+            value
         """
         with self._index.transaction(durable=False) as connection:
-            # Not if the reference went meanwhile.
+            # Skip the insert if the reference was removed meanwhile.
             connection.execute(
                 'INSERT OR REPLACE INTO counts SELECT ?1, ?2, ?3, ?4, ?5 '
                 'WHERE EXISTS (SELECT 1 FROM refs WHERE image = ?1 AND '
@@ -399,8 +458,10 @@ class References:
                 (image, manifest, chunks, stored, damage),
             )
 
-    def note_partial(self, image: str, manifest: bytes) -> None:
-        """Note that a manifest is whole here no more, though it was."""
+    def mark_partial(self, image: str, manifest: bytes) -> None:
+        """Remove the cached chunk count of an image that is no longer
+        complete.
+        """
         with self._index.transaction(durable=False) as connection:
             connection.execute(
                 'DELETE FROM counts WHERE image = ? AND manifest = ?',
@@ -409,9 +470,11 @@ class References:
 
     # -- leases -----------------------------------------------------------
     def lease(self, copies: Iterable[tuple[str, bytes]], node: str) -> None:
-        """Promise another node, durably, to keep the copies of some images.
+        """Durably record that this node keeps replicas on behalf of another
+        node.
 
-        :param copies: (image, manifest) of each
+        Each replica is given as (image id, manifest hash). The lease allows
+        ``node`` to evict its own replica.
         """
         now = int(time.time())
         with self._index.transaction() as connection:
@@ -421,7 +484,9 @@ class References:
             )
 
     def leases(self) -> list[tuple[str, bytes, str, int]]:
-        """Return (image, manifest, node, when granted)."""
+        """Return (image id, manifest hash, lessee node, Unix time granted) of
+        each lease.
+        """
         return self._index.query(
             'SELECT image, manifest, node, granted FROM leases'
         )

@@ -1,27 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
 """The tables of the chunk index.
 
-``chunks``   (name, scope) -> place in a pack, and the epoch of its last use
-``packs``    number -> file, up to where its entries were entered here, and how
-             much of it was alive when last counted; a file is entered
-             before it is made
-``scopes``   number -> project; 0 is what all projects share
-``refs``     what keeps a manifest's chunks: an upload's location or a copy
-``sessions`` live writers, with the epoch in which each began, and the pack
-             that each is writing
-``checks``   deletions that metadata has yet to confirm
-``leases``   copies that this node keeps because another gave up its own
-``damaged``  rows of ``chunks`` that were set aside, and why
-``unsettled`` images with references or checks that nobody has held against
-             metadata yet
-``counts``   manifests that were found whole, and what was damaged then
-``meta``     the epoch, what the last collection counted, how often
-             something became garbage: now, and when that one began; how often
-             something was set aside or taken back, and what packs take
+- ``chunks``: (hash, domain) -> location in a pack, and the epoch of last use
+- ``packs``: number -> file name, indexed bytes, and live bytes at the last
+  count; the row is added before the file is created
+- ``scopes``: deduplication domain -> project; all projects share domain 0
+- ``refs``: uploads and downloaded replicas whose chunks must be kept
+- ``sessions``: running writers, each with its start epoch and current pack
+- ``checks``: deletion requests that the metadata has not confirmed yet
+- ``leases``: replicas that this node keeps so that another could evict its own
+- ``damaged``: quarantined rows of ``chunks``, with the reason
+- ``unsettled``: images whose new references or deletion requests have not been
+  compared with the metadata yet
+- ``counts``: complete manifests, with the quarantine counter at the time
+- ``meta``: the epoch; the statistics of the last garbage collection; the
+  garbage counter, now and at the start of that run; the quarantine counter;
+  and the total size of the packs
 
-What follows from other rows is kept by triggers, whichever process, of
-whichever part, writes them: so that nothing has to be looked for in all of a
-table.
+Triggers maintain the derived values for every process that writes, which
+avoids full table scans.
 """
 
 import sqlite3
@@ -103,13 +100,15 @@ CREATE TABLE counts (image TEXT NOT NULL, manifest BLOB NOT NULL,
 
 
 def prepare(
-    connection: sqlite3.Connection, path: Path, made_anew: Callable[[], None]
+    connection: sqlite3.Connection,
+    path: Path,
+    before_create: Callable[[], None],
 ) -> None:
     """Create the tables of a new index, within the caller's transaction.
 
     Does nothing if the index already has the current version.
 
-    :param made_anew: called before the tables are created; raises if the
+    :param before_create: called before the tables are created; raises if the
         store must not start with an empty index
     :raises StoreUnusable: the index has another format version
     """
@@ -118,13 +117,14 @@ def prepare(
         return
     if version != 0:
         raise errors.StoreUnusable(
-            f'{path} has index version {version}; this release reads {VERSION}'
+            f'index {path} has the unsupported version {version}; this '
+            f'release reads version {VERSION}'
         )
-    made_anew()
+    before_create()
     for statement in _TABLES.split(';'):
         connection.execute(statement)
-    for trigger, does in _TRIGGERS.items():
+    for trigger, statements in _TRIGGERS.items():
         connection.execute(
-            f'CREATE TRIGGER {trigger} BEGIN {"; ".join(does)}; END'
+            f'CREATE TRIGGER {trigger} BEGIN {"; ".join(statements)}; END'
         )
     connection.execute(f'PRAGMA user_version={VERSION}')

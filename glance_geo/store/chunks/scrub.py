@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Scrubbing: all that the packs hold is read again and again, slowly. A disk
-may lose what nobody has read for long, and others rely on this copy.
+"""Scrubbing: periodically reads and verifies all stored chunks, at a low rate.
 
-What can't be read, or is not what its name says, is set aside, so that a node
-which should have it fetches it from another one.
+A disk can silently lose data that is rarely read, while other nodes rely on
+this replica. Unreadable or corrupt chunks are quarantined, so that they are
+downloaded again if the node needs them.
 """
 
 from __future__ import annotations
@@ -21,29 +21,30 @@ from typing import Any
 from glance_geo import logs
 from glance_geo.core import errors
 from glance_geo.store.chunks import compression, packs
-from glance_geo.store.chunks.packs import PackReader, Place
-from glance_geo.store.chunks.shared_state import OpenStore
+from glance_geo.store.chunks.packs import ChunkLocation, PackReader
+from glance_geo.store.chunks.shared_state import StoreState
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
-# A pass begins so long after the last one did. After a restart, at most the
-# last minute is read again.
+# Time between the starts of two passes, and between checkpoints. After a
+# restart, at most the last minute of work is repeated.
 _PASS_SECONDS = 7 * 86_400
-_NOTED_SECONDS = 60.0
-_NOTE = 'scrub'
+_CHECKPOINT_SECONDS = 60.0
+_STATE_KEY = 'scrub'
 _BATCH = 128
 
 
 @dataclasses.dataclass(frozen=True)
-class Scrubbed:
-    """How far a store was read. Times are in seconds since 1970.
+class ScrubProgress:
+    """The progress of a scrub pass, which verifies every chunk in the store.
 
-    :ivar began: when this pass did
-    :ivar ended: when one did last; 0: none has yet
-    :ivar is_over: it is not time for the next one yet
-    :ivar pack: number of the pack that is read next; ``offset``: from there
-    :ivar bytes: that were read in this pass
-    :ivar damaged: chunks that were found so in it
+    :ivar began: Unix time at which the current or latest pass started
+    :ivar ended: Unix time at which a pass last finished; 0 if none has
+    :ivar is_over: True if no pass is in progress
+    :ivar pack: number of the pack to read next
+    :ivar offset: byte position in that pack
+    :ivar bytes: bytes read in this pass
+    :ivar damaged: damaged chunks found in this pass
     """
 
     began: int = 0
@@ -55,116 +56,136 @@ class Scrubbed:
     damaged: int = 0
 
 
-class Scrub:
-    """Reads the packs of one store, one after the other. For one thread."""
+class Scrubber:
+    """Verifies the packs of a chunk store incrementally, in one pass per week.
 
-    def __init__(self, store: OpenStore):
+    Progress is saved in the index and survives a restart. Not thread-safe.
+    """
+
+    def __init__(self, store: StoreState):
         self._store = store
-        self._noted_at = time.monotonic()
-        self.state = Scrubbed()
-        # What a damaged index says is made anew.
+        self._saved_at = time.monotonic()
+        self.state = ScrubProgress()
+        # Start again if the saved progress is corrupt.
         with contextlib.suppress(TypeError, ValueError):
-            found = Scrubbed(**(store.index.get_meta(_NOTE) or {}))
-            if all(type(each) in (int, bool) for each in vars(found).values()):
-                self.state = found
+            saved = ScrubProgress(**(store.index.get_meta(_STATE_KEY) or {}))
+            if all(
+                type(value) in (int, bool) for value in vars(saved).values()
+            ):
+                self.state = saved
 
-    def step(self, most: int) -> Scrubbed:
-        """Read and verify about so many bytes more; return how far it is."""
+    def step(self, max_bytes: int) -> ScrubProgress:
+        """Verify about ``max_bytes`` further bytes, and return the progress of
+        the pass.
+
+        Does nothing if the last pass is finished and the next one is not due.
+        """
         now, state = int(time.time()), self.state
         if state.is_over:
-            # One that began in time to come was told by a wrong clock.
+            # A start time in the future came from a wrong clock.
             if 0 <= now - state.began < _PASS_SECONDS:
                 return state
-            self.state = Scrubbed(now, state.ended, False)
-        ends = self.state.bytes + most
-        while self.state.bytes < ends:
-            found = self._store.index.query(
+            self.state = ScrubProgress(now, state.ended, False)
+        byte_limit = self.state.bytes + max_bytes
+        while self.state.bytes < byte_limit:
+            rows = self._store.index.query(
                 'SELECT id, file, entered FROM packs WHERE id >= ? '
                 'ORDER BY id LIMIT 1',
                 (self.state.pack,),
             )
-            if not found:
-                self._go_on(is_over=True, ended=now)
-                self._note()
+            if not rows:
+                self._update_state(is_over=True, ended=now)
+                self._save_state()
                 break
-            ((pack, file, entered),) = found
-            self._read(pack, file, entered, ends)
-        if time.monotonic() >= self._noted_at + _NOTED_SECONDS:
-            self._note()
+            ((pack, file, indexed_bytes),) = rows
+            self._read(pack, file, indexed_bytes, byte_limit)
+        if time.monotonic() >= self._saved_at + _CHECKPOINT_SECONDS:
+            self._save_state()
         return self.state
 
-    def _go_on(self, **changes: Any) -> None:
+    def _update_state(self, **changes: Any) -> None:
         self.state = dataclasses.replace(self.state, **changes)
 
-    def _note(self) -> None:
-        self._noted_at = time.monotonic()
-        # A full disk is read all the same.
+    def _save_state(self) -> None:
+        self._saved_at = time.monotonic()
+        # Keep scrubbing on a full disk.
         with contextlib.suppress(errors.StoreFull):
-            self._store.index.set_meta(_NOTE, dataclasses.asdict(self.state))
+            self._store.index.set_meta(
+                _STATE_KEY, dataclasses.asdict(self.state)
+            )
 
-    def _read(self, pack: int, file: str, entered: int, ends: int) -> None:
-        """Read what follows in a pack.
+    def _read(
+        self, pack: int, file: str, indexed_bytes: int, byte_limit: int
+    ) -> None:
+        """Verify the next chunks of a pack.
 
-        :param entered: up to where it is durable; it may still be written
-        :param ends: how many bytes are to be read in this pass, for now
+        :param indexed_bytes: length of the durable part; a writer may still be
+            appending after it
+        :param byte_limit: stop when the pass has read this many bytes in total
         """
-        path = self._store.folder.packs / f'{file}.pack'
+        path = self._store.directory.packs / f'{file}.pack'
         is_torn = False
 
-        def damage(at: int, text: str) -> None:
+        def damage(offset: int, text: str) -> None:
             nonlocal is_torn
-            is_torn |= at < entered
+            is_torn |= offset < indexed_bytes
 
         start = self.state.offset
-        # What the system remembers of it tells nothing of the disk.
-        _forget(path, start, ends - self.state.bytes)
+        # Cached pages prove nothing about the disk.
+        _drop_page_cache(path, start, byte_limit - self.state.bytes)
         entries = packs.entries(path, damage, start)
-        with contextlib.suppress(FileNotFoundError):  # compacted meanwhile
+        with contextlib.suppress(FileNotFoundError):  # Removed by compaction.
             while batch := list(itertools.islice(entries, _BATCH)):
                 self._verify(pack, (entry.name for entry in batch))
                 last = batch[-1]
-                self._go_on(offset=last.offset + last.stored)
-                if self.state.bytes >= ends or self.state.offset >= entered:
+                self._update_state(offset=last.offset + last.stored)
+                if (
+                    self.state.bytes >= byte_limit
+                    or self.state.offset >= indexed_bytes
+                ):
                     break
-        _forget(path, start, self.state.offset - start)
+        _drop_page_cache(path, start, self.state.offset - start)
         if is_torn:
-            # The index knows what damaged headers led to.
+            # The index still locates the chunks behind damaged headers.
             self._verify(pack, None)
-        if self.state.bytes < ends or self.state.offset >= entered:
-            self._go_on(pack=pack + 1, offset=0)
+        if self.state.bytes < byte_limit or self.state.offset >= indexed_bytes:
+            self._update_state(pack=pack + 1, offset=0)
 
     def _verify(self, pack: int, names: Iterable[bytes] | None) -> None:
-        """Read and verify chunks that are needed of a pack.
+        """Read and verify indexed chunks of a pack.
 
-        :param names: of those that may be; None: all, which takes long
+        :param names: hashes of the chunks to verify; None verifies all, which
+            is slow
         """
-        which, some = '', list(names or ())
+        condition, hashes = '', list(names or ())
         if names is not None:
-            which = f' AND name IN ({",".join("?" * len(some))})'
+            condition = f' AND name IN ({",".join("?" * len(hashes))})'
         reader = PackReader(
-            self._store.folder.packs, self._store.index.pack_file
+            self._store.directory.packs, self._store.index.pack_file
         )
-        for name, *place in self._store.index.query(
+        for name, *location in self._store.index.query(
             'SELECT DISTINCT name, pack, offset, stored, raw, codec FROM '
-            f'chunks WHERE pack = ?{which} ORDER BY offset',
-            [pack, *some],
+            f'chunks WHERE pack = ?{condition} ORDER BY offset',
+            [pack, *hashes],
         ):
-            found = Place(*place)
-            bad = verify(self._store, reader, name, found)
-            self._go_on(
-                bytes=self.state.bytes + max(1, found.stored),
-                damaged=self.state.damaged + (bad is not None),
+            chunk_location = ChunkLocation(*location)
+            failure = verify(self._store, reader, name, chunk_location)
+            self._update_state(
+                bytes=self.state.bytes + max(1, chunk_location.stored),
+                damaged=self.state.damaged + (failure is not None),
             )
-            if bad is not None:
+            if failure is not None:
                 INCIDENTS.failed(
-                    f'Scrubbing of chunk store {self._store.path}',
-                    f'chunk {name.hex()}: {bad}',
+                    f'Scrub of chunk store {self._store.path}',
+                    f'chunk {name.hex()}: {failure}',
                     logging.ERROR,
                 )
 
 
-def _forget(path: Path, start: int, length: int) -> None:
-    """Have the system read a part of a file from the disk the next time."""
+def _drop_page_cache(path: Path, start: int, length: int) -> None:
+    """Evict a range of a file from the page cache, so that it is read from
+    disk.
+    """
     with contextlib.suppress(OSError), open(path, 'rb') as file:
         os.posix_fadvise(
             file.fileno(), start, max(1, length), os.POSIX_FADV_DONTNEED
@@ -172,18 +193,23 @@ def _forget(path: Path, start: int, length: int) -> None:
 
 
 def verify(
-    store: OpenStore, reader: PackReader, name: bytes, place: Place
+    store: StoreState, reader: PackReader, name: bytes, location: ChunkLocation
 ) -> str | None:
-    """Read a chunk; one that is damaged is set aside. Return what is wrong
-    with it; None: nothing, or it was replaced meanwhile."""
+    """Read and verify one chunk, and quarantine it if it is damaged.
+
+    :returns: a description of the damage; None if the chunk is intact or was
+        moved meanwhile
+    """
     try:
-        stored = reader.read(place.pack, place.offset, place.stored)
-        compression.unpack(name, place.codec, stored, place.raw)
+        stored = reader.read(location.pack, location.offset, location.stored)
+        compression.unpack(name, location.codec, stored, location.raw)
     except (errors.ChunkCorrupt, errors.ChunkMissing) as error:
-        where = f'{error} in pack {store.index.pack_file(place.pack)}'
+        description = (
+            f'{error} (in pack {store.index.pack_file(location.pack)})'
+        )
         try:
-            if store.damaged.quarantine(name, place, str(error)):
-                return f'{where}; set aside'
-        except errors.GeoError as refused:
-            return f'{where}; not set aside: {refused}'
+            if store.damaged.quarantine(name, location, str(error)):
+                return f'{description}; the chunk was quarantined'
+        except errors.GeoError as quarantine_error:
+            return f'{description}; the chunk could not be quarantined: {quarantine_error}'
     return None

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writing into the chunk store: one upload, or fetches from other nodes.
+"""Write sessions, which add an upload or downloaded chunks to the chunk store.
 
-Chunks become findable after ``flush``, and are kept for good by the reference
-that ``commit`` enters. A session whose process died is recognised by its lock.
+Chunks become visible to readers after ``flush``. The reference that ``commit``
+adds protects them from garbage collection. Each session holds a file lock, so
+that other processes can detect when it has died.
 """
 
 from __future__ import annotations
@@ -15,50 +16,62 @@ from glance_geo.core.images import manifest
 from glance_geo.core.images.chunker import Data
 from glance_geo.store.chunks import compression, packs, references
 from glance_geo.store.chunks.directory import disk_errors
-from glance_geo.store.chunks.packs import Entry, PackWriter
-from glance_geo.store.chunks.shared_state import OpenStore
+from glance_geo.store.chunks.packs import PackEntry, PackWriter
+from glance_geo.store.chunks.shared_state import StoreState
 
-# After so many bytes a writer looks again whether there is room.
-_LOOK_AGAIN = 2 * 1024 * 1024
-# So many writers of copies may take what room is left, unaware of each other.
+# A writer checks the free space again after this many bytes.
+_SPACE_CHECK_BYTES = 2 * 1024 * 1024
+# Number of concurrent replica writers assumed to share the free space.
 _WRITERS = 16
 _FLUSH_CHUNKS = 16384
 
 
 class WriteSession:
-    """One writer, for one project.
+    """Writes chunks into the chunk store for one project, until commit or
+    abort.
 
-    :param project: whose chunks it may share; '' for what all share
-    :param copies: from other sites: they leave room for uploads
-    :ivar stored_bytes: stored bytes that were not here before
+    :param project: project to deduplicate with; '' for the data that all
+        projects share
+    :param copies: True if the session writes replicas from other sites, which
+        must not use the space reserved for uploads
+    :ivar stored_bytes: compressed bytes of the new chunks written so far
     """
 
     def __init__(
-        self, store: OpenStore, project: str = '', copies: bool = False
+        self, store: StoreState, project: str = '', copies: bool = False
     ):
         self._store = store
-        self._copies = copies
+        self._is_replica = copies
         self.project = project
         self.id = uuid.uuid4().hex
-        self._lock = packs.locked_file(store.folder.sessions / self.id)
+        self._lock = packs.create_locked_file(
+            store.directory.sessions / self.id
+        )
         self.domain = store.index.dedup_domain(project)
-        self._pack = store.roomy.acquire()
+        self._pack = store.open_packs.acquire()
         self.epoch = store.epochs.begin(
             self.id, self._pack.file if self._pack else None
         )
-        self._fresh: dict[bytes, Entry] = {}
+        self._unflushed: dict[bytes, PackEntry] = {}
         self.stored_bytes = 0
-        self._look_at = 0 if copies else _LOOK_AGAIN
+        self._next_space_check = 0 if copies else _SPACE_CHECK_BYTES
 
     def unknown(self, names: Sequence[bytes]) -> list[bytes]:
-        """Return those of the chunks that must be put; keep the others."""
-        asked = [
-            name for name in dict.fromkeys(names) if name not in self._fresh
+        """Return the hashes of the chunks that are not stored yet, without
+        duplicates.
+
+        The other chunks are protected from garbage collection until the
+        session ends.
+        """
+        candidates = [
+            name
+            for name in dict.fromkeys(names)
+            if name not in self._unflushed
         ]
         present = self._store.index.protect_existing(
-            self.epoch, self.domain, asked
+            self.epoch, self.domain, candidates
         )
-        return [name for name in asked if name not in present]
+        return [name for name in candidates if name not in present]
 
     def put(
         self,
@@ -69,63 +82,76 @@ class WriteSession:
         kind: int = packs.DATA,
         last: bool = False,
     ) -> None:
-        """Append a chunk whose bytes were verified against its name.
+        """Append a chunk that the caller has verified against its hash
+        ``name``.
 
-        :param last: it is entered with its reference
-        :raises StoreFull: no room; the session must be aborted
+        :param stored: the data, encoded with ``codec``
+        :param raw: uncompressed size in bytes
+        :param last: do not flush, because this entry must be indexed together
+            with the image's reference
+        :raises StoreFull: there is not enough free space; abort the session
         """
-        if name in self._fresh:
+        if name in self._unflushed:
             return
         with disk_errors(str(self._store.path)):
             if self._pack is None:
                 self._pack = PackWriter(
-                    self._store.folder.packs,
+                    self._store.directory.packs,
                     lambda file: self._store.index.register(file, self.id),
                 )
-            self._fresh[name] = self._pack.append(
+            self._unflushed[name] = self._pack.append(
                 name, kind, codec, stored, raw
             )
         self.stored_bytes += len(stored)
-        if self.stored_bytes >= self._look_at:
-            self._look_at = self.stored_bytes + self._check_room(self._pack)
+        if self.stored_bytes >= self._next_space_check:
+            self._next_space_check = self.stored_bytes + self._check_space(
+                self._pack
+            )
         if not last and (
             self._pack.size >= packs.PACK_MAXIMUM
-            or len(self._fresh) >= _FLUSH_CHUNKS
+            or len(self._unflushed) >= _FLUSH_CHUNKS
         ):
             self.flush()
 
-    def _check_room(self, pack: PackWriter) -> int:
-        """Return after how many bytes to look again. What copies leave to
-        uploads may be very little, so they look often before their end.
+    def _check_space(self, pack: PackWriter) -> int:
+        """Check the free space, and return the number of bytes until the next
+        check.
 
-        :raises StoreFull: there is no room
+        The reserve for uploads may be small, so replica writers check more
+        often as they approach it.
+
+        :raises StoreFull: there is not enough free space
         """
         with disk_errors(str(self._store.path)):
-            pack.write_out()
-        room = self._store.check_space(self._copies)
-        if self._copies:
-            return min(_LOOK_AGAIN, room.copies // _WRITERS)
-        return _LOOK_AGAIN
+            pack.flush()
+        capacity = self._store.check_space(self._is_replica)
+        if self._is_replica:
+            return min(_SPACE_CHECK_BYTES, capacity.copies // _WRITERS)
+        return _SPACE_CHECK_BYTES
 
     def put_blob(self, data: bytes, kind: int = packs.PART) -> bytes:
-        """Store a manifest's part like a chunk; return its name."""
+        """Store a part of a manifest as a chunk, unless it exists, and return
+        its hash.
+        """
         name = manifest.name_of(data)
         if self.unknown([name]):
             self.put(name, *compression.compress(data), len(data), kind)
         return name
 
     def flush(self) -> None:
-        """Make what was put durable, and findable by everyone."""
-        if not self._fresh or self._pack is None:
+        """Sync and index the chunks written so far, which makes them visible
+        to readers.
+        """
+        if not self._unflushed or self._pack is None:
             return
         self._sync()
         self._store.index.add(
-            self.epoch, self.domain, self._pack.file, self._fresh.values()
+            self.epoch, self.domain, self._pack.file, self._unflushed.values()
         )
-        self._fresh = {}
-        if self._copies:
-            # Something else may take the disk before more of them come.
-            self._look_at = 0
+        self._unflushed = {}
+        if self._is_replica:
+            # The disk may fill up before the next chunks arrive.
+            self._next_space_check = 0
         if self._pack.size >= packs.PACK_MAXIMUM:
             self._pack.close()
             self._pack = None
@@ -138,26 +164,29 @@ class WriteSession:
     def commit(
         self, ref: tuple[str, bytes, str] | None = None, moved: bool = False
     ) -> None:
-        """Keep what was put: durable when this returns.
+        """Make all written chunks durable, and end the session.
 
-        :param ref: (image, manifest, nonce) that keeps it from collection
-        :param moved: only if there is such a reference, of another domain
-        :raises StoreFull, StoreUnusable: the session must be aborted
+        :param ref: (image id, manifest hash, nonce) of a reference to add,
+            which protects the chunks from garbage collection
+        :param moved: True to move an existing reference into this session's
+            deduplication domain; nothing is added if it no longer exists
+        :raises StoreFull, StoreUnusable: abort the session
         """
         if ref is None:
             self.flush()
             self._store.epochs.end(self.id)
         else:
-            self._keep(ref, moved)
+            self._commit_reference(ref, moved)
         if self._pack is not None:
-            self._store.roomy.release(self._pack)
+            self._store.open_packs.release(self._pack)
             self._pack = None
         self._end()
 
-    def _keep(self, ref: tuple[str, bytes, str], moved: bool) -> None:
-        # The reference's own entry and the reference are entered in one
-        # step, so that an entry without a reference tells of one that the
-        # index lost.
+    def _commit_reference(
+        self, ref: tuple[str, bytes, str], moved: bool
+    ) -> None:
+        # The reference and its pack entry are indexed in one transaction, so
+        # that an entry without a reference proves that the index lost it.
         data = references.blob(*ref, self.project)
         blob = manifest.name_of(data)
         if self.unknown([blob]):
@@ -177,32 +206,33 @@ class WriteSession:
             moved,
             self.epoch,
             self._pack.file if self._pack else '',
-            self._fresh.values(),
+            self._unflushed.values(),
         )
-        self._fresh = {}
+        self._unflushed = {}
 
     def abort(self) -> None:
-        """Give up what was not flushed; a collection removes the rest.
+        """Discard the unflushed chunks, and end the session.
 
-        Also on a disk that fails: the error that led here is what counts.
+        Garbage collection removes the flushed chunks. Failures to clean up
+        files are ignored, so that they do not hide the original error.
         """
-        self._fresh = {}
+        self._unflushed = {}
         try:
             if self._pack is not None:
                 with suppress(OSError):
-                    self._pack.give_up()
-            last = None if self._pack is None else self._pack.file
+                    self._pack.abort()
+            pack_name = None if self._pack is None else self._pack.file
             self._store.epochs.abort(
                 self.id,
                 None
-                if last is None
-                else (last, self._store.folder.pack_size(last)),
+                if pack_name is None
+                else (pack_name, self._store.directory.pack_size(pack_name)),
             )
         finally:
             self._pack = None
             self._end()
 
     def _end(self) -> None:
-        with suppress(OSError):  # without its lock it is garbage
+        with suppress(OSError):  # An unlocked file is collected later.
             self._store.remove_session_file(self.id)
         self._lock.close()

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What all that works on a chunk store shares: its files, its index, its
-references, and how much room there is."""
+"""The state that all chunk store operations share: files, index, references
+and capacity.
+"""
 
 from __future__ import annotations
 
@@ -23,44 +24,56 @@ from glance_geo.store.chunks.index import ChunkIndex
 from glance_geo.store.chunks.open_packs import OpenPacks
 from glance_geo.store.chunks.references import References
 
-# Segments kept parsed for readers of ranges: 10 MB at most.
+# Parsed manifest segments cached for range reads: at most 10 MB.
 _PARSED_SEGMENTS = 16
 
 Value = TypeVar('Value')
 
 
 class LRUCache(Generic[Value]):
-    """Keeps what was used last. Safe for several threads."""
+    """A thread-safe cache that keeps the ``capacity`` most recently used
+    values.
+    """
 
-    def __init__(self, keep: int):
-        self._keep = keep
+    def __init__(self, capacity: int):
+        self._capacity = capacity
         self._lock = threading.Lock()
         self._values: OrderedDict[bytes, Value] = OrderedDict()
 
     def get(self, name: bytes) -> Value | None:
+        """Return the cached value and mark it as recently used, or return
+        None.
+        """
         with self._lock:
             if name in self._values:
                 self._values.move_to_end(name)
             return self._values.get(name)
 
     def put(self, name: bytes, value: Value) -> None:
+        """Add a value, and evict the least recently used one if the cache is
+        full.
+        """
         with self._lock:
             self._values[name] = value
-            if len(self._values) > self._keep:
+            if len(self._values) > self._capacity:
                 self._values.popitem(last=False)
 
 
-class OpenStore:
-    """The folder of a chunk store, opened.
+class StoreState:
+    """An opened chunk store: its directory, index, references and space
+    accounting.
 
-    :param owner: the one store that may use the folder; '' does not say
-    :param limit: bytes that the packs may take; 0: as many as there are
-    :param index: file of the index; another one while it is made anew
-    :param upload_share: of what the packs may take, what copies from other
-        sites leave to uploads
-    :ivar awaited: bytes that are to come and have no room yet
-    :ivar ask_room: asked for room when an upload finds none; says whether
-        there is some now
+    :param owner: identifies the store and node that may use the directory; ''
+        skips the check
+    :param limit: maximum total size of the packs in bytes; 0 for no limit
+    :param index: file name of the index, which differs from the default during
+        a rebuild
+    :param upload_share: fraction of the capacity that is reserved for uploads,
+        which replicas from other sites must not use
+    :ivar awaited: bytes of pending replicas for which there is no free space
+        yet
+    :ivar request_space: called when an upload does not fit; returns True if
+        space was freed
     """
 
     def __init__(
@@ -71,46 +84,48 @@ class OpenStore:
         index: str,
         upload_share: float,
     ):
-        self.folder = StoreDirectory(path, owner)
-        self.path = self.folder.path
+        self.directory = StoreDirectory(path, owner)
+        self.path = self.directory.path
         self.limit = limit
         self.awaited = 0
-        self.ask_room: Callable[[], bool] = lambda: False
+        self.request_space: Callable[[], bool] = lambda: False
         self._upload_share = upload_share
-        beside = index != self.folder.index.name
+        is_rebuilding = index != self.directory.index.name
         self.index = ChunkIndex(
             self.path / index,
-            (lambda: None) if beside else self.folder.check_no_packs,
+            (lambda: None) if is_rebuilding else self.directory.check_no_packs,
         )
         self.damaged = DamagedChunks(self.index)
         self.epochs = Epochs(self.index)
         self.refs = References(self.index, self.epochs)
-        self.roomy = OpenPacks(self.index)
+        self.open_packs = OpenPacks(self.index)
         self.parsed: LRUCache[tuple[list[Extent], list[int]]] = LRUCache(
             _PARSED_SEGMENTS
         )
 
     def close(self) -> None:
-        self.roomy.close()
+        self.open_packs.close()
         self.index.close()
 
-    # -- room -------------------------------------------------------------
+    # -- capacity ---------------------------------------------------------
     def used_bytes(self) -> int:
-        """Return what the packs take on the disk."""
-        # Asked often: counted as they are entered, and only of those that
-        # are being written is more there.
-        entered = self.index.pack_bytes()
-        if entered is None:
-            return sum(self.folder.pack_sizes().values())
-        return entered + sum(
-            max(0, self.folder.pack_size(file) - size)
+        """Return the total size of the pack files in bytes."""
+        # This is called often, so use the index's running total. Only the
+        # packs that are being written can be larger than their indexed part.
+        indexed_bytes = self.index.pack_bytes()
+        if indexed_bytes is None:
+            return sum(self.directory.pack_sizes().values())
+        return indexed_bytes + sum(
+            max(0, self.directory.pack_size(file) - size)
             for file, size in self.index.active_packs()
         )
 
     def live_bytes(self) -> int:
-        """Return what the packs would take without what is dead in them.
+        """Return the size in bytes that the packs would have without their
+        garbage.
 
-        As far as the last collection knew; what came since counts whole.
+        Uses the counts of the last garbage collection. Packs written since
+        then count in full.
         """
         live = dict(
             self.index.query(
@@ -119,81 +134,95 @@ class OpenStore:
         )
         return sum(
             min(size, live.get(file, size))
-            for file, size in self.folder.pack_sizes().items()
+            for file, size in self.directory.pack_sizes().items()
         )
 
     def capacity(self) -> Capacity:
-        """Return what the packs take and may take."""
+        """Return the store's used bytes, maximum size and reserve for uploads."""
         used = self.used_bytes()
-        most = used + max(0, self.folder.free_bytes())
+        max_bytes = used + max(0, self.directory.free_bytes())
         if self.limit:
-            most = min(most, self.limit)
+            max_bytes = min(max_bytes, self.limit)
         return Capacity(
-            used, most, int(most * self._upload_share), self.awaited
+            used, max_bytes, int(max_bytes * self._upload_share), self.awaited
         )
 
     def has_disk_pressure(self) -> bool:
-        """Say whether the packs take nearly what they may."""
+        """Return True if the store is nearly full."""
         return self.capacity().is_under_pressure
 
     def statistics(self) -> dict[str, Any]:
-        """Return what the last collection counted."""
+        """Return the chunk, byte and image counts of the last garbage
+        collection.
+
+        The result is empty if none has run.
+        """
         return self.index.get_meta('statistics') or {}
 
     def check_reserve(self) -> None:
-        """Refuse early what the disk would refuse late.
+        """Check that the disk has more free space than the 32 MiB kept for
+        deletions.
 
-        :raises StoreFull: only the reserve is left
+        :raises StoreFull: only that reserve is left
         """
-        if self.folder.free_bytes() < 0:
+        if self.directory.free_bytes() < 0:
             raise errors.StoreFull(
-                f'{self.path}: less than {RESERVE >> 20} MiB free, which '
-                f'are kept for deletions'
+                f'chunk store {self.path} is full: less than {RESERVE >> 20} '
+                'MiB are free on its disk, and that space is reserved for '
+                'deletions. Delete images or enlarge the disk'
             )
 
     def check_space(self, copies: bool = False) -> Capacity:
-        """Return the room if more may come; for an upload, some is made if
-        need be.
+        """Check that more data can be written, and return the store's
+        capacity.
 
-        :param copies: from other sites, not by an upload
-        :raises StoreFull: only the reserve is left, or the store's limit is
+        If the store is too full for an upload, this first tries to free space.
+
+        :param copies: True for replicas from other sites, which must not use
+            the space reserved for uploads
+        :raises StoreFull: the disk is full, or the store's size limit is
             reached
         """
         try:
-            return self._check_room(copies)
+            return self._check_space(copies)
         except errors.StoreFull:
-            if copies or not self.ask_room():
+            if copies or not self.request_space():
                 raise
-            return self._check_room(copies)
+            return self._check_space(copies)
 
-    def _check_room(self, copies: bool) -> Capacity:
+    def _check_space(self, copies: bool) -> Capacity:
         self.check_reserve()
-        room = self.capacity()
-        if room.free_for_uploads < 0:
+        capacity = self.capacity()
+        if capacity.free_for_uploads < 0:
             raise errors.StoreFull(
-                f'{self.path}: geo_store_size_limit of {self.limit >> 20} '
-                f'MiB is reached: delete images, or raise the limit'
+                f'chunk store {self.path} is full: geo_store_size_limit of '
+                f'{self.limit >> 20} MiB is reached. Delete images or raise '
+                'the limit'
             )
-        if copies and room.copies < 0:
+        if copies and capacity.copies < 0:
             raise errors.StoreFull(
-                f'{self.path}: of {room.most >> 20} MiB that the store may '
-                f'take, the last {room.reserve >> 20} are kept for uploads'
+                f'chunk store {self.path} has no space for replicas: the '
+                f'last {capacity.reserve >> 20} MiB of its {capacity.most >> 20} MiB '
+                'are reserved for uploads'
             )
-        return room
+        return capacity
 
     # -- files ------------------------------------------------------------
     def dead_sessions(self) -> list[str]:
-        """Return the sessions whose process is gone."""
+        """Return the names of the session lock files whose process has exited."""
         return [
             path.name
-            for path in self.folder.sessions.iterdir()
-            if path.suffix != packs.UNNAMED and not self.alive(path.name)
+            for path in self.directory.sessions.iterdir()
+            if path.suffix != packs.TEMPORARY_SUFFIX
+            and not self.is_session_alive(path.name)
         ]
 
-    def alive(self, session: str) -> bool:
-        """Say whether the process that began a session still runs."""
+    def is_session_alive(self, session: str) -> bool:
+        """Return True if the process that started a session still holds its
+        lock.
+        """
         try:
-            with open(self.folder.sessions / session, 'rb') as file:
+            with open(self.directory.sessions / session, 'rb') as file:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             return True
@@ -202,10 +231,13 @@ class OpenStore:
         return False
 
     def remove_session_file(self, session: str) -> None:
-        (self.folder.sessions / session).unlink(missing_ok=True)
+        """Delete the lock file of a session, if it exists."""
+        (self.directory.sessions / session).unlink(missing_ok=True)
 
     def pack_files(self) -> list[Path]:
-        return sorted(self.folder.pack_paths())
+        """Return the sorted paths of all pack files."""
+        return sorted(self.directory.pack_paths())
 
     def remove_pack(self, file: str) -> None:
-        (self.folder.packs / f'{file}.pack').unlink(missing_ok=True)
+        """Delete a pack file if it exists, without changing the index."""
+        (self.directory.packs / f'{file}.pack').unlink(missing_ok=True)

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Removing the index's rows of chunks that nothing needs, and counting what
-stays.
+"""The sweep phase of garbage collection: removes unmarked index rows and
+counts the rest.
 
-A range of names at a time, so that memory does not grow with the store.
+It processes one range of chunk hashes at a time, so that memory use does not
+grow with the store.
 """
 
 from __future__ import annotations
@@ -18,24 +19,24 @@ from glance_geo.core.images.manifest import Keeps
 from glance_geo.store.chunks import packs
 from glance_geo.store.chunks.mark import GCRoot, group_by_manifest, mark
 from glance_geo.store.chunks.marks import MarkSet, ranges
-from glance_geo.store.chunks.shared_state import OpenStore
+from glance_geo.store.chunks.shared_state import StoreState
 from glance_geo.store.chunks.view import SnapshotView
 
 _NAMES_PER_PASS = 8_000_000
-"""Names marked at a time: about 100 MB while they are."""
+'Chunk hashes marked per range, which takes about 100 MB of memory.'
 _ROWS = 20_000
 _DELETES = 2_000
 
 
-class Counts:
-    """What a sweep has left, and what it has removed.
+class SweepCounts:
+    """Counts the chunks that a garbage collection keeps and removes.
 
-    :ivar live: number of a pack -> bytes of it that are needed
-    :ivar removed: chunks that no row names any more
-    :ivar removed_bytes: what those take in their packs
+    :ivar live: pack number -> bytes of that pack that are still needed
+    :ivar removed: number of chunks whose last index row was removed
+    :ivar removed_bytes: compressed size of these chunks
     """
 
-    def __init__(self, store: OpenStore, refs: Sequence[GCRoot]):
+    def __init__(self, store: StoreState, refs: Sequence[GCRoot]):
         self.removed = self.removed_bytes = 0
         self.live: dict[int, int] = defaultdict(int)
         self.totals: dict[str, Any] = dict.fromkeys(
@@ -49,8 +50,8 @@ class Counts:
             0,
         )
         images: set[str] = set()
-        for manifest, its in group_by_manifest(refs):
-            domains = {ref.image: ref.domain for ref in its}
+        for manifest, group in group_by_manifest(refs):
+            domains = {ref.image: ref.domain for ref in group}
             for image, domain in domains.items():
                 images.add(image)
                 with suppress(errors.ChunkMissing, errors.ManifestInvalid):
@@ -61,8 +62,12 @@ class Counts:
                     )
         self.totals['images'] = len(images)
 
-    def place(self, rows: list[tuple[Any, ...]], evictable: bool) -> None:
-        """Count the rows of one name."""
+    def add_chunk(self, rows: list[tuple[Any, ...]], evictable: bool) -> None:
+        """Add one kept chunk to the totals.
+
+        :param rows: the chunk's index rows, one for each deduplication domain
+        :param evictable: True if only evictable replicas need the chunk
+        """
         for pack, _, stored, raw in {row[2:6] for row in rows}:
             self.live[pack] += stored + packs.HEADER_BYTES
             self.totals['chunks'] += 1
@@ -71,17 +76,17 @@ class Counts:
             if evictable:
                 self.totals['evictable_bytes'] += stored
 
-    def note(self, store: OpenStore, garbage: int) -> None:
-        """Keep what was counted, durably.
+    def save(self, store: StoreState, garbage: int) -> None:
+        """Durably save the statistics and each pack's live bytes in the index.
 
-        :param garbage: how often something had become garbage when the
-            collection began
+        :param garbage: value of the index's garbage counter when the garbage
+            collection started
         """
-        known = store.index.packs()
+        pack_numbers = store.index.packs()
         with store.index.transaction() as connection:
             connection.executemany(
                 'UPDATE packs SET live = ? WHERE id = ?',
-                [(self.live.get(pack, 0), pack) for pack in known],
+                [(self.live.get(pack, 0), pack) for pack in pack_numbers],
             )
             connection.execute(
                 "UPDATE meta SET value = ? WHERE key = 'collected'", (garbage,)
@@ -92,13 +97,13 @@ class Counts:
 
 
 def _rows(
-    store: OpenStore, low: bytes, high: bytes
+    store: StoreState, low: bytes, high: bytes
 ) -> Iterator[list[tuple[Any, ...]]]:
-    """Yield the rows of each name in a range."""
+    """Yield the index rows of each chunk whose hash is in [low, high)."""
     after, domain = low, -1
     pending: list[tuple[Any, ...]] = []
     while True:
-        # Page by page: one long read would keep the log from shrinking.
+        # Read in pages: one long read would prevent the WAL from shrinking.
         rows = store.index.query(
             'SELECT name, scope, pack, offset, stored, raw, epoch FROM '
             'chunks WHERE (name, scope) > (?, ?) AND name < ? '
@@ -118,94 +123,104 @@ def _rows(
 
 
 def sweep(
-    store: OpenStore,
+    store: StoreState,
     refs: Sequence[GCRoot],
-    before: int,
+    min_epoch: int,
     evictable: Container[tuple[str, bytes]],
-    partly: Mapping[tuple[str, bytes], Keeps],
-    counts: Counts,
+    partial: Mapping[tuple[str, bytes], Keeps],
+    counts: SweepCounts,
 ) -> None:
-    """Remove the rows that no reference and no live writer needs.
+    """Remove the index rows of chunks that no image and no running writer
+    needs.
 
-    Not durable by itself: ``Counts.note`` makes it so.
+    The removals become durable when the caller runs ``SweepCounts.save``.
 
-    :param refs: all references that there are
-    :param before: the epoch before which no live writer relies on a row
-    :param evictable: (image, manifest) of copies that could go
-    :param partly: of those of which not all is needed -> what is
-    :param counts: counted in, also when this fails
-    :raises Unreadable: what some images need is not known
+    :param refs: all references of the store
+    :param min_epoch: rows of this epoch or later are kept for running writers
+    :param evictable: (image id, manifest hash) of the replicas that could be
+        evicted; affects only the statistics
+    :param partial: for partial replicas, maps (image id, manifest hash) to a
+        predicate that selects the chunks to keep
+    :param counts: updated during the sweep, even if it fails
+    :raises UnreadableManifests: a damaged manifest hides which chunks an image
+        needs
     """
     ((total,),) = store.index.query('SELECT count(*) FROM chunks')
     seen = 0
     for low, high in ranges(total, _NAMES_PER_PASS):
-        kept, spare = mark(store, refs, low, high, evictable, partly)
+        required, evictable_marks = mark(
+            store, refs, low, high, evictable, partial
+        )
         dead: list[tuple[Any, ...]] = []
         for rows in _rows(store, low, high):
             progress_context.tell('chunks', seen, total)
             seen += len(rows)
-            live, only_spare = [], True
+            live, only_evictable = [], True
             for row in rows:
                 name, domain, epoch = row[0], row[1], row[6]
-                if epoch >= before or kept.has(domain, name):
+                if epoch >= min_epoch or required.has(domain, name):
                     live.append(row)
-                    only_spare = False
-                elif spare.has(domain, name):
+                    only_evictable = False
+                elif evictable_marks.has(domain, name):
                     live.append(row)
                 else:
                     dead.append(row)
-            counts.place(live, only_spare)
+            counts.add_chunk(live, only_evictable)
             if len(dead) >= _DELETES:
-                _delete(store, before, dead, counts)
+                _delete(store, min_epoch, dead, counts)
                 dead = []
-        _delete(store, before, dead, counts)
-        _forgive(store, low, high, (kept, spare))
+        _delete(store, min_epoch, dead, counts)
+        _prune_quarantine(store, low, high, (required, evictable_marks))
 
 
 def _delete(
-    store: OpenStore, before: int, dead: list[tuple[Any, ...]], counts: Counts
+    store: StoreState,
+    min_epoch: int,
+    dead: list[tuple[Any, ...]],
+    counts: SweepCounts,
 ) -> None:
     if not dead:
         return
     with store.index.transaction(durable=False) as connection:
         connection.executemany(
             'DELETE FROM chunks WHERE name = ? AND scope = ? AND epoch < ?',
-            [(name, domain, before) for name, domain, *_ in dead],
+            [(name, domain, min_epoch) for name, domain, *_ in dead],
         )
         for name, pack, offset, stored in {
             (row[0], *row[2:5]) for row in dead
         }:
-            # A writer may have come to rely on it since it was read.
-            rest = connection.execute(
+            # A writer may have reused the chunk since its row was read.
+            remaining_row = connection.execute(
                 'SELECT 1 FROM chunks WHERE name = ? AND pack = ? AND '
                 'offset = ?',
                 (name, pack, offset),
             ).fetchone()
-            if rest is None:
+            if remaining_row is None:
                 counts.removed += 1
                 counts.removed_bytes += stored
             else:
                 counts.live[pack] += stored + packs.HEADER_BYTES
 
 
-def _forgive(
-    store: OpenStore, low: bytes, high: bytes, marks: Collection[MarkSet]
+def _prune_quarantine(
+    store: StoreState, low: bytes, high: bytes, marks: Collection[MarkSet]
 ) -> None:
-    """Forget what was set aside and nothing needs any more, or is here
-    again."""
+    """Remove the quarantine rows of chunks that are unused or have been
+    replaced.
+    """
     rows = store.index.query(
         'SELECT name, scope FROM damaged WHERE name >= ? AND name < ? '
         'ORDER BY name',
         (low, high),
     )
-    done = [
+    obsolete = [
         (name, domain)
         for name, domain in rows
-        if not any(each.has(domain, name) for each in marks)
+        if not any(mark_set.has(domain, name) for mark_set in marks)
         or store.index.locate([name], [domain])
     ]
-    if done:
+    if obsolete:
         with store.index.transaction(durable=False) as connection:
             connection.executemany(
-                'DELETE FROM damaged WHERE name = ? AND scope = ?', done
+                'DELETE FROM damaged WHERE name = ? AND scope = ?', obsolete
             )

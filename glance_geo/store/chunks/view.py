@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the chunk store holds of one image: its chunks, verified.
+"""Reads and verifies the locally stored chunks of one image.
 
-An image sees the chunks that are entered for it, under its project's domain;
-that another project has the same bytes makes no difference to it (P7).
+An image sees only the chunks in its own deduplication domain. Whether another
+project stores the same data is not observable (guarantee P7).
 """
 
 from __future__ import annotations
@@ -23,55 +23,63 @@ from glance_geo.core.images.manifest import (
     all_of,
 )
 from glance_geo.store.chunks import compression, readers
-from glance_geo.store.chunks.packs import PackReader, Place
+from glance_geo.store.chunks.packs import ChunkLocation, PackReader
 from glance_geo.store.chunks.schema import SHARED
-from glance_geo.store.chunks.shared_state import OpenStore
+from glance_geo.store.chunks.shared_state import StoreState
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
-# Chunks of one upload lie behind each other: read them in one piece, over
-# the headers between them.
+# The chunks of an upload are adjacent in their pack. Read them in one call,
+# across gaps of up to this many bytes for the entry headers.
 _GAP = 1024
 _READ_MAXIMUM = 4 * 1024 * 1024
-_VERIFIED = 256
+_VERIFY_BATCH = 256
 
 
 def _runs(
-    wanted: Iterable[tuple[bytes, Place]],
-) -> Iterable[list[tuple[bytes, Place]]]:
-    """Group chunks that lie behind each other in one pack."""
-    run: list[tuple[bytes, Place]] = []
-    for name, place in sorted(wanted, key=lambda w: (w[1].pack, w[1].offset)):
+    requested: Iterable[tuple[bytes, ChunkLocation]],
+) -> Iterable[list[tuple[bytes, ChunkLocation]]]:
+    """Group chunks that are adjacent in one pack, so that each group is one
+    read.
+    """
+    run: list[tuple[bytes, ChunkLocation]] = []
+    for name, location in sorted(
+        requested, key=lambda w: (w[1].pack, w[1].offset)
+    ):
         if run:
             first, last = run[0][1], run[-1][1]
             end = last.offset + last.stored
             if (
-                place.pack != first.pack
-                or place.offset - end > _GAP
-                or place.offset + place.stored - first.offset > _READ_MAXIMUM
+                location.pack != first.pack
+                or location.offset - end > _GAP
+                or location.offset + location.stored - first.offset
+                > _READ_MAXIMUM
             ):
                 yield run
                 run = []
-        run.append((name, place))
+        run.append((name, location))
     if run:
         yield run
 
 
-class ChunkView:
-    """The chunks of one manifest, as some image ids keep it.
+class LocalChunkView:
+    """Read access to the locally stored chunks of one image.
 
-    :param images: the ids that its references may be under
+    :param images: all image ids under which the data may be stored
+    :param name: hash of the image's manifest
     """
 
-    def __init__(self, store: OpenStore, images: Collection[str], name: bytes):
+    def __init__(
+        self, store: StoreState, images: Collection[str], name: bytes
+    ):
         self._store = store
         self._images = images
         self._name = name
-        self._reader = PackReader(store.folder.packs, store.index.pack_file)
+        self._reader = PackReader(store.directory.packs, store.index.pack_file)
         self._locked: Sequence[int] = ()
 
     def _domains(self) -> Sequence[int]:
-        # Asked each time: a fetch may enter the reference meanwhile.
+        # Not cached, because a concurrent download may add the reference.
         current = self._store.refs.domains(self._images, self._name)
         return list(dict.fromkeys([*current, *self._locked]))
 
@@ -81,37 +89,47 @@ class ChunkView:
         self._locked = self._domains()
         return readers.lock(self._store, self._name, self._locked)
 
-    def places(self, names: Iterable[bytes]) -> dict[bytes, Place]:
-        """Return where those of the chunks are that are here."""
+    def locate(self, names: Iterable[bytes]) -> dict[bytes, ChunkLocation]:
+        """Return hash -> pack location for those of the chunks that are stored
+        locally.
+        """
         return self._store.index.locate(names, self._domains())
 
     def missing(self, names: Iterable[bytes]) -> list[bytes]:
-        """Return those of the chunks that are not here, each once."""
+        """Return the hashes of the chunks that are not stored locally, without
+        duplicates.
+        """
         names = list(dict.fromkeys(names))
-        present = self.places(names)
+        present = self.locate(names)
         return [name for name in names if name not in present]
 
     def load(
         self, names: Sequence[bytes]
     ) -> tuple[dict[bytes, bytes], list[bytes]]:
-        """Return (verified chunks, those that are missing or corrupt)."""
-        wanted = list(dict.fromkeys(names))
-        places = self.places(wanted)
-        found: dict[bytes, bytes] = {}
-        for run in _runs(places.items()):
-            self._load_run(run, found)
-        lost = [name for name in places if name not in found]
-        if lost:
-            # Moved by a compaction meanwhile, or damaged.
-            for name, place in self.places(lost).items():
+        """Read and verify chunks by hash, and quarantine the corrupt ones.
+
+        :returns: (hash -> data, hashes of the missing or corrupt chunks)
+        """
+        requested = list(dict.fromkeys(names))
+        locations = self.locate(requested)
+        chunks: dict[bytes, bytes] = {}
+        for run in _runs(locations.items()):
+            self._load_run(run, chunks)
+        unread = [name for name in locations if name not in chunks]
+        if unread:
+            # These chunks were moved by a concurrent compaction, or are
+            # damaged.
+            for name, location in self.locate(unread).items():
                 try:
-                    found[name] = self._one(name, place)
+                    chunks[name] = self._read_or_quarantine(name, location)
                 except errors.ChunkMissing:
                     continue
-        return found, [name for name in wanted if name not in found]
+        return chunks, [name for name in requested if name not in chunks]
 
     def _load_run(
-        self, run: list[tuple[bytes, Place]], found: dict[bytes, bytes]
+        self,
+        run: list[tuple[bytes, ChunkLocation]],
+        chunks: dict[bytes, bytes],
     ) -> None:
         start = run[0][1].offset
         end = run[-1][1].offset + run[-1][1].stored
@@ -119,72 +137,91 @@ class ChunkView:
             data = self._reader.read(run[0][1].pack, start, end - start)
         except errors.ChunkMissing:
             return
-        for name, place in run:
-            at = place.offset - start
-            stored = data[at : at + place.stored]
+        for name, location in run:
+            offset = location.offset - start
+            stored = data[offset : offset + location.stored]
             try:
-                found[name] = compression.unpack(
-                    name, place.codec, stored, place.raw
+                chunks[name] = compression.unpack(
+                    name, location.codec, stored, location.raw
                 )
             except errors.ChunkCorrupt:
                 continue
 
-    def _one(self, name: bytes, place: Place) -> bytes:
+    def _read_or_quarantine(
+        self, name: bytes, location: ChunkLocation
+    ) -> bytes:
         try:
-            stored = self._reader.read(place.pack, place.offset, place.stored)
-            if len(stored) != place.stored:
+            stored = self._reader.read(
+                location.pack, location.offset, location.stored
+            )
+            if len(stored) != location.stored:
                 raise errors.ChunkCorrupt(
-                    f'chunk {name.hex()}: its pack is cut short'
+                    f'chunk {name.hex()} is incomplete: its pack is truncated'
                 )
-            return compression.unpack(name, place.codec, stored, place.raw)
+            return compression.unpack(
+                name, location.codec, stored, location.raw
+            )
         except (errors.ChunkCorrupt, errors.ChunkMissing) as error:
-            # Set aside, so that it can be fetched again.
-            said = f'{error}; set aside'
+            # Quarantine the chunk, so that it can be downloaded again.
+            message = f'{error}; the chunk was quarantined'
             try:
-                if not self._store.damaged.quarantine(name, place, str(error)):
-                    said = ''
-            except errors.GeoError as refused:
-                said = f'{error}; not set aside: {refused}'
-            if said:  # a disk that breaks has many
+                if not self._store.damaged.quarantine(
+                    name, location, str(error)
+                ):
+                    message = ''
+            except errors.GeoError as quarantine_error:
+                message = f'{error}; the chunk could not be quarantined: {quarantine_error}'
+            if message:  # Rate-limited: a failing disk has many errors.
                 INCIDENTS.failed(
                     f'Chunk store {self._store.path}, image '
                     f'{min(self._images)}',
-                    said,
+                    message,
                     logging.ERROR,
                 )
             raise errors.ChunkMissing(str(error)) from error
 
     def read(self, name: bytes) -> bytes:
-        """Return a chunk's bytes, verified.
+        """Return the verified data of the chunk with hash ``name``.
 
-        :raises ChunkMissing: not here, or set aside just now as corrupt
+        :raises ChunkMissing: the chunk is not stored locally, or is corrupt
+            and has been quarantined
         """
-        found, _ = self.load([name])
-        if name not in found:
-            raise errors.ChunkMissing(f'chunk {name.hex()} is not here')
-        return found[name]
+        chunks, _ = self.load([name])
+        if name not in chunks:
+            raise errors.ChunkMissing(
+                f'chunk {name.hex()} is not stored on this node'
+            )
+        return chunks[name]
 
     def manifest(self) -> Manifest:
-        """Return the parsed root.
+        """Read and parse the root of the image's manifest, which lists its
+        segments.
 
-        :raises ChunkMissing: the root is not here
-        :raises ManifestInvalid: it does not add up
+        :raises ChunkMissing: the root is not stored locally
+        :raises ManifestInvalid: the root is malformed
         """
         return manifest.parse_root(self.read(self._name))
 
     def segment(self, ref: SegmentRef) -> list[Extent]:
-        """Return a segment's extents; raises as ``manifest`` does."""
+        """Read one segment of the manifest, and return its extents (chunks and
+        zero runs).
+
+        :raises ChunkMissing: the segment is not stored locally
+        :raises ManifestInvalid: the segment is malformed
+        """
         return manifest.parse_segment(ref, self.read(ref.name))
 
     def walk(
         self, keeps: Keeps = all_of
     ) -> Iterator[tuple[list[bytes], bool]]:
-        """Yield the names of the manifest's own parts and chunks, segment by
-        segment, and whether they are all that is meant of the segment.
+        """Yield (hashes, is_readable) for the manifest's root and then for
+        each segment.
 
-        So that an image of any size needs the memory of a segment.
+        Each list starts with the hash of that manifest part, followed by a
+        segment's data chunks. If the part cannot be read, the list has only
+        its hash. Only one segment is in memory at a time.
 
-        :param keeps: which chunks are meant, beside the manifest's own parts
+        :param keeps: predicate that selects the data chunks to include
         """
         try:
             root = self.manifest()
@@ -200,38 +237,42 @@ class ChunkView:
             else:
                 yield [ref.name, *dict.fromkeys(filter(keeps, names))], True
 
-    def held(self, keeps: Keeps = all_of) -> tuple[int, int, int]:
-        """Return how much of the manifest is here.
+    def chunk_counts(self, keeps: Keeps = all_of) -> tuple[int, int, int]:
+        """Count the image's chunks that the local index lists, without reading
+        them.
 
-        Its own parts count as chunks, so that an image of zeros can be
-        whole too. A chunk counts once for each segment that has it.
+        The parts of the manifest count as chunks, so that an image of only
+        zeros can be complete too. A chunk counts once for each segment that
+        contains it.
 
-        :param keeps: see ``walk``
-        :returns: (chunks here, chunks in all, stored bytes here); chunks in
-            all is 0 while the manifest itself is not whole
+        :param keeps: predicate that selects the data chunks to count
+        :returns: (chunks present, total chunks, stored bytes present); the
+            total is 0 if part of the manifest is missing
         """
         here = total = stored = 0
-        everything = True
-        for names, whole in self.walk(keeps):
-            places = self.places(names)
-            here += len(places)
+        has_manifest = True
+        for names, is_readable in self.walk(keeps):
+            locations = self.locate(names)
+            here += len(locations)
             total += len(names)
-            stored += sum(place.stored for place in places.values())
-            everything &= whole
-        return here, total if everything else 0, stored
+            stored += sum(location.stored for location in locations.values())
+            has_manifest &= is_readable
+        return here, total if has_manifest else 0, stored
 
     def coverage(self) -> Coverage:
-        """Return how many of the image's bytes are here.
+        """Return how many bytes of the image are stored locally and how many
+        are missing.
 
-        What all projects share is, also before the image came to rely on it.
+        Chunks that all projects share count as present, even before this image
+        references them.
         """
         try:
             root = self.manifest()
         except (errors.ChunkMissing, errors.ManifestInvalid):
             return Coverage()
-        here = data = missing = 0
+        covered_bytes = data = missing = 0
         domains = [SHARED, *self._domains()]
-        for ref, times in root.distinct.items():
+        for ref, occurrences in root.distinct.items():
             try:
                 raw = self.read(ref.name)
                 names = set(manifest.parse_names(ref, raw))
@@ -239,50 +280,59 @@ class ChunkView:
                 data += ref.length
                 missing += ref.length
                 continue
-            places = self._store.index.locate(names, domains)
-            present = sum(place.raw for place in places.values())
+            locations = self._store.index.locate(names, domains)
+            present = sum(location.raw for location in locations.values())
             data += present
-            here += times * ref.length
-            if len(places) < len(names):
-                # Chunk by chunk, which takes longer.
-                away = [
-                    each
-                    for each in manifest.parse_segment(ref, raw)
-                    if each.name and each.name not in places
+            covered_bytes += occurrences * ref.length
+            if len(locations) < len(names):
+                # Some chunks are missing, so take the slower path per extent.
+                missing_extents = [
+                    extent
+                    for extent in manifest.parse_segment(ref, raw)
+                    if extent.name and extent.name not in locations
                 ]
-                here -= times * sum(each.length for each in away)
-                lacks = sum({each.name: each.length for each in away}.values())
-                data += lacks
-                missing += lacks
-        return Coverage(root.size, here, data, missing)
+                covered_bytes -= occurrences * sum(
+                    extent.length for extent in missing_extents
+                )
+                missing_bytes = sum(
+                    {
+                        extent.name: extent.length
+                        for extent in missing_extents
+                    }.values()
+                )
+                data += missing_bytes
+                missing += missing_bytes
+        return Coverage(root.size, covered_bytes, data, missing)
 
     def verify(self, keeps: Keeps = all_of) -> bool:
-        """Read and verify all of it; say whether it is whole.
+        """Read and verify the image's chunks, and return True if all are
+        intact.
 
-        What can't be read is set aside.
+        Stops at the first batch with a missing or corrupt chunk, and
+        quarantines the corrupt ones.
 
-        :param keeps: see ``walk``
+        :param keeps: predicate that selects the data chunks to verify
         """
-        for names, whole in self.walk(keeps):
-            if not whole:
+        for names, is_readable in self.walk(keeps):
+            if not is_readable:
                 return False
-            for start in range(0, len(names), _VERIFIED):
-                if self.load(names[start : start + _VERIFIED])[1]:
+            for start in range(0, len(names), _VERIFY_BATCH):
+                if self.load(names[start : start + _VERIFY_BATCH])[1]:
                     return False
         return True
 
 
-class SnapshotView(ChunkView):
-    """A manifest as references kept it when they were read.
+class SnapshotView(LocalChunkView):
+    """A view of an image's chunks that ignores later changes to its
+    references.
 
-    What becomes of the references meanwhile makes no difference.
-
-    :param domains: that they were in
+    :param domains: the fixed deduplication domains in which chunks are looked
+        up
     """
 
     def __init__(
         self,
-        store: OpenStore,
+        store: StoreState,
         images: Collection[str],
         name: bytes,
         domains: Sequence[int],

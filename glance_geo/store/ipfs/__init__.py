@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images in IPFS.
+"""Storage of images and chunks in an IPFS node (Kubo).
 
-- ``writing`` and ``reading`` of files; ``pins``: on whose behalf a node keeps
-  a file, in the node itself
-- ``chunks``: the geo store's chunks as blocks
-- ``node``: what is asked of a node; ``rpc``, the one module that knows its
-  client; ``kubo_config``: how a node is set up
+- ``writing``, ``reading``: upload and download an image as a verified file
+- ``pins``: records in the IPFS node which images need each file
+- ``chunks``: publishes and downloads the geo store's chunks as IPFS blocks
+- ``node``: the operations on an IPFS node
+- ``rpc``: the HTTP transport, and the only user of the client library
+- ``kubo_config``: generates the configuration of a private IPFS network
 """

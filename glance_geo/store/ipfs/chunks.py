@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The geo store's chunks as blocks of IPFS: publishing and fetching.
+"""Publishes and downloads the geo store's chunks as IPFS blocks.
 
-Why chunks are kept once more in the node's repository, and what that costs,
-is in ``doc/decisions/0014-ipfs-blocks.rst``.
+``doc/decisions/0014-ipfs-blocks.rst`` explains why chunks are stored a second
+time in the IPFS repository, and what that costs.
 """
 
 from __future__ import annotations
@@ -28,17 +28,19 @@ from glance_geo.store.ipfs.pins import PinReferences
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
-_SWARM = 'Chunks from the swarm'
+_DOWNLOAD_TASK = 'Download of chunks from IPFS'
 
-# Chunks that are read from the chunk store at a time.
+# Number of chunks read from the chunk store at a time.
 _READ = 64
 _FETCH_PIN = f'{PIN} fetch'
 
 
-class SwarmPublisher:
-    """Offers the chunks of images to the swarm (a ``ChunkPublisher``).
+class IPFSChunkPublisher:
+    """A ``ChunkPublisher`` that makes the chunks of images available through
+    IPFS.
 
-    :param refs: the nonce of an entry is the manifest
+    :param refs: records the published images; the nonce of each reference is
+        the manifest hash in hex
     """
 
     def __init__(self, node: IPFSNode, refs: PinReferences):
@@ -57,17 +59,21 @@ class SwarmPublisher:
         view: ChunkView,
         stopped: Callable[[], bool],
     ) -> None:
-        """Offer an image that is whole here; may be repeated.
+        """Copy the chunks of a complete local image into the IPFS node, and
+        pin them.
 
-        :raises StoreFull: the node has no room for it
-        :raises ChunkMissing: it is not, or what was offered before can not
-            be found any more
+        Safe to run again.
+
+        :param stopped: polled regularly; return True to stop early
+        :raises StoreFull: the IPFS repository does not have enough free space
+        :raises ChunkMissing: the image is incomplete, or blocks that were sent
+            cannot be found
         """
         self._refs.check_space(view.manifest().size)
-        # What another image brought is not sent again; if it turns out not
-        # to be there, everything is.
-        for everything in (False, True):
-            root = self._send(manifest, view, everything, stopped)
+        # First skip the segments that the node already has. If pinning shows
+        # that blocks are missing, send everything.
+        for resend_all in (False, True):
+            root = self._send(manifest, view, resend_all, stopped)
             if root is None:
                 return
             try:
@@ -75,7 +81,7 @@ class SwarmPublisher:
                     PinReference(image, str(root), manifest.hex()), stopped
                 )
             except errors.ChunkMissing:
-                if everything:
+                if resend_all:
                     raise
                 continue
             LOG.info(
@@ -90,25 +96,29 @@ class SwarmPublisher:
         self,
         name: bytes,
         view: ChunkView,
-        everything: bool,
+        resend_all: bool,
         stopped: Callable[[], bool],
     ) -> CID | None:
-        """Give the node the blocks of an image; return the root's CID."""
-        found = view.manifest()
+        """Import an image's blocks into the IPFS node; return the root CID, or
+        None if stopped.
+        """
+        parsed_manifest = view.manifest()
         root: list[CID] = []
 
         def blocks() -> Iterator[Block]:
             yield cids.of_chunk(name), view.read(name)
             links = {}
-            for ref in found.distinct:
+            for ref in parsed_manifest.distinct:
                 if stopped():
                     return
-                links[ref] = yield from self._segment(ref, view, everything)
+                links[ref] = yield from self._segment(ref, view, resend_all)
             image, nodes = publication.file(
-                [links[ref] for ref in found.segments]
+                [links[ref] for ref in parsed_manifest.segments]
             )
             yield from nodes
-            directory = publication.directory(name, found.segments, image)
+            directory = publication.directory(
+                name, parsed_manifest.segments, image
+            )
             root.append(directory[0])
             yield directory
 
@@ -116,24 +126,27 @@ class SwarmPublisher:
         return root[0] if root else None
 
     def _segment(
-        self, ref: SegmentRef, view: ChunkView, everything: bool
+        self, ref: SegmentRef, view: ChunkView, resend_all: bool
     ) -> Generator[Block, None, Link]:
         extents = view.segment(ref)
         link, nodes = publication.segment(extents)
-        if not everything and self._has(link.cid):
+        if not resend_all and self._has(link.cid):
             return link
         yield cids.of_chunk(ref.name), view.read(ref.name)
-        names = list(dict.fromkeys(its.name for its in extents if its.name))
+        names = list(
+            dict.fromkeys(extent.name for extent in extents if extent.name)
+        )
         for start in range(0, len(names), _READ):
-            part = names[start : start + _READ]
-            here, missing = view.load(part)
+            batch = names[start : start + _READ]
+            chunks, missing = view.load(batch)
             if missing:
                 raise errors.ChunkMissing(
-                    f'chunk {missing[0].hex()} is not here'
+                    f'chunk {missing[0].hex()} is not stored on this node'
                 )
-            for each in part:
-                yield cids.of_chunk(each), here[each]
-        # Last: a segment whose node is there was sent whole.
+            for name in batch:
+                yield cids.of_chunk(name), chunks[name]
+        # Send these last, so that a segment's root block proves that it is
+        # complete.
         yield from nodes
         return link
 
@@ -150,25 +163,31 @@ class SwarmPublisher:
                 self._refs.unpin(ref)
 
     def repair(self) -> None:
-        """Mend pins that went missing; forget fetches that died."""
+        """Restore missing pins, and remove the pins that interrupted downloads
+        left.
+
+        An image whose blocks are lost is withdrawn, so that it is published
+        again.
+        """
         for cid, name in self._node.pins().items():
             if name == _FETCH_PIN and cid not in FETCHING:
                 self._node.unpin(cids.parse(cid))
         for lost in self._refs.repair():
             for ref in self._refs.all():
-                if ref.cid == lost:  # to be published again
+                if ref.cid == lost:  # It will be published again.
                     self._refs.unpin(ref)
 
 
 FETCHING: set[str] = set()
-"""The CIDs of what this process fetches at the moment."""
+'The CIDs of the batches that this process is currently downloading.'
 
 
-class SwarmChunks:
-    """Missing chunks, from whoever in the swarm has them (a
-    ``ChunkProvider``)."""
+class IPFSChunkProvider:
+    """A ``ChunkProvider`` that downloads chunks from any IPFS peer that has
+    them.
+    """
 
-    label = 'the swarm'
+    label = 'IPFS'
 
     def __init__(self, node: IPFSNode):
         self._node = node
@@ -182,12 +201,14 @@ class SwarmChunks:
         names: Sequence[bytes],
         purpose: Priority = Priority.READ,
     ) -> Iterator[Iterator[bytes]]:
-        """See ``ChunkProvider``; what comes is checked by who asked.
+        """Download chunks through IPFS, and yield an iterator over their data
+        in order.
 
-        The node fetches what a batch links, from many nodes at once, and
-        hands it on in one stream.
+        The IPFS node fetches the batch from many peers in parallel and returns
+        it as one stream. An unavailable chunk is returned as empty bytes. The
+        caller must verify each chunk.
         """
-        # A block is asked for by its name alone.
+        # IPFS requests a block by its hash alone.
         del image, manifest, purpose
         batch = self._node.put_node(publication.batch(names))
         with self._lock:
@@ -195,14 +216,18 @@ class SwarmChunks:
         try:
             try:
                 self._node.pin(batch, _FETCH_PIN)
-                whole = True
-                INCIDENTS.worked(_SWARM)
+                is_complete = True
+                INCIDENTS.worked(_DOWNLOAD_TASK)
             except errors.ChunkMissing as error:
-                # Dial who is away, then take what did come.
-                INCIDENTS.failed(_SWARM, error, logging.INFO)
+                # Reconnect to lost peers, then return the chunks that arrived.
+                INCIDENTS.failed(_DOWNLOAD_TASK, error, logging.INFO)
                 self._node.reconnect()
-                whole = False
-            yield self._stream(batch, names) if whole else self._some(names)
+                is_complete = False
+            yield (
+                self._stream(batch, names)
+                if is_complete
+                else self._read_local_blocks(names)
+            )
         except errors.IPFSFailed as error:
             raise errors.PeerMisbehaved(str(error)) from error
         finally:
@@ -217,7 +242,7 @@ class SwarmChunks:
             while name not in waiting:
                 cid, block = next(stream, (None, b''))
                 if cid is None:
-                    # Cut short: what is left is asked for elsewhere.
+                    # The stream ended early; the caller tries other sources.
                     yield b''
                     break
                 if cid.hash == cids.BLAKE3:
@@ -225,7 +250,7 @@ class SwarmChunks:
             else:
                 yield waiting.pop(name)
 
-    def _some(self, names: Sequence[bytes]) -> Iterator[bytes]:
+    def _read_local_blocks(self, names: Sequence[bytes]) -> Iterator[bytes]:
         for name in names:
             try:
                 yield self._node.block(cids.of_chunk(name), offline=True)

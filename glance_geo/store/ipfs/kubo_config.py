@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The configuration of a Kubo that talks to the operator's sites only.
+"""Configures a Kubo IPFS node to communicate only with the operator's sites.
 
-Pure functions over the JSON that ``ipfs init`` wrote. What Kubo would do by
-default and a private site must not: look up bootstrap nodes and automatic
-settings, announce content, discover neighbours, offer relays, ask for newer
-versions, fetch over public HTTP, send telemetry.
+The functions transform the JSON that ``ipfs init`` wrote. They disable the
+defaults that a private site must not use: bootstrap nodes, automatic
+configuration, content announcements, local discovery, relays, version checks,
+retrieval over public HTTP, and telemetry.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ RPC_PATHS = (
     'swarm/peering/ls',
     'swarm/peers',
 )
-"""The calls of the RPC that this package makes, and no others."""
+'The RPC endpoints that this package calls; all others are denied.'
 USER = 'glance-geo'
 API = '/ip4/127.0.0.1/tcp/5001'
 LISTEN = '/ip4/0.0.0.0/tcp/4001'
@@ -53,7 +53,7 @@ _OFF = (
     'Swarm.RelayClient.Enabled',
     'Swarm.RelayService.Enabled',
     'Swarm.EnableHolePunching',
-    # A private network speaks TCP only.
+    # A private network supports only TCP.
     'Swarm.Transports.Network.QUIC',
     'Swarm.Transports.Network.Relay',
     'Swarm.Transports.Network.WebTransport',
@@ -63,13 +63,13 @@ _OFF = (
 
 
 def _set(config: dict[str, Any], path: str, value: Any) -> None:
-    *folders, name = path.split('.')
-    for folder in folders:
-        config = config.setdefault(folder, {})
+    *sections, name = path.split('.')
+    for section in sections:
+        config = config.setdefault(section, {})
     config[name] = value
 
 
-def private(
+def make_private(
     config: Mapping[str, Any],
     api: str | None,
     listen: Sequence[str] | None,
@@ -78,30 +78,34 @@ def private(
     secret: str,
     storage_max: str | None,
 ) -> dict[str, Any]:
-    """Return a configuration made private.
+    """Return a copy of a Kubo configuration, restricted to a private network.
 
-    :param api: multiaddr of the RPC; None: as it is
-    :param listen: multiaddrs for other nodes; None: as it is, where a private
-        network can
-    :param announce: what they are told; None: the same; empty: nothing
-    :param peers: id -> multiaddr of the operator's other nodes; those that
-        are configured already stay
-    :param secret: what the RPC wants of its one user; '' for nothing
+    :param api: multiaddr of the RPC API; None keeps the current one
+    :param listen: multiaddrs on which to accept peers; None keeps the current
+        plain TCP addresses
+    :param announce: multiaddrs advertised to peers; None leaves the setting
+        unchanged, and an empty list advertises nothing
+    :param peers: peer id -> multiaddr of other IPFS nodes, added to those
+        already configured
+    :param secret: credential that the RPC API requires; '' leaves
+        authentication unchanged
+    :param storage_max: size limit of the repository, such as ``100GB``; None
+        leaves it unchanged
     """
-    made = copy.deepcopy(dict(config))
-    addresses = made.setdefault('Addresses', {})
+    result = copy.deepcopy(dict(config))
+    addresses = result.setdefault('Addresses', {})
     api = api or addresses.get('API') or API
     listen = (
         listen
         or [
-            each
-            for each in addresses.get('Swarm') or ()
-            if '/tcp/' in each and '/ws' not in each
+            listen_address
+            for listen_address in addresses.get('Swarm') or ()
+            if '/tcp/' in listen_address and '/ws' not in listen_address
         ]
         or [LISTEN]
     )
     for path in _OFF:
-        _set(made, path, False)
+        _set(result, path, False)
     for path, value in (
         ('Addresses.API', api),
         ('Addresses.Gateway', []),
@@ -111,8 +115,8 @@ def private(
         ('Routing.DelegatedRouters', []),
         ('Ipns.DelegatedPublishers', []),
         ('DNS.Resolvers', {}),
-        # By default one block of 1 MiB is on its way to a node at a time:
-        # 35 Mbit/s of a link of 100 with 25 ms of delay, not 86.
+        # By default only one 1 MiB block is in flight per peer. On a 100
+        # Mbit/s link with 25 ms of delay, that gives 35 Mbit/s instead of 86.
         ('Internal.Bitswap.MaxOutstandingBytesPerPeer', 16 << 20),
         ('Internal.Bitswap.EngineTaskWorkerCount', 16),
         ('Internal.Bitswap.TaskWorkerCount', 16),
@@ -120,29 +124,29 @@ def private(
         ('AutoNAT.ServiceMode', 'disabled'),
         ('Plugins.Plugins', {'telemetry': {'Disabled': True}}),
     ):
-        _set(made, path, value)
+        _set(result, path, value)
     if announce is not None:
-        _set(made, 'Addresses.Announce', list(announce))
-        _set(made, 'Addresses.NoAnnounce', [] if announce else list(listen))
-    known = {
-        its['ID']: its.get('Addrs') or []
-        for its in (made.get('Peering') or {}).get('Peers') or []
+        _set(result, 'Addresses.Announce', list(announce))
+        _set(result, 'Addresses.NoAnnounce', [] if announce else list(listen))
+    peer_addresses = {
+        peer_entry['ID']: peer_entry.get('Addrs') or []
+        for peer_entry in (result.get('Peering') or {}).get('Peers') or []
     }
-    known.update({name: [address] for name, address in peers.items()})
-    known.pop(made['Identity']['PeerID'], None)
+    peer_addresses.update({name: [address] for name, address in peers.items()})
+    peer_addresses.pop(result['Identity']['PeerID'], None)
     _set(
-        made,
+        result,
         'Peering.Peers',
         [
             {'ID': name, 'Addrs': addresses}
-            for name, addresses in sorted(known.items())
+            for name, addresses in sorted(peer_addresses.items())
         ],
     )
     if storage_max:
-        _set(made, 'Datastore.StorageMax', storage_max)
+        _set(result, 'Datastore.StorageMax', storage_max)
     if secret:
         _set(
-            made,
+            result,
             'API.Authorizations',
             {
                 USER: {
@@ -151,28 +155,31 @@ def private(
                 }
             },
         )
-    return made
+    return result
 
 
-def peer(text: str) -> tuple[str, str]:
-    """Return (id, multiaddr) of another node, as ``…/p2p/<id>``.
+def parse_peer(text: str) -> tuple[str, str]:
+    """Split ``<multiaddr>/p2p/<id>`` into (peer id, multiaddr).
 
-    :raises ConfigurationInvalid: not of this form
+    :raises ConfigurationInvalid: the text does not have this form
     """
-    address, sign, name = text.rpartition('/p2p/')
-    if not sign or not address.startswith('/') or not name.isalnum():
+    address, separator, name = text.rpartition('/p2p/')
+    if not separator or not address.startswith('/') or not name.isalnum():
         raise errors.ConfigurationInvalid(
-            f'--peer {text}: use /ip4/<address>/tcp/<port>/p2p/<id>, as '
-            f'"glance-geo ipfs init" prints it at the other site'
+            f'--peer {text} is not a valid peer address: use '
+            '/ip4/<address>/tcp/<port>/p2p/<id>, as printed by "glance-geo '
+            'ipfs init" at the other site'
         )
     return name, address
 
 
-def swarm_key() -> str:
-    """Return a new key of a private network (libp2p's PSK, version 1)."""
+def generate_swarm_key() -> str:
+    """Generate the shared key of a private IPFS network (libp2p PSK, version
+    1).
+    """
     return f'/key/swarm/psk/1.0.0/\n/base16/\n{secrets.token_hex(32)}\n'
 
 
-def bearer() -> str:
-    """Return a new secret for the RPC."""
+def generate_bearer_secret() -> str:
+    """Generate a random credential for Kubo's RPC API, as ``bearer:<token>``."""
     return f'bearer:{secrets.token_urlsafe(32)}'

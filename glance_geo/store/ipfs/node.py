@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A node of IPFS (Kubo): what this package asks of it.
+"""The operations that glance_geo performs on an IPFS node (Kubo).
 
-Nothing that ``stream`` or ``export`` yields is whole until the caller has
-checked it: a node ends a stream early, without an error, where a block is
-missing.
+Callers must verify the output of ``stream`` and ``export``: if a block is
+missing, Kubo ends the stream early without an error.
 """
 
 from __future__ import annotations
@@ -20,73 +19,89 @@ from glance_geo.core.ipfs.cids import CID
 from glance_geo.store.ipfs.rpc import NOT_FOUND, NodeRPC
 
 PIN = 'glance-geo'
-"""How the names of our pins begin."""
+'The prefix of the names of all pins that glance_geo creates.'
 _ADD = {
     'raw-leaves': 'true',
     'cid-version': '1',
     'hash': 'sha2-256',
     'chunker': 'size-1048576',
 }
-# Nodes do not give each other the block without bytes (Kubo 0.43).
+# IPFS nodes do not exchange the empty block (Kubo 0.43).
 _EMPTY = cids.of_leaf(b'')
-# A node says itself that it did not find a block, if it is given the time.
+# Extra seconds that let Kubo report a missing block before the client times
+# out.
 _MARGIN = 5.0
-_ASK_AGAIN = 4.0
-# A node that collects, or writes slowly, answers an upload late.
-_PATIENCE = 10
+_FIRST_RETRY_SECONDS = 4.0
+# Timeout multiplier: garbage collection or a slow disk delays an upload's
+# response.
+_UPLOAD_TIMEOUT_FACTOR = 10
 
 
 class IPFSNode(NodeRPC):
-    """A node, by its RPC; see there for what every call raises."""
+    """A client for the files, blocks and pins of one IPFS node.
+
+    ``NodeRPC`` describes the parameters and the errors that every call can
+    raise.
+    """
 
     # -- the node ---------------------------------------------------------
     def identity(self) -> dict[str, Any]:
-        """Return ``ID``, ``AgentVersion`` and more."""
+        """Return the IPFS node's ``id`` response, including ``ID`` and
+        ``AgentVersion``.
+        """
         return self._call('/id')[0]
 
     def state(self) -> dict[str, Any]:
-        """Return what an operator watches."""
-        used, most = self.space()
+        """Return the IPFS node's address, repository size and limit in bytes,
+        and peer count.
+        """
+        used, max_bytes = self.space()
         return {
             'address': self.address,
             'repository_bytes': used,
-            'repository_limit': most,
+            'repository_limit': max_bytes,
             'peers': len(self.peers()),
         }
 
     def space(self) -> tuple[int, int]:
-        """Return (bytes that the repository takes, bytes that it may)."""
-        found = self._call('/repo/stat', size_only=True)[0]
-        return found['RepoSize'], found['StorageMax']
+        """Return (used bytes, maximum bytes) of the IPFS repository."""
+        stats = self._call('/repo/stat', size_only=True)[0]
+        return stats['RepoSize'], stats['StorageMax']
 
     def collect(self) -> int:
-        """Let the node remove what is not pinned; return how many blocks."""
-        # It takes as long as it takes.
+        """Run the IPFS node's garbage collection, and return the number of
+        blocks removed.
+        """
+        # No timeout, because the duration depends on the repository's size.
         return sum(
-            'Key' in each for each in self._call('/repo/gc', timeout=math.inf)
+            'Key' in response
+            for response in self._call('/repo/gc', timeout=math.inf)
         )
 
     def peers(self) -> list[str]:
-        """Return the ids of the nodes that it is connected to."""
+        """Return the sorted ids of the peers that the IPFS node is connected
+        to.
+        """
         return sorted(
             {
                 peer['Peer']
-                for each in self._call('/swarm/peers')
-                for peer in each['Peers'] or ()
+                for response in self._call('/swarm/peers')
+                for peer in response['Peers'] or ()
             }
         )
 
     def reconnect(self) -> int:
-        """Dial the nodes that it should be connected to and is not.
+        """Connect the IPFS node to its configured peers that are disconnected.
 
-        It does so itself, but after an outage only every ten minutes.
+        Kubo reconnects automatically, but after an outage only every ten
+        minutes.
 
-        :returns: how many answered
+        :returns: number of peers that were reconnected
         """
-        came = 0
+        reconnected = 0
         connected = set(self.peers())
-        for each in self._call('/swarm/peering/ls'):
-            for peer in each['Peers'] or ():
+        for response in self._call('/swarm/peering/ls'):
+            for peer in response['Peers'] or ():
                 if peer['ID'] in connected:
                     continue
                 for address in peer['Addrs'] or ():
@@ -96,77 +111,85 @@ class IPFSNode(NodeRPC):
                             f'{address}/p2p/{peer["ID"]}',
                             timeout=_MARGIN,
                         )
-                        came += 1
+                        reconnected += 1
                         break
                     except errors.GeoError:
-                        continue  # it is away: that is for the caller to see
-        return came
+                        continue  # The caller detects an unreachable peer.
+        return reconnected
 
     # -- files ------------------------------------------------------------
     def add(self, pieces: Iterable[bytes], name: str) -> CID:
-        """Store a file in raw leaves of 1 MiB, and pin it.
+        """Store a byte stream as a pinned IPFS file of 1 MiB blocks, and
+        return its CID.
 
-        :param name: of the pin
-        :raises CIDInvalid: the node answered with something else than asked
+        :param name: name of the pin
+        :raises CIDInvalid: the node returned a CID that is malformed or
+            unsupported
         """
-        found = self._upload(
+        responses = self._upload(
             '/add',
             pieces,
-            timeout=_PATIENCE * self.timeout,
+            timeout=_UPLOAD_TIMEOUT_FACTOR * self.timeout,
             pin=True,
             pin_name=name,
             quieter=True,
             progress=False,
             **_ADD,
         )
-        return cids.parse(found[-1]['Hash'])
+        return cids.parse(responses[-1]['Hash'])
 
     def stream(
         self, cid: CID, offset: int, length: int
     ) -> Generator[bytes, None, None]:
-        """Yield a part of a file, unchecked; it may end early."""
-        # Not the client's ``cat``: there, options replace the range.
+        """Yield a byte range of an IPFS file; the data is unverified and may
+        end early.
+        """
+        # The client's ``cat`` is not used, because its options override the
+        # range.
         return self._pieces('/cat', str(cid), offset=offset, length=length)
 
     # -- blocks -----------------------------------------------------------
     def block(self, cid: CID, offline: bool = False) -> bytes:
-        """Return a block, checked against its name.
+        """Return the data of an IPFS block, verified against its CID.
 
-        :param offline: only if the node has it
-        :raises ChunkMissing: nobody gave it in time
-        :raises ChunkCorrupt: the node gave other bytes
+        :param offline: read only the node's own repository, without asking
+            peers
+        :raises ChunkMissing: the block was not found before the timeout
+        :raises ChunkCorrupt: the data does not match the CID
         """
         if cid == _EMPTY:
             return b''
         missing: Exception | None = None
-        for patience in _patience(0.0 if offline else self.timeout):
+        for attempt_timeout in _attempt_timeouts(
+            0.0 if offline else self.timeout
+        ):
             try:
-                return self._get(cid, offline, patience or self.timeout)
+                return self._get(cid, offline, attempt_timeout or self.timeout)
             except errors.ChunkMissing as error:
                 missing = error
         raise errors.ChunkMissing(
             str(missing)
             if offline
-            else f'IPFS node {self.address}: {cid} '
-            f'was not found within {self.timeout:g} s'
+            else f'IPFS node {self.address}: block {cid} was not found '
+            f'within {self.timeout:g} s'
         ) from missing
 
-    def _get(self, cid: CID, offline: bool, patience: float) -> bytes:
-        """Ask for a block once."""
+    def _get(self, cid: CID, offline: bool, attempt_timeout: float) -> bytes:
+        """Make one request for a block, and verify the result."""
         data = bytearray()
         try:
             for piece in self._pieces(
                 '/block/get',
                 str(cid),
                 offline=offline,
-                patience=_MARGIN,
-                timeout=f'{patience:g}s',
+                extra_timeout=_MARGIN,
+                timeout=f'{attempt_timeout:g}s',
             ):
                 data += piece
                 if len(data) > cids.BLOCK_MAXIMUM:
                     raise errors.ChunkCorrupt(
-                        f'IPFS node {self.address} sent too much for block '
-                        f'{cid}'
+                        f'IPFS node {self.address} sent more than the '
+                        f'maximum block size for block {cid}'
                     )
         except errors.IPFSFailed as error:
             raise errors.ChunkMissing(str(error)) from error
@@ -178,7 +201,9 @@ class IPFSNode(NodeRPC):
         return bytes(data)
 
     def put_node(self, block: bytes) -> CID:
-        """Store a dag-pb node; it is not pinned."""
+        """Store an encoded dag-pb block without pinning it, and return its
+        CID.
+        """
         return cids.parse(
             self._upload(
                 '/block/put', [block], cid_codec='dag-pb', mhtype='sha2-256'
@@ -186,17 +211,22 @@ class IPFSNode(NodeRPC):
         )
 
     def import_car(self, pieces: Iterable[bytes]) -> None:
-        """Store the blocks of a CAR stream; they are not pinned."""
+        """Store the blocks of a CAR (content archive) stream without pinning
+        them.
+        """
         self._upload(
             '/dag/import',
             pieces,
             pin_roots=False,
             stats=True,
-            timeout=_PATIENCE * self.timeout,
+            timeout=_UPLOAD_TIMEOUT_FACTOR * self.timeout,
         )
 
     def export(self, root: CID) -> Generator[bytes, None, None]:
-        """Yield the CAR stream of what a node links; it may end early."""
+        """Yield a block and its descendants as a CAR (content archive) stream.
+
+        The stream is unverified and may end early.
+        """
         return self._pieces('/dag/export', str(root), progress=False)
 
     # -- pins -------------------------------------------------------------
@@ -205,30 +235,40 @@ class IPFSNode(NodeRPC):
         cid: CID,
         name: str,
         stopped: Callable[[], bool] = lambda: False,
-        told: Callable[[int], None] = lambda count: None,
+        on_progress: Callable[[int], None] = lambda count: None,
     ) -> None:
-        """Fetch what a file or node links, and keep it.
+        """Download a block and its descendants, and pin them against garbage
+        collection.
 
-        :param stopped: gives up when it returns true
-        :param told: how many bytes of it are here, as they come
-        :raises ChunkMissing: nothing more came for the time limit
+        :param name: name of the pin
+        :param stopped: polled regularly; return True to abort
+        :param on_progress: called with the number of bytes available so far
+        :raises ChunkMissing: no data arrived for the duration of the timeout,
+            or the call was aborted
         """
         if cid == _EMPTY:
             self.add(iter(()), name)
             return
-        came = -1
-        asking = _patience(self.timeout)
-        while (patience := next(asking, None)) is not None:
-            more = self._pin_once(cid, name, came, patience, stopped, told)
-            if more is None:
+        present_bytes = -1
+        timeouts = _attempt_timeouts(self.timeout)
+        while (attempt_timeout := next(timeouts, None)) is not None:
+            new_present_bytes = self._pin_once(
+                cid, name, present_bytes, attempt_timeout, stopped, on_progress
+            )
+            if new_present_bytes is None:
                 return
             if stopped():
                 break
-            if more > came:  # something came: all the time again
-                came, asking = more, _patience(self.timeout)
+            if (
+                new_present_bytes > present_bytes
+            ):  # Progress restarts the timeout.
+                present_bytes, timeouts = (
+                    new_present_bytes,
+                    _attempt_timeouts(self.timeout),
+                )
         raise errors.ChunkMissing(
-            f'IPFS node {self.address}: not all of {cid} could be found; '
-            f'{max(came, 0)} bytes are here, and nothing came for '
+            f'IPFS node {self.address}: cannot find all blocks of {cid}; '
+            f'{max(present_bytes, 0)} bytes are present, and no data arrived for '
             f'{self.timeout:g} s'
         )
 
@@ -236,30 +276,31 @@ class IPFSNode(NodeRPC):
         self,
         cid: CID,
         name: str,
-        came: int,
-        patience: float,
+        present_bytes: int,
+        attempt_timeout: float,
         stopped: Callable[[], bool],
-        told: Callable[[int], None],
+        on_progress: Callable[[int], None],
     ) -> int | None:
-        """Ask for a pin until it is made (None), or nothing comes for some
-        seconds (bytes that are here)."""
-        since = time.monotonic()
+        """Make one pin request; return None on success, or the bytes present
+        if it stalls.
+        """
+        last_progress = time.monotonic()
         with closing(
-            self._documents('/pin/add', str(cid), name=name, progress=True)
-        ) as documents:
-            for document in documents:
-                if 'Pins' in document:
+            self._stream_json('/pin/add', str(cid), name=name, progress=True)
+        ) as messages:
+            for message in messages:
+                if 'Pins' in message:
                     return None
                 now = time.monotonic()
-                if document.get('Bytes', 0) > came:
-                    came, since = document['Bytes'], now
-                    told(came)
-                if stopped() or now - since > patience:
+                if message.get('Bytes', 0) > present_bytes:
+                    present_bytes, last_progress = message['Bytes'], now
+                    on_progress(present_bytes)
+                if stopped() or now - last_progress > attempt_timeout:
                     break
-        return came
+        return present_bytes
 
     def unpin(self, cid: CID) -> None:
-        """Keep a file no longer; one that is not pinned is no error."""
+        """Remove the pin of a CID; does nothing if it is not pinned."""
         try:
             self._call('/pin/rm', str(cid))
         except errors.IPFSFailed as error:
@@ -267,15 +308,16 @@ class IPFSNode(NodeRPC):
                 raise
 
     def pins(self) -> dict[str, str]:
-        """Return CID -> name of the recursive pins."""
-        found: dict[str, str] = {}
-        for each in self._call(
+        """Return CID -> pin name for all recursive pins of the IPFS node."""
+        pin_names: dict[str, str] = {}
+        for response in self._call(
             '/pin/ls', type='recursive', names=True, stream=True
         ):
-            found[each['Cid']] = each.get('Name', '')
-        return found
+            pin_names[response['Cid']] = response.get('Name', '')
+        return pin_names
 
     def is_pinned(self, cid: CID) -> bool:
+        """Return True if the IPFS node has a recursive pin for the CID."""
         try:
             self._call('/pin/ls', str(cid), type='recursive')
         except errors.IPFSFailed as error:
@@ -284,23 +326,28 @@ class IPFSNode(NodeRPC):
             raise
         return True
 
-    # -- the node's own files ---------------------------------------------
-    def entries(self, folder: str) -> list[str]:
-        """Return the names in a folder of the node's own files."""
+    # -- mutable file system (MFS) ----------------------------------------
+    def entries(self, directory: str) -> list[str]:
+        """List a directory of the node's mutable file system (MFS); empty if
+        it is missing.
+        """
         try:
-            found = self._call('/files/ls', folder, U=True)
+            responses = self._call('/files/ls', directory, U=True)
         except errors.IPFSFailed as error:
             if 'does not exist' in str(error):
                 return []
             raise
         return [
-            entry['Name'] for each in found for entry in each['Entries'] or ()
+            entry['Name']
+            for response in responses
+            for entry in response['Entries'] or ()
         ]
 
     def link(self, cid: CID, path: str) -> None:
-        """Enter a file under a path; a path that is taken stays so.
+        """Link a CID at a path in the node's mutable file system (MFS).
 
-        What is entered there is not collected.
+        The link protects the content from garbage collection. An existing path
+        is left unchanged.
         """
         try:
             self._call('/files/cp', f'/ipfs/{cid}', path, parents=True)
@@ -308,12 +355,16 @@ class IPFSNode(NodeRPC):
             if 'already has entry' not in str(error):
                 raise
 
-    def mark(self, path: str) -> None:
-        """Make an empty folder."""
+    def make_directory(self, path: str) -> None:
+        """Create a directory and its parents in the node's mutable file system
+        (MFS).
+        """
         self._call('/files/mkdir', path, parents=True)
 
     def unlink(self, path: str) -> None:
-        """Remove a path; one that is not there is no error."""
+        """Remove a path from the node's mutable file system (MFS), if it
+        exists.
+        """
         try:
             self._call('/files/rm', path, recursive=True)
         except errors.IPFSFailed as error:
@@ -321,13 +372,14 @@ class IPFSNode(NodeRPC):
                 raise
 
 
-def _patience(limit: float) -> Iterator[float]:
-    """Yield for how many seconds to wait, each time, before asking anew.
+def _attempt_timeouts(limit: float) -> Iterator[float]:
+    """Yield doubling per-attempt timeouts, in seconds, that add up to
+    ``limit``.
 
-    Bitswap sometimes forgets what it was asked for, and remembers it a minute
-    later; asked anew, it answers at once.
+    Bitswap sometimes drops a request and retries only a minute later, but it
+    answers a repeated request immediately.
     """
-    yield (first := min(_ASK_AGAIN, limit))
-    while (limit := limit - first) > 0:
-        first = min(2 * first, limit)
-        yield first
+    yield (timeout := min(_FIRST_RETRY_SECONDS, limit))
+    while (limit := limit - timeout) > 0:
+        timeout = min(2 * timeout, limit)
+        yield timeout

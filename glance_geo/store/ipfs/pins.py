@@ -1,18 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""On whose behalf a node of IPFS keeps a file.
+"""Reference counting for the files that an IPFS node keeps for images.
 
-A node counts no references, and a CID may be that of two images. So each
-reference is an entry of its own in the node's own files (MFS), which also
-keeps the file from collection:
-``/glance-geo/<store>/kept/<CID>.<image>.<nonce>``. The pin says that all of
-the file is there, and goes with the last entry.
+IPFS does not count references, and two images may have the same CID. Each
+reference is therefore an entry in the node's mutable file system (MFS),
+``/glance-geo/<store>/kept/<CID>.<image>.<nonce>``, which also protects the
+file from garbage collection. The pin shows that the file is complete, and is
+removed with the last entry.
 
-Who stores a file makes its entry, and then looks at the pin; who gives one up
-removes the pin, and then looks at the entries. So whichever comes last sees
-what the other did, and pins the file again; until then its entry keeps it.
+Adding a reference creates the entry and then checks the pin. Removing one
+removes the pin and then checks the entries. Whichever operation finishes last
+sees the other's change and pins the file again. Until then, the entry protects
+the file.
 
-A deletion that was asked for is an empty folder of the same name under
-``asked/``; who may decide it is metadata, not whoever asked.
+A deletion request is an empty directory with the same name under ``asked/``.
+It takes effect only when the metadata confirms it.
 """
 
 from __future__ import annotations
@@ -39,72 +40,88 @@ _NAME = re.compile(r'(b[a-z2-7]+)\.([0-9a-fA-F-]{36})\.([0-9a-z]{1,64})')
 
 
 class PinReferences:
-    """The references of one store at one node."""
+    """Records which images of one Glance store need which files of an IPFS
+    node.
+
+    A file stays pinned until its last reference is removed.
+    """
 
     orphan_seconds = 3600.0
-    """For how long a pin may be there before its reference."""
-    collect_seconds = 3600.0
-    """How often a node is asked to make room for copies, at most."""
+    ('Seconds that a pin may exist without a reference before it is removed.')
+    gc_seconds = 3600.0
+    (
+        'Minimum seconds between IPFS garbage collections that free space '
+        'for replicas.'
+    )
 
     def __init__(self, node: IPFSNode, store: str):
         self._node = node
         self._orphans: dict[str, float] = {}
-        self._collect_due = 0.0
+        self._gc_due = 0.0
         self._pin = f'{PIN} {store}'
-        self._kept = f'/{PIN}/{store}/kept'
-        self._asked = f'/{PIN}/{store}/asked'
+        self._references_dir = f'/{PIN}/{store}/kept'
+        self._requests_dir = f'/{PIN}/{store}/asked'
 
     @property
     def pin_name(self) -> str:
+        """The name of the IPFS pins that this store creates."""
         return self._pin
 
     def all(self) -> list[PinReference]:
-        """Return what the node keeps, and on whose behalf."""
-        return self._in(self._kept)
+        """Return all references from this store's images to files in the IPFS
+        node.
+        """
+        return self._list_references(self._references_dir)
 
     def unpin_requests(self) -> list[PinReference]:
-        """Return the deletions that were asked for."""
-        return self._in(self._asked)
+        """Return the references whose removal has been requested."""
+        return self._list_references(self._requests_dir)
 
-    def _in(self, folder: str) -> list[PinReference]:
-        found = []
-        for name in self._node.entries(folder):
+    def _list_references(self, directory: str) -> list[PinReference]:
+        references = []
+        for name in self._node.entries(directory):
             match = _NAME.fullmatch(name)
             if match is None:
                 INCIDENTS.failed(
-                    f'{folder} at IPFS node {self._node.address}',
-                    f'{name} is not ours, and left alone',
+                    f'{directory} at IPFS node {self._node.address}',
+                    f'ignored the entry {name}, which is not a glance_geo '
+                    'reference',
                 )
                 continue
-            found.append(PinReference(match[2], match[1], match[3]))
-        return found
+            references.append(PinReference(match[2], match[1], match[3]))
+        return references
 
     @staticmethod
     def _name(ref: PinReference) -> str:
         return f'{ref.cid}.{ref.image}.{ref.nonce}'
 
     def check_space(self, size: int) -> None:
-        """Return if a copy of so many bytes fits, and leaves room for
-        uploads; what is not pinned makes room first.
+        """Check that a replica of ``size`` bytes fits without using the upload
+        reserve.
 
-        :raises StoreFull: it does not
+        If it does not fit, the IPFS node's garbage collection runs first, at
+        most once an hour.
+
+        :raises StoreFull: the replica does not fit
         """
-        used, most = self._node.space()
-        room = Capacity(used, most, int(most * UPLOAD_RESERVE_FRACTION))
-        if not most or size <= room.copies:
+        used, max_bytes = self._node.space()
+        capacity = Capacity(
+            used, max_bytes, int(max_bytes * UPLOAD_RESERVE_FRACTION)
+        )
+        if not max_bytes or size <= capacity.copies:
             return
-        if time.monotonic() >= self._collect_due:
-            # It reads all of the repository.
-            self._collect_due = time.monotonic() + self.collect_seconds
+        if time.monotonic() >= self._gc_due:
+            # Rate-limited, because it scans the entire repository.
+            self._gc_due = time.monotonic() + self.gc_seconds
             self._node.collect()
             self.check_space(size)
             return
         raise errors.StoreFull(
-            f'IPFS node {self._node.address}: it takes {units.size(size)}, '
-            f'and there is room for {units.size(max(0, room.copies))} of '
-            f'copies: the repository takes {units.size(used)} of the '
-            f'{units.size(most)} that Datastore.StorageMax allows, of which '
-            f'{units.size(room.reserve)} are kept for uploads'
+            f'IPFS node {self._node.address} has no space for a replica of '
+            f'{units.size(size)}: only {units.size(max(0, capacity.copies))} are '
+            f'available for replicas. The repository uses {units.size(used)} '
+            f'of the {units.size(max_bytes)} that Datastore.StorageMax allows, of '
+            f'which {units.size(capacity.reserve)} are reserved for uploads'
         )
 
     def pin(
@@ -113,62 +130,71 @@ class PinReferences:
         stopped: Callable[[], bool] = lambda: False,
         came: Callable[[int], None] = lambda count: None,
     ) -> None:
-        """Keep a file: all of it is at the node when this returns.
+        """Download and pin a file in the IPFS node, and add an image's
+        reference to it.
 
-        May be repeated; goes on with what is there already.
+        Safe to run again: an interrupted download resumes. The first callback
+        is polled, and aborts the download by returning True. The second
+        receives the number of bytes available so far.
 
-        :param came: told how many bytes of it are here, as they come
-        :raises ChunkMissing: some of it could not be found
+        :raises ChunkMissing: some blocks of the file could not be found
         """
         cid = cids.parse(ref.cid)
         if not self._node.is_pinned(cid):
             self._node.reconnect()
             self._node.pin(cid, self._pin, stopped, came)
-        self._node.link(cid, f'{self._kept}/{self._name(ref)}')
+        self._node.link(cid, f'{self._references_dir}/{self._name(ref)}')
         if not self._node.is_pinned(cid):
-            # Somebody gave the same file up in this moment.
+            # Another process released the same file concurrently.
             self._node.pin(cid, self._pin)
 
-    def ask(self, ref: PinReference) -> None:
-        """Ask for the removal of a reference, if metadata agrees."""
-        self._node.mark(f'{self._asked}/{self._name(ref)}')
+    def request_removal(self, ref: PinReference) -> None:
+        """Request the removal of a reference, which happens once the metadata
+        confirms it.
+        """
+        self._node.make_directory(f'{self._requests_dir}/{self._name(ref)}')
 
     def unpin(self, ref: PinReference) -> None:
-        """Give a reference up, and the file with its last one."""
-        self._node.unlink(f'{self._kept}/{self._name(ref)}')
+        """Remove a reference, and unpin its file if no other reference needs
+        it.
+        """
+        self._node.unlink(f'{self._references_dir}/{self._name(ref)}')
         self.release(ref.cid)
-        self._node.unlink(f'{self._asked}/{self._name(ref)}')
+        self._node.unlink(f'{self._requests_dir}/{self._name(ref)}')
 
     def clear_unpin_request(self, ref: PinReference) -> None:
-        """Forget that a removal was asked for."""
-        self._node.unlink(f'{self._asked}/{self._name(ref)}')
+        """Clear the removal request of a reference, without changing the
+        reference.
+        """
+        self._node.unlink(f'{self._requests_dir}/{self._name(ref)}')
 
     def release(self, cid: str) -> None:
-        """Unpin a file that no reference keeps."""
-        if self._refers(cid):
+        """Unpin a file, unless an image still references it."""
+        if self._is_referenced(cid):
             return
         self._node.unpin(cids.parse(cid))
-        if self._refers(cid):
-            # Stored in this moment, by somebody who still saw it pinned.
+        if self._is_referenced(cid):
+            # Another process added a reference while it still saw the pin.
             self._node.pin(cids.parse(cid), self._pin)
 
-    def _refers(self, cid: str) -> bool:
+    def _is_referenced(self, cid: str) -> bool:
         return any(ref.cid == cid for ref in self.all())
 
     def repair(self) -> Sequence[str]:
-        """Pin again what references keep and is not pinned.
+        """Pin referenced files that lost their pin, and unpin orphaned files.
 
-        And unpin what stays pinned for no reference, such as the file of an
-        upload whose process died.
+        An orphan is a pin that has had no reference for an hour, for example
+        after a crashed upload.
 
-        :returns: the CIDs of what could not be found any more
+        :returns: the CIDs of referenced files that can no longer be found
         """
-        kept = {ref.cid for ref in self.all()}
+        referenced = {ref.cid for ref in self.all()}
         pinned = self._node.pins()
         lost = []
-        for cid in sorted(kept - pinned.keys()):
+        for cid in sorted(referenced - pinned.keys()):
             LOG.warning(
-                '%s is kept at IPFS node %s and was not pinned',
+                'Referenced file %s is not pinned at IPFS node %s; pinning '
+                'it again',
                 cid,
                 self._node.address,
             )
@@ -181,13 +207,14 @@ class PinReferences:
         orphans = {
             cid
             for cid, name in pinned.items()
-            if name == self._pin and cid not in kept
+            if name == self._pin and cid not in referenced
         }
         self._orphans = {cid: self._orphans.get(cid, now) for cid in orphans}
         for cid, since in self._orphans.items():
             if now - since > self.orphan_seconds:
                 LOG.info(
-                    '%s was pinned at IPFS node %s for nobody',
+                    'Unpinning file %s at IPFS node %s, because no image '
+                    'references it',
                     cid,
                     self._node.address,
                 )

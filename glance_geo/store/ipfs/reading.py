@@ -1,15 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reading a file of IPFS: every byte is checked against a CID (P2).
+"""Reads a file from IPFS, and verifies every byte against a CID (guarantee
+P2).
 
-The nodes of the file are fetched and checked one by one; they say which leaf
-each byte is in. What is at the node comes as one stream, which is the fastest
-that a node offers, and is checked leaf by leaf as it passes. Where the stream
-ends early, or brings other bytes, the leaf is asked for by its name: what is
-then still missing is an error that says so, never a short image.
+The inner nodes of the file's DAG are fetched and verified one by one, and
+identify the leaf block of each byte. Local data is read as one stream, which
+is Kubo's fastest method, and is verified leaf by leaf. If the stream ends
+early or has wrong data, the leaf is requested by its CID. A leaf that is still
+missing raises an error, so an image is never silently truncated.
 
-Of what is at other nodes, a stream looks too little ahead (``tools/bench
-ipfs-node`` compares them). So leaves that are slow to come are asked for by
-their names, many at once, until they come fast again.
+For data on other nodes, a stream has too little read-ahead (``tools/bench
+ipfs-node`` compares the methods). When leaves arrive slowly, the reader
+therefore requests many in parallel by CID, until they arrive quickly again.
 """
 
 from __future__ import annotations
@@ -30,22 +31,23 @@ from glance_geo.store.ipfs.node import IPFSNode
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
-# Where leaves end, in the files that this package writes. In others the last
-# leaf of a range may be asked for by itself.
+# Leaf size of the files that this package writes. In other files, the last
+# leaf of a range may need a separate request.
 _LEAF = 1024 * 1024
-# A leaf that takes longer is not at the node.
-_FAR_SECONDS = 0.04
-AHEAD = 16
-"""Leaves of a file that are fetched at once when they are slow to come."""
-# How many must then come fast in a row.
-_NEAR_LEAVES = 16
+# A leaf that takes longer than this is assumed to be remote.
+_SLOW_SECONDS = 0.04
+PARALLEL_LEAVES = 16
+'Number of leaves that are fetched in parallel while they arrive slowly.'
+# Consecutive fast leaves after which the reader returns to streaming.
+_FAST_LEAVES = 16
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Leaf:
-    """A run of a file's bytes.
+    """A contiguous byte range of an IPFS file that is stored in one block.
 
-    :ivar cid: of the raw block that it is; None: ``data`` is it, checked
+    :ivar cid: CID of the raw block; None if the bytes are inline in a DAG node
+    :ivar data: the verified inline bytes, if ``cid`` is None
     """
 
     offset: int
@@ -55,9 +57,9 @@ class Leaf:
 
 
 class FileReader:
-    """Reads one file through a node.
+    """Reads and verifies one file through an IPFS node.
 
-    :param image: for errors and logs
+    :param image: image id, for error messages
     """
 
     def __init__(self, node: IPFSNode, image: str, cid: CID):
@@ -71,22 +73,22 @@ class FileReader:
             return self._node.block(cid)
         except (errors.ChunkMissing, errors.ChunkCorrupt) as error:
             failure: Exception = error
-        # After an outage the node may not know yet that others are back.
+        # After an outage, the node may not have reconnected to its peers yet.
         if self._node.reconnect():
             try:
                 return self._node.block(cid)
             except (errors.ChunkMissing, errors.ChunkCorrupt) as error:
                 failure = error
         raise errors.ImageDataUnavailable(
-            f'image {self._image}: block {cid} at byte {offset} can not be '
-            f'had: {failure}'
+            f'image {self._image}: cannot retrieve block {cid} at byte '
+            f'{offset} from IPFS: {failure}'
         ) from failure
 
     def root(self) -> Node:
-        """Return the file's first node.
+        """Fetch, parse and cache the root node of the file's DAG.
 
-        :raises BitsUnavailable: nobody gives it
-        :raises CIDInvalid: it is no file
+        :raises ImageDataUnavailable: no IPFS node provides the root block
+        :raises CIDInvalid: the CID does not refer to a file
         """
         if self._root is None:
             block = self._block(self._cid, 0)
@@ -98,28 +100,35 @@ class FileReader:
         return self._root
 
     def size(self) -> int:
-        """Return the file's bytes; raises as ``root``."""
+        """Return the file's size in bytes.
+
+        :raises ImageDataUnavailable: no IPFS node provides the root block
+        :raises CIDInvalid: the CID does not refer to a file
+        """
         return self.root().size
 
     def leaves(
         self, start: int = 0, stop: int | None = None
     ) -> Iterator[Leaf]:
-        """Yield the leaves that overlap a range of the file, in order.
+        """Yield the file's leaf blocks that overlap the byte range [start,
+        stop), in order.
 
-        :raises BitsUnavailable: nobody gives a node on the way
-        :raises CIDInvalid: it is no file, or does not add up
+        :raises ImageDataUnavailable: no IPFS node provides an inner block of
+            the file
+        :raises CIDInvalid: the CID does not refer to a valid file
         """
         root = self.root()
-        return self._below(
+        return self._walk_leaves(
             root, 0, start, root.size if stop is None else stop, 0
         )
 
-    def _below(
+    def _walk_leaves(
         self, node: Node, offset: int, start: int, stop: int, depth: int
     ) -> Iterator[Leaf]:
         if depth > unixfs.DEPTH_MAXIMUM:
             raise errors.CIDInvalid(
-                f'image {self._image}: its file is nested too deep'
+                f'image {self._image}: the IPFS file is invalid because its '
+                'blocks are nested too deeply'
             )
         if node.data and offset < stop and offset + len(node.data) > start:
             yield Leaf(offset, len(node.data), None, node.data)
@@ -131,17 +140,18 @@ class FileReader:
                 if link.cid.codec == cids.RAW:
                     if link.size > cids.BLOCK_MAXIMUM:
                         raise errors.CIDInvalid(
-                            f'image {self._image}: a leaf is too large'
+                            f'image {self._image}: the IPFS file is invalid '
+                            'because a leaf block is too large'
                         )
                     yield Leaf(offset, link.size, link.cid)
                 else:
                     inner = unixfs.parse_file(self._block(link.cid, offset))
                     if inner.size != link.size:
                         raise errors.CIDInvalid(
-                            f'image {self._image}: the sizes in its file do '
-                            f'not add up'
+                            f'image {self._image}: the IPFS file is invalid '
+                            'because the sizes of its blocks do not add up'
                         )
-                    yield from self._below(
+                    yield from self._walk_leaves(
                         inner, offset, start, stop, depth + 1
                     )
             offset += link.size
@@ -149,15 +159,18 @@ class FileReader:
     def read(
         self, start: int = 0, length: int | None = None
     ) -> tuple[Iterator[bytes], int]:
-        """Return (iterator over the range's bytes, size of the file).
+        """Start reading a byte range, and return (iterator over its data, file
+        size).
 
-        :raises BitsUnavailable, CIDInvalid, Unreachable: at once, or from
-            the iterator, which never ends early as if whole
+        :param length: number of bytes to read; None reads to the end
+        :raises ImageDataUnavailable, CIDInvalid, Unreachable: either
+            immediately or from the iterator, which never ends early without an
+            error
         """
         size = self.size()
         stop = size if length is None else min(size, start + length)
         pieces = self._verified(start, max(start, stop))
-        # So that an error here can still become an HTTP status.
+        # Read now, so that an early failure can still become an HTTP status.
         first = next(pieces, b'')
 
         def stream() -> Iterator[bytes]:
@@ -168,103 +181,121 @@ class FileReader:
         return stream(), size
 
     def _verified(self, start: int, stop: int) -> Iterator[bytes]:
-        for leaf, data in self._whole(start, stop):
+        for leaf, data in self._read_leaves(start, stop):
             low = max(start - leaf.offset, 0)
             high = min(stop - leaf.offset, leaf.length)
             yield data if (low, high) == (0, leaf.length) else data[low:high]
 
-    def _whole(self, start: int, stop: int) -> Iterator[tuple[Leaf, bytes]]:
-        """Yield the leaves of a range, each whole and checked."""
+    def _read_leaves(
+        self, start: int, stop: int
+    ) -> Iterator[tuple[Leaf, bytes]]:
+        """Yield (leaf, its complete verified data) for each leaf of a range."""
         leaves = self.leaves(start, stop)
-        source: _Stream | None = None
+        source: _LeafStream | None = None
         try:
             for leaf in leaves:
                 if leaf.cid is None:
                     yield leaf, leaf.data
                     continue
-                if source is None or source.at != leaf.offset:
-                    source = self._from(leaf.offset, stop, source)
-                began = time.monotonic()
+                if source is None or source.offset != leaf.offset:
+                    source = self._open_stream(leaf.offset, stop, source)
+                started_at = time.monotonic()
                 data = source.take(leaf)
-                far = time.monotonic() - began > _FAR_SECONDS
+                is_slow = time.monotonic() - started_at > _SLOW_SECONDS
                 if data is None:
-                    data = self._by_name(leaf)
+                    data = self._fetch_leaf(leaf)
                 yield leaf, data
-                if far:
+                if is_slow:
                     source.close()
-                    yield from self._from_far(leaves)
+                    yield from self._fetch_in_parallel(leaves)
         finally:
             if source is not None:
                 source.close()
 
-    def _from_far(
+    def _fetch_in_parallel(
         self, leaves: Iterator[Leaf]
     ) -> Iterator[tuple[Leaf, bytes]]:
-        """Yield leaves that are fetched several at once, while that takes
-        long."""
-        coming: deque[tuple[Leaf, Future[tuple[bytes, bool]]]] = deque()
-        near = 0
+        """Fetch leaves in parallel and yield them in order, for as long as
+        they are slow.
+        """
+        pending: deque[tuple[Leaf, Future[tuple[bytes, bool]]]] = deque()
+        fast_leaves = 0
 
-        def fetch(leaf: Leaf, beside: int) -> tuple[bytes, bool]:
-            began = time.monotonic()
-            data = leaf.data if leaf.cid is None else self._by_name(leaf)
-            # Those that are fetched at once share the node and processors.
+        def fetch(leaf: Leaf, concurrent: int) -> tuple[bytes, bool]:
+            started_at = time.monotonic()
+            data = leaf.data if leaf.cid is None else self._fetch_leaf(leaf)
+            # Parallel requests share the node and the CPUs, so allow more
+            # time.
             return data, (
-                time.monotonic() - began < _FAR_SECONDS * (1 + beside)
+                time.monotonic() - started_at
+                < _SLOW_SECONDS * (1 + concurrent)
             )
 
-        pool = ThreadPoolExecutor(AHEAD, thread_name_prefix='ipfs-read')
+        pool = ThreadPoolExecutor(
+            PARALLEL_LEAVES, thread_name_prefix='ipfs-read'
+        )
         try:
             while True:
-                while len(coming) < AHEAD and near < _NEAR_LEAVES:
+                while (
+                    len(pending) < PARALLEL_LEAVES
+                    and fast_leaves < _FAST_LEAVES
+                ):
                     leaf = next(leaves, None)
                     if leaf is None:
                         break
-                    beside = sum(not future.done() for _, future in coming)
-                    coming.append((leaf, pool.submit(fetch, leaf, beside)))
-                if not coming:
+                    concurrent = sum(
+                        not future.done() for _, future in pending
+                    )
+                    pending.append(
+                        (leaf, pool.submit(fetch, leaf, concurrent))
+                    )
+                if not pending:
                     return
-                leaf, future = coming.popleft()
+                leaf, future = pending.popleft()
                 data, fast = future.result()
-                near = near + 1 if fast else 0
+                fast_leaves = fast_leaves + 1 if fast else 0
                 yield leaf, data
         finally:
             pool.shutdown(wait=False, cancel_futures=True)
 
-    def _from(self, offset: int, stop: int, old: _Stream | None) -> _Stream:
+    def _open_stream(
+        self, offset: int, stop: int, old: _LeafStream | None
+    ) -> _LeafStream:
         if old is not None:
             old.close()
-        # To the end of the last leaf, which is checked whole.
+        # Read to the end of the last leaf, which can only be verified in full.
         end = min(self.size(), -(-stop // _LEAF) * _LEAF)
-        return _Stream(
+        return _LeafStream(
             self._node.stream(self._cid, offset, end - offset), offset
         )
 
-    def _by_name(self, leaf: Leaf) -> bytes:
-        """Return a leaf, asked for by its CID."""
+    def _fetch_leaf(self, leaf: Leaf) -> bytes:
+        """Fetch and verify one leaf by its CID."""
         assert leaf.cid is not None
         data = self._block(leaf.cid, leaf.offset)
         if len(data) != leaf.length:
             raise errors.CIDInvalid(
-                f'image {self._image}: block {leaf.cid} has {len(data)} '
-                f'bytes, its file says {leaf.length}'
+                f'image {self._image}: IPFS block {leaf.cid} has {len(data)} '
+                f'bytes, but the file lists {leaf.length} bytes for it'
             )
         return data
 
 
-class _Stream:
-    """A stream of leaves from a node.
+class _LeafStream:
+    """Splits a byte stream from an IPFS node into verified leaves.
 
-    :ivar at: the file's byte that comes next
+    :ivar offset: position in the file of the next byte
     """
 
-    def __init__(self, pieces: Generator[bytes, None, None], at: int):
+    def __init__(self, pieces: Generator[bytes, None, None], offset: int):
         self._pieces = pieces
-        self.at = at
+        self.offset = offset
         self._buffer = bytearray()
 
     def take(self, leaf: Leaf) -> bytes | None:
-        """Return a leaf; None if the stream does not bring it."""
+        """Return the verified data of the next leaf, or None if the stream
+        fails.
+        """
         assert leaf.cid is not None
         try:
             while len(self._buffer) < leaf.length:
@@ -280,9 +311,9 @@ class _Stream:
             errors.IPFSFailed,
             errors.ChunkCorrupt,
         ) as error:
-            INCIDENTS.failed('Stream of a file from IPFS', error)
+            INCIDENTS.failed('Streaming of a file from IPFS', error)
             return None
-        self.at += leaf.length
+        self.offset += leaf.length
         return data
 
     def close(self) -> None:

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The RPC of a node of IPFS (Kubo): the one module that knows its client.
+"""The HTTP transport for Kubo's RPC API, and the only user of ipfshttpclient.
 
-What is known of that (ipfshttpclient 0.7): ``connect()`` refuses every current
-Kubo, ``Client()`` does not; a stream whose block is missing ends early without
-an error; a miss waits for ever, so every call has a time limit.
+It works around three properties of ipfshttpclient 0.7. ``connect()`` rejects
+every current Kubo version, so ``Client()`` is used. A stream with a missing
+block ends early without an error. A request for missing content waits
+indefinitely, so calls have a timeout.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ from ipfshttpclient import exceptions, multipart
 
 from glance_geo.core import errors
 
-NOT_FOUND = 'not found in time'
-"""In the errors of what a node itself looked for too long."""
+NOT_FOUND = 'the content was not found before the timeout'
+"Part of the error message when the IPFS node's own search timed out."
 _PIECE = 1024 * 1024
 
 warnings.filterwarnings(
@@ -31,18 +32,18 @@ warnings.filterwarnings(
 
 
 class NodeRPC:
-    """A node's RPC. Safe for several threads, and for forks.
+    """A thread-safe and fork-safe connection to the RPC API of an IPFS node.
 
-    Every call raises ``Unreachable`` when the node does not answer in time,
-    ``PeerRefused`` when it refuses the credentials, ``StoreFull`` when its
-    disk is full and ``IPFSFailed`` for anything else that it says. Every call
-    may be repeated.
+    Every call is safe to repeat. A call raises ``Unreachable`` if the node
+    does not respond in time, ``PeerRefused`` if it rejects the credentials,
+    ``StoreFull`` if its disk is full, and ``IPFSFailed`` for any other error
+    response.
 
     :param address: multiaddr, such as ``/ip4/127.0.0.1/tcp/5001/http``,
         ``/dns/ipfs.example/tcp/443/https`` or ``/unix/run/ipfs/api.sock``
     :param secret: ``basic:user:password``, ``bearer:token`` or ''
-    :param ca_file: authority of an https node; '' for the system's
-    :param timeout: seconds without an answer, or without another byte
+    :param ca_file: CA certificate for HTTPS; '' uses the default CAs
+    :param timeout: maximum seconds to wait for a response or for its next byte
     :raises ConfigurationInvalid: the address or the secret is malformed
     """
 
@@ -76,7 +77,7 @@ class NodeRPC:
             headers = {'Authorization': f'Bearer {secret}'}
         elif self._secret:
             raise errors.ConfigurationInvalid(
-                'ipfs_auth_file must hold "basic:<user>:<password>" or '
+                'ipfs_auth_file must contain "basic:<user>:<password>" or '
                 '"bearer:<token>"'
             )
         try:
@@ -89,18 +90,19 @@ class NodeRPC:
             )
         except (exceptions.AddressError, ValueError) as error:
             raise errors.ConfigurationInvalid(
-                f'ipfs_api {self.address!r} is no address of a node: use '
-                f'/ip4/127.0.0.1/tcp/5001/http, /dns/host/tcp/443/https or '
-                f'/unix/run/ipfs/api.sock'
+                f'ipfs_api {self.address!r} is not a valid IPFS API address: '
+                'use /ip4/127.0.0.1/tcp/5001/http, /dns/host/tcp/443/https '
+                'or /unix/run/ipfs/api.sock'
             ) from error
-        # The client has no argument for these. The environment's proxies and
-        # authorities are not for a node's RPC.
+        # The client has no arguments for these settings. Proxies and CAs from
+        # the environment must not apply to the RPC API.
         properties = client._client._session_props
         properties['trust_env'] = False
         if self._ca_file:
             properties['verify'] = self._ca_file
         if headers:
-            # Set whole, it would take the place of the session's own.
+            # A plain dict would replace the session's case-insensitive
+            # headers.
             properties['headers'] = requests.structures.CaseInsensitiveDict(
                 headers
             )
@@ -109,13 +111,13 @@ class NodeRPC:
 
     # -- calls ------------------------------------------------------------
     @contextmanager
-    def _translated(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         name = f'IPFS node {self.address}'
-        silent = f'{name} did not answer within {self.timeout:g} s'
+        timeout_message = f'{name} did not respond within {self.timeout:g} s'
         try:
             yield
         except (exceptions.TimeoutError, requests.Timeout) as error:
-            raise errors.Unreachable(silent) from error
+            raise errors.Unreachable(timeout_message) from error
         except exceptions.ErrorResponse as error:
             text = str(error)
             if 'deadline exceeded' in text:
@@ -128,38 +130,42 @@ class NodeRPC:
             status = getattr(response, 'status_code', None)
             if status in (401, 403):
                 raise errors.PeerRefused(
-                    f'{name} refuses with {status}: look at ipfs_auth_file, '
-                    f"and at API.Authorizations in the node's "
-                    f'configuration'
+                    f'{name} rejected the credentials with HTTP {status}: '
+                    'check ipfs_auth_file, and API.Authorizations in the '
+                    "IPFS node's configuration"
                 ) from error
-            raise errors.IPFSFailed(f'{name} answers {status}') from error
+            raise errors.IPFSFailed(
+                f'{name} returned HTTP {status}'
+            ) from error
         except exceptions.ConnectionError as error:
             raise errors.Unreachable(
-                f'{name} can not be reached: {_cause(error)}'
+                f'{name} is unreachable: {_cause(error)}'
             ) from error
         except (exceptions.Error, requests.RequestException) as error:
-            # To the library, silence in a body is a broken connection.
-            why = _cause(error)
+            # The library reports a timeout in a body as a broken connection.
+            reason = _cause(error)
             raise errors.Unreachable(
-                silent if why == 'timed out' else f'{name} broke off: {why}'
+                timeout_message
+                if reason == 'timed out'
+                else f'the connection to {name} was interrupted: {reason}'
             ) from error
 
-    def _ask(
+    def _request(
         self,
         path: str,
         args: tuple[str, ...],
         data: Any = None,
         **options: Any,
     ) -> Any:
-        """Send a request, over a connection that still is one.
+        """Send a request, and retry once if a kept-alive connection was stale.
 
-        One that was kept may have been given up by the node, which is seen
-        only when no answer comes. Then it is asked again, over a new one; a
-        body can't be given again, and gets a new one from the first.
+        A connection that the node has closed is detected only when no response
+        arrives. A request body cannot be replayed, so a request with a body
+        always uses a new connection.
         """
         client = self._client()._client
         if data is not None:
-            client._session.close()  # it goes on with new connections
+            client._session.close()  # The session opens new connections.
             return client.request(path, args, data=data, **options)
         try:
             return client.request(path, args, **options)
@@ -176,34 +182,35 @@ class NodeRPC:
         timeout: float | None = None,
         **options: Any,
     ) -> list[dict[str, Any]]:
-        """Call the RPC; return the documents that it answers."""
-        with self._translated():
-            answers: list[dict[str, Any]] = self._ask(
+        """Call an RPC endpoint, and return the JSON objects of its response."""
+        with self._translate_errors():
+            responses: list[dict[str, Any]] = self._request(
                 path,
                 args,
                 data,
-                opts=_texts(options),
+                opts=_format_options(options),
                 decoder='json',
                 headers=headers,
                 timeout=timeout,
             )
-            return answers
+            return responses
 
     def _pieces(
-        self, path: str, *args: str, patience: float = 0.0, **options: Any
+        self, path: str, *args: str, extra_timeout: float = 0.0, **options: Any
     ) -> Generator[bytes, None, None]:
-        """Yield what the RPC answers; it may end early.
+        """Call an RPC endpoint, and yield the bytes of its response, which may
+        end early.
 
-        :param patience: seconds for which to wait beyond the time limit
+        :param extra_timeout: seconds added to the normal timeout
         """
         with (
-            self._translated(),
-            self._ask(
+            self._translate_errors(),
+            self._request(
                 path,
                 args,
-                opts=_texts(options),
+                opts=_format_options(options),
                 stream=True,
-                timeout=self.timeout + patience,
+                timeout=self.timeout + extra_timeout,
             ) as pieces,
         ):
             yield from pieces
@@ -215,26 +222,34 @@ class NodeRPC:
         timeout: float | None = None,
         **options: Any,
     ) -> list[dict[str, Any]]:
-        """Call the RPC with a body; return the documents that it answers."""
+        """Call an RPC endpoint with a request body, and return the JSON
+        objects of its response.
+        """
         body, headers = multipart.stream_bytes(iter(pieces), chunk_size=_PIECE)
         return self._call(
             path, data=body, headers=headers, timeout=timeout, **options
         )
 
-    def _documents(
+    def _stream_json(
         self, path: str, *args: str, **options: Any
     ) -> Generator[dict[str, Any], None, None]:
-        """Yield the documents that the RPC answers, as they come."""
+        """Call an RPC endpoint, and yield the JSON objects of its response as
+        they arrive.
+        """
         with (
-            self._translated(),
-            self._ask(
-                path, args, opts=_texts(options), decoder='json', stream=True
-            ) as documents,
+            self._translate_errors(),
+            self._request(
+                path,
+                args,
+                opts=_format_options(options),
+                decoder='json',
+                stream=True,
+            ) as messages,
         ):
-            yield from documents
+            yield from messages
 
 
-def _texts(options: dict[str, Any]) -> dict[str, str]:
+def _format_options(options: dict[str, Any]) -> dict[str, str]:
     return {
         name.replace('_', '-'): (
             str(value).lower() if isinstance(value, bool) else str(value)
@@ -244,7 +259,7 @@ def _texts(options: dict[str, Any]) -> dict[str, str]:
 
 
 def _cause(error: BaseException) -> str:
-    """Return the last cause of a client library's nest of errors."""
+    """Return the message of the innermost cause of a client library error."""
     text = str(error)
     while True:
         inner = (

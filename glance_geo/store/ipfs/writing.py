@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writing an image into IPFS.
+"""Uploads an image into an IPFS node.
 
-What the node says that it stored is compared, leaf by leaf, with what it was
-sent, before anybody is told that the image is there.
+Before the upload is acknowledged, the hash of each leaf block that the node
+stored is compared with the data that was sent.
 """
 
 from __future__ import annotations
@@ -25,8 +25,12 @@ _LEAF = 1024 * 1024
 
 
 @dataclasses.dataclass(frozen=True)
-class Added:
-    """What an upload stored."""
+class IPFSUploadResult:
+    """The result of an upload into IPFS: the file's CID, size and checksums.
+
+    :ivar checksum: MD5 in hex
+    :ivar multihash: Glance's ``os_hash_value`` in hex
+    """
 
     cid: str
     size: int
@@ -35,10 +39,10 @@ class Added:
 
 
 class _Leaves:
-    """Passes a body on in leaves, and remembers their hashes.
+    """Splits an upload into 1 MiB leaves, and records their hashes.
 
-    :ivar failure: why the body broke off, whatever became of that on its way
-        through the client
+    :ivar failure: the original exception from reading the upload, which the
+        client library may replace with its own
     """
 
     def __init__(self, body: ImageBody, hashing: Executor):
@@ -50,11 +54,14 @@ class _Leaves:
     def __iter__(self) -> Iterator[bytes]:
         try:
             for block in self._body:
-                for at in range(0, len(block), _LEAF):
-                    piece = block[at : at + _LEAF]
+                for offset in range(0, len(block), _LEAF):
+                    piece = block[offset : offset + _LEAF]
                     self.digests.append(
                         self._hashing.submit(
-                            lambda its: hashlib.sha256(its).digest(), piece
+                            lambda leaf_data: hashlib.sha256(
+                                leaf_data
+                            ).digest(),
+                            piece,
                         )
                     )
                     yield piece
@@ -63,40 +70,45 @@ class _Leaves:
             raise
 
     def check(self, reader: FileReader, size: int) -> None:
-        """Compare with what the node has.
+        """Compare the recorded hashes and the size with the file that the node
+        stored.
 
-        :raises IPFSFailed: it is something else
+        :raises IPFSFailed: the stored file differs
         """
-        wanted = [future.result() for future in self.digests]
+        expected = [future.result() for future in self.digests]
         if size <= _LEAF:
-            wanted = wanted or [hashlib.sha256().digest()]
+            expected = expected or [hashlib.sha256().digest()]
         root = reader.root()
         if root.links:
-            got = [
+            stored = [
                 leaf.cid.digest if leaf.cid else b''
                 for leaf in reader.leaves()
             ]
         else:
-            got = [hashlib.sha256(root.data).digest()]
-        if root.size != size or got != wanted:
+            stored = [hashlib.sha256(root.data).digest()]
+        if root.size != size or stored != expected:
             raise errors.IPFSFailed(
-                f'the node has other bytes than it was sent ({root.size} of '
-                f'{size})'
+                'the IPFS node stored different data than it was sent '
+                f'({root.size} bytes stored, {size} bytes sent)'
             )
 
 
-def check_room(node: IPFSNode, size: int) -> None:
-    """Refuse early what the node would refuse late, or take all the same.
+def check_space(node: IPFSNode, size: int) -> None:
+    """Check that ``size`` more bytes fit within the IPFS repository's size
+    limit.
 
-    :raises StoreFull: the repository would outgrow its limit
+    Kubo itself would reject the upload only later, or exceed the limit.
+
+    :raises StoreFull: the repository would reach its limit
     """
-    used, most = node.space()
-    if most and used + size >= most:
+    used, max_bytes = node.space()
+    if max_bytes and used + size >= max_bytes:
         raise errors.StoreFull(
-            f'IPFS node {node.address}: its repository takes {used >> 20} MiB '
-            f'of the {most >> 20} that Datastore.StorageMax allows, and '
-            f'{size >> 20} more were to come; "glance-geo ipfs gc" '
-            f'removes what is not pinned'
+            f'IPFS node {node.address} has no space for an upload of '
+            f'{size >> 20} MiB: its repository uses {used >> 20} MiB of the '
+            f'{max_bytes >> 20} MiB that Datastore.StorageMax allows. Run '
+            '"glance-geo ipfs gc" to remove unpinned data, or raise the '
+            'limit'
         )
 
 
@@ -109,14 +121,20 @@ def write(
     size: int,
     hashing_algo: str,
     verifier: Any = None,
-) -> Added:
-    """Store an image's bytes; pinned, and referred to, when this returns.
+) -> IPFSUploadResult:
+    """Upload an image into IPFS, verify and pin the file, and add a reference
+    to it.
 
-    :param size: bytes announced; 0: unknown
-    :raises SizeMismatch: nothing is kept
-    :raises StoreFull: nothing is kept
+    :param nonce: distinguishes this upload from others of the same image
+    :param size: declared size in bytes; 0 if unknown
+    :param hashing_algo: ``hashlib`` name of Glance's multihash algorithm
+    :param verifier: Glance's signature verifier, which is updated with the
+        data
+    :raises SizeMismatch: the data does not have the declared size; nothing is
+        kept
+    :raises StoreFull: the repository is full; nothing is kept
     """
-    check_room(node, size)
+    check_space(node, size)
     with ImageBody(image, source, size, hashing_algo, verifier) as body:
         leaves = _Leaves(body, body.create_executor(1))
         try:
@@ -126,7 +144,9 @@ def write(
                 raise leaves.failure from None
             raise
         _check_and_pin(node, refs, image, nonce, cid, leaves, body.size)
-        return Added(str(cid), body.size, body.checksum, body.multihash)
+        return IPFSUploadResult(
+            str(cid), body.size, body.checksum, body.multihash
+        )
 
 
 def _check_and_pin(
