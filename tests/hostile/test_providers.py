@@ -77,7 +77,7 @@ class Blames(Provider):
                     [
                         (node, *place)
                         for node in ('paris/paris', 'nantes/nantes', 'x/y')
-                        for place in names.places.items()
+                        for place in names.positions.items()
                     ],
                     1 << 60,
                 )

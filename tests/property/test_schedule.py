@@ -49,11 +49,11 @@ def test_p6_others_take_over_what_a_full_link_does_not_let_through():
     schedule.finish_request(request, 2.0, failed=False)
     assert schedule.next_request('paris', 1, 2.0) is None
     request = schedule.next_request('nantes', 1, 2.0)
-    assert request.parts == {1: 1}
+    assert request.positions == {1: 1}
     # It did not fail, nor is it said to lack anything.
-    assert request.without == frozenset()
+    assert request.excluded_nodes == frozenset()
     schedule.finish_request(request, 2.1, failed=False)
-    assert schedule.next_request('paris', 1, 3.0).parts == {1: 1}
+    assert schedule.next_request('paris', 1, 3.0).positions == {1: 1}
 
 
 def test_p5_no_request_names_more_than_may_be_asked():
@@ -64,7 +64,7 @@ def test_p5_no_request_names_more_than_may_be_asked():
     schedule.providers.record_announced('nantes', 0, 1)
     schedule.demand.plan(dict.fromkeys(range(1, 300), bitmaps.ALL))
     request = schedule.next_request('paris', 1500, 0.0)
-    assert bitmaps.validate_positions(request.parts, NAMES_MAXIMUM)
+    assert bitmaps.validate_positions(request.positions, NAMES_MAXIMUM)
 
 
 def test_p6_what_is_read_ahead_of_one_reader_holds_up_no_other_one():
@@ -74,9 +74,9 @@ def test_p6_what_is_read_ahead_of_one_reader_holds_up_no_other_one():
         'a reader', dict.fromkeys(range(99), bitmaps.ALL)
     )
     schedule.demand.set_reader_window('a guest', {200: 1}, Priority.BOOT)
-    assert schedule.next_request('paris', 48, 0.0).parts.keys() != {200}
-    assert schedule.next_request('paris', 48, 0.0).parts == {200: 1}
-    assert schedule.next_request('paris', 48, 0.0).parts
+    assert schedule.next_request('paris', 48, 0.0).positions.keys() != {200}
+    assert schedule.next_request('paris', 48, 0.0).positions == {200: 1}
+    assert schedule.next_request('paris', 48, 0.0).positions
 
 
 @given(st.lists(st.floats(0, 0.5), min_size=20, max_size=40))
@@ -94,7 +94,7 @@ def test_p5_no_chunk_is_asked_for_more_than_twice_at_once(pauses):
         assert max(asked.values(), default=0) <= 2
         now += pause
         if request := schedule.next_request(name, 8, now):
-            asked.update(bitmaps.iter_positions(request.parts))
+            asked.update(bitmaps.iter_positions(request.positions))
 
 
 @given(st.data())
@@ -114,11 +114,11 @@ def test_p5_what_is_asked_for_twice_keeps_to_a_budget(data):
         for name in data.draw(st.permutations(names)) * 8:
             if request := schedule.next_request(name, 8, now):
                 under_way.append(request)
-                asked += bitmaps.count(request.parts)
+                asked += bitmaps.count(request.positions)
         # Nobody is silent for so long that he may have gone.
         now = min(now + data.draw(st.floats(0, 1)), 2.9)
         request = under_way.pop(data.draw(st.integers(0, len(under_way) - 1)))
-        for place in bitmaps.iter_positions(request.parts):
+        for place in bitmaps.iter_positions(request.positions):
             schedule.record_received(request, *place, now)
         schedule.finish_request(request, now, failed=False)
     assert (
@@ -140,7 +140,7 @@ def _slow_and_fast(chunks):
 def test_p5_a_hedge_takes_the_end_of_a_request_which_is_left_there():
     schedule, first = _slow_and_fast(12)
     hedge = schedule.next_request('fast', 50, 2.0)
-    assert hedge.parts == {1: 0xFF0}
+    assert hedge.positions == {1: 0xFF0}
     assert not schedule.record_received(hedge, 1, 0xFF0, 2.1)
     assert not schedule.record_received(first, 1, 0x7, 2.2)
     assert schedule.record_received(first, 1, 0x8, 2.3)
@@ -158,7 +158,7 @@ def test_p5_no_budget_leaves_a_reader_to_a_source_that_drips():
     for second in range(1, 7):
         schedule.record_received(first, 1, 1 << second - 1, second)
         while request := schedule.next_request('fast', 50, second):
-            schedule.record_received(request, 1, request.parts[1], second)
+            schedule.record_received(request, 1, request.positions[1], second)
             schedule.finish_request(request, second + 0.01, failed=False)
     assert not schedule.demand
 
@@ -182,7 +182,7 @@ def test_p6_a_straggler_does_not_hedge_itself_before_a_faster_one():
     schedule.record_received(first, 1, 1, 4.0)
     assert schedule.next_request('slow', 20, 6.0) is None
     second = schedule.next_request('fast', 20, 6.0)
-    assert second.parts == {1: 0xFE}
+    assert second.positions == {1: 0xFE}
     # The straggler is left when it brings what is here.
     assert not schedule.record_received(second, 1, 2, 6.1)
     assert schedule.record_received(first, 1, 2, 6.2)
@@ -197,13 +197,13 @@ def test_p5_a_member_takes_nothing_over_from_an_origin_that_a_crowd_shares():
     first = schedule.next_request('paris', 20, 0.0)
     schedule.record_received(first, 1, 1, 4.0)
     schedule.providers.record_announced('nantes', 1, 0xFF)
-    assert not schedule.next_request('nantes', 20, 6.0).parts
+    assert not schedule.next_request('nantes', 20, 6.0).positions
 
 
 def test_p5_what_has_come_is_not_hedged():
     schedule, first = _slow_and_fast(12)
     schedule.demand.discard(1, 0xF00)
-    assert schedule.next_request('fast', 50, 2.0).parts == {1: 0xFF}
+    assert schedule.next_request('fast', 50, 2.0).positions == {1: 0xFF}
 
 
 def test_p5_what_a_member_is_bringing_is_not_asked_of_the_origin_too():
@@ -219,7 +219,7 @@ def test_p5_what_a_member_is_bringing_is_not_asked_of_the_origin_too():
     schedule.demand.set_reader_window('a reader', {1: bitmaps.ALL})
     first = schedule.next_request('nantes', 16, 1.0)
     second = schedule.next_request('paris', 200, 1.1)
-    assert second.parts and not second.parts[1] & first.parts[1]
+    assert second.positions and not second.positions[1] & first.positions[1]
 
 
 @pytest.mark.parametrize('how', ['passes', 'ends', 'fails'])
@@ -230,9 +230,9 @@ def test_p5_a_hedge_that_brings_nothing_leaves_the_first_request(how):
         schedule.providers.register(name, SourceRank.COMPLETE)
         schedule.providers[name].gave(speed, -1.0, 0.0)
     schedule.demand.set_reader_window('a reader', {1: 0xFF})
-    assert schedule.next_request('paris', 20, 0.0).parts == {1: 0xFF}
+    assert schedule.next_request('paris', 20, 0.0).positions == {1: 0xFF}
     hedge = schedule.next_request('liar', 20, 0.1)
-    assert hedge.parts == {1: 0xFF}
+    assert hedge.positions == {1: 0xFF}
     if how == 'passes':
         schedule.record_skipped(hedge, 1, 0xFF, 0.2)
     schedule.finish_request(hedge, 0.2, failed=how == 'fails')
@@ -275,7 +275,7 @@ def test_p5_what_others_brought_during_a_silence_is_not_waited_for():
     schedule.demand.set_reader_window('a reader', {1: 0xFF})
     first = schedule.next_request('paris', 20, 0.0)
     second = schedule.next_request('nantes', 20, 60.0)
-    assert first.parts == second.parts
+    assert first.positions == second.positions
     schedule.record_received(second, 1, 0xFF, 61.0)
     assert schedule.record_received(first, 1, 1, 62.0)
 
@@ -290,7 +290,7 @@ wants = st.dictionaries(
 def test_p5_a_ledger_gives_a_chunk_to_one_and_names_it_to_the_others(asked):
     ledger, holders = SeedingLog('own'), {}
     for now, (node, wanted) in enumerate(asked):
-        given_now, elsewhere = ledger.give(node, wanted, 100, (), now / 10)
+        given_now, elsewhere = ledger.allocate(node, wanted, 100, (), now / 10)
         assert bitmaps.count(given_now) <= 100
         for place in bitmaps.iter_positions(given_now):
             # Again only to whom it was given, and so was lost there.
@@ -303,26 +303,26 @@ def test_p5_a_ledger_gives_a_chunk_to_one_and_names_it_to_the_others(asked):
     # Who asked there in vain gets it.
     for (part, bit), node in holders.items():
         other = 'b' if node == 'a' else 'a'
-        again, _ = ledger.give(other, {part: bit}, 1, {node}, 2.0)
+        again, _ = ledger.allocate(other, {part: bit}, 1, {node}, 2.0)
         assert again == {part: bit}
 
 
 def test_a_ledger_tells_its_news_once():
     ledger = SeedingLog('own')
-    ledger.give('a', {1: 3}, 9, (), 0.0)
-    news, seen = ledger.news('b', 0)
+    ledger.allocate('a', {1: 3}, 9, (), 0.0)
+    news, seen = ledger.entries_since('b', 0)
     assert news == [('a', 1, 3)]
     ledger.record_received(1, 4)
     ledger.record_received(1, 8)
-    news, seen = ledger.news('b', seen)
+    news, seen = ledger.entries_since('b', seen)
     assert news == [('own', 1, 12)]
-    assert ledger.news('b', seen) == ([], seen)
+    assert ledger.entries_since('b', seen) == ([], seen)
 
 
 def test_a_ledger_that_began_anew_tells_all_of_its_news():
     ledger = SeedingLog('own')
-    ledger.give('a', {1: 3}, 9, (), 0.0)
-    assert ledger.news('b', 1000) == ([('a', 1, 3)], 1)
+    ledger.allocate('a', {1: 3}, 9, (), 0.0)
+    assert ledger.entries_since('b', 1000) == ([('a', 1, 3)], 1)
 
 
 # -- places -------------------------------------------------------------------

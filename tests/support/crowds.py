@@ -110,7 +110,7 @@ class Node:
     # -- giving -----------------------------------------------------------
     def take(self, reader, request, names):
         """Answer a request."""
-        wanted = dict(names.places)
+        wanted = dict(names.positions)
         given, told = wanted, None
         if names.seen is not None:
             here = {}
@@ -120,20 +120,20 @@ class Node:
                 if name in self.has:
                     bitmaps.add(here, *place)
             given, elsewhere = (
-                bitmaps.first_positions(here.items(), names.most),
+                bitmaps.first_positions(here.items(), names.limit),
                 [],
             )
             if names.once:
-                given, elsewhere = self.ledger.give(
+                given, elsewhere = self.ledger.allocate(
                     reader.name,
                     here,
-                    names.most,
-                    names.without,
+                    names.limit,
+                    names.excluded_nodes,
                     self.crowd.clock(),
                 )
 
             def told():
-                news, seen = self.ledger.news(reader.name, names.seen)
+                news, seen = self.ledger.entries_since(reader.name, names.seen)
                 names.on_swarm_info(SwarmInfo([*elsewhere, *news], seen))
 
         if self.blames:
@@ -306,8 +306,8 @@ class Node:
         if told is not None:
             told()
         self.busy[request.provider] -= 1
-        self.paces[request.provider].took(
-            request.received, now - request.began
+        self.paces[request.provider].record_request(
+            request.received, now - request.started_at
         )
         self.transfer.ended(request, now, cause)
         self.staff()

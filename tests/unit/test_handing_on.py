@@ -43,22 +43,22 @@ def test_p9_one_line_says_what_stands_in_the_way():
 def test_p9_what_is_left_takes_as_long_as_of_late():
     now = 0.0
     made, meter = found(1000, 1000), RateMeter(60.0)
-    meter.reached(made.moved, now)
+    meter.update_total(made.moved, now)
     assert made.status(meter.rate(now))['seconds_left'] is None
     now = 10.0
     made.wait('0', 'it is on its way', 500)
-    meter.reached(made.moved, now)
+    meter.update_total(made.moved, now)
     told = made.status(meter.rate(now))
     assert (told['done'], told['bytes'], told['bytes_done']) == (0, 2000, 500)
     assert (told['bytes_per_second'], told['seconds_left']) == (50, 30)
     # Nothing more came for more than a minute.
     now = 100.0
-    meter.reached(made.moved, now)
+    meter.update_total(made.moved, now)
     assert made.status(meter.rate(now))['seconds_left'] is None
     made.end('0')
     made.end('1')
     now = 110.0
-    meter.reached(made.moved, now)
+    meter.update_total(made.moved, now)
     told = made.status(meter.rate(now))
     assert (told['done'], told['bytes_done'], told['seconds_left']) == (
         2,

@@ -63,7 +63,7 @@ def test_a_fast_link_gets_few_however_its_rate_varies():
 
 def test_no_more_than_the_provider_takes():
     pace = ConcurrencyControl()
-    pace.refused(FIRST)
+    pace.record_rejection(FIRST)
     assert max(run(pace, lossy, 200)) == FIRST - 1
 
 

@@ -39,14 +39,14 @@ def test_each_site_has_its_own():
     'entries, said',
     [
         (['fast'], "'fast' is no rate"),
-        ([''], 'is no rate'),
+        ([''], 'is not a valid bandwidth limit'),
         (['0'], 'transfer pause'),
-        (['10M', '20M'], 'several rates'),
-        (['25:00-26:00 10M'], 'no time of day'),
-        (['noon 10M'], 'no time of day'),
-        (['24:00-06:00 10M'], 'no time of day'),
-        (['06:00-06:00 10M'], 'no part of a day'),
-        (['06:00-24:30 10M'], 'no part of a day'),
+        (['10M', '20M'], 'several bandwidth limits'),
+        (['25:00-26:00 10M'], 'not a valid time range'),
+        (['noon 10M'], 'not a valid time range'),
+        (['24:00-06:00 10M'], 'not a valid time range'),
+        (['06:00-06:00 10M'], 'is empty or ends after 24:00'),
+        (['06:00-24:30 10M'], 'is empty or ends after 24:00'),
     ],
 )
 def test_what_is_no_rate_is_refused(entries, said):

@@ -91,7 +91,7 @@ def test_p2_who_refers_a_chunk_to_one_that_fails_gives_it_itself():
     # Both may be asked again now, and the one still has it from the other.
     second = wait()
     request = ask(PARIS)
-    assert BREST in request.without
+    assert BREST in request.excluded_nodes
     # It counts as if it had none only if it goes on so.
     refer(request)
     fail(ask(BREST))

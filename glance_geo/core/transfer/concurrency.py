@@ -70,7 +70,7 @@ class ConcurrencyControl:
             max(_MIN_CHUNKS_SHARED, _STEP * self._last_request_chunks),
         )
 
-    def took(self, chunks: int, seconds: float) -> None:
+    def record_request(self, chunks: int, seconds: float) -> None:
         """Update the speed estimate from a finished request.
 
         :param chunks: number of chunks that the request delivered
@@ -83,7 +83,7 @@ class ConcurrencyControl:
                 speed if self._speed is None else (self._speed + speed) / 2
             )
 
-    def refused(self, connections: int) -> None:
+    def record_rejection(self, connections: int) -> None:
         """Lower the connection limit after the provider rejected a request as
         busy.
 

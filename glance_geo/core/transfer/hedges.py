@@ -86,7 +86,7 @@ class Hedges:
                             | duplicated.get(part, 0)
                         ),
                     )
-                    for part, mask in request.left.items()
+                    for part, mask in request.remaining.items()
                 ),
                 limit if is_free else min(limit, int(self._quota)),
             )
@@ -113,12 +113,12 @@ class Hedges:
             if is_overdue(request, speed, now):
                 # Measured as slow, so the provider's usual speed is
                 # irrelevant.
-                gains[request] = now - request.began
+                gains[request] = now - request.started_at
                 continue
             if not usual_speed:
                 continue
             remaining = min(
-                count(request.left), request.limit - request.received
+                count(request.remaining), request.limit - request.received
             )
             gain = (
                 remaining / request.speed(usual_speed, now)
@@ -138,7 +138,7 @@ def _requested_twice(requests: Iterable[ChunkRequest]) -> ChunkBitmaps:
     once: ChunkBitmaps = {}
     twice: ChunkBitmaps = {}
     for request in requests:
-        for part, mask in request.left.items():
+        for part, mask in request.remaining.items():
             add(twice, part, mask & once.get(part, 0))
             add(once, part, mask)
     return twice

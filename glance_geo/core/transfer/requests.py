@@ -77,9 +77,9 @@ class PositionedNames(Sequence[bytes]):
     """
 
     names: Sequence[bytes]
-    places: Mapping[int, int]
-    most: int
-    without: Collection[str]
+    positions: Mapping[int, int]
+    limit: int
+    excluded_nodes: Collection[str]
     once: bool
     seen: int | None
     on_swarm_info: Callable[[SwarmInfo], None]
@@ -117,9 +117,9 @@ class FirstRequest:
     manifest: bytes
     start: int
     stop: int
-    most: int
+    limit: int
     purpose: Priority
-    told: Callable[[int], None]
+    on_swarm_size: Callable[[int], None]
 
 
 @dataclasses.dataclass(eq=False)
@@ -145,12 +145,12 @@ class ChunkRequest:
     """
 
     provider: str
-    parts: ChunkBitmaps
+    positions: ChunkBitmaps
     limit: int
-    without: frozenset[str]
-    began: float
+    excluded_nodes: frozenset[str]
+    started_at: float
     last_response_at: float
-    left: ChunkBitmaps
+    remaining: ChunkBitmaps
     purpose: Priority
     skipped: ChunkBitmaps = dataclasses.field(default_factory=dict)
     received: int = 0
@@ -170,5 +170,5 @@ class ChunkRequest:
             dominates the estimate while the request is young
         """
         return (self.received + usual_speed * _PRIOR_WEIGHT_SECONDS) / (
-            now - self.began + _PRIOR_WEIGHT_SECONDS
+            now - self.started_at + _PRIOR_WEIGHT_SECONDS
         )

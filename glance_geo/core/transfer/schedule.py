@@ -188,7 +188,7 @@ class Schedule:
         provider.requested_at = now
         for other in slow_requests:
             other.is_overtaken |= any(
-                mask & other.left.get(part, 0)
+                mask & other.remaining.get(part, 0)
                 for part, mask in positions.items()
             )
         for part, mask in positions.items():
@@ -220,7 +220,7 @@ class Schedule:
         in_flight: ChunkBitmaps = {}
         for request in self._live_requests():
             if request not in ignored:
-                for position in request.left.items():
+                for position in request.remaining.items():
                     add(in_flight, *position)
         return in_flight
 
@@ -329,7 +329,7 @@ class Schedule:
             self.providers.refresh_shared()
             for request in self._requests:
                 if request.provider == provider.name:
-                    self._refresh_in_flight(request.left)
+                    self._refresh_in_flight(request.remaining)
                     request.was_stalled = True
 
     def _live_requests(self) -> list[ChunkRequest]:
@@ -350,7 +350,7 @@ class Schedule:
         for part in part_numbers:
             self._in_flight.pop(part, None)
             for request in requests:
-                add(self._in_flight, part, request.left.get(part, 0))
+                add(self._in_flight, part, request.remaining.get(part, 0))
 
     def _hedge(
         self,
@@ -392,7 +392,7 @@ class Schedule:
                 self.providers[request.provider].rank is SourceRank.PARTIAL
                 and is_overdue(request, provider.speed, now)
             ):
-                for part, mask in request.left.items():
+                for part, mask in request.remaining.items():
                     remove(needed, part, mask)
         speed = sum(other.speed for other in self.providers)
         remaining_seconds = count(needed) / speed if speed else 0.0
@@ -427,14 +427,15 @@ class Schedule:
         self._record_response(request, part, mask, now)
         if self.demand.has(part, mask):
             self._hedges.record_received(mask.bit_count())
-        elif request.is_overtaken and request.left:
+        elif request.is_overtaken and request.remaining:
             return True
         self.demand.discard(part, mask)
-        if not (request.left and (request.hedged or request.was_stalled)):
+        if not (request.remaining and (request.hedged or request.was_stalled)):
             return False
         needed = self.demand.all()
         return not any(
-            mask & needed.get(part, 0) for part, mask in request.left.items()
+            mask & needed.get(part, 0)
+            for part, mask in request.remaining.items()
         )
 
     def record_skipped(
@@ -453,7 +454,7 @@ class Schedule:
     ) -> None:
         provider = self.providers[request.provider]
         request.last_response_at = provider.last_response_at = now
-        remove(request.left, part, mask)
+        remove(request.remaining, part, mask)
         self._refresh_in_flight([part])
         self._set_unresponsive(provider, False)
 
@@ -466,21 +467,21 @@ class Schedule:
         :param failed: True if the request was rejected or interrupted
         """
         del self._requests[request]
-        self._refresh_in_flight(request.left)
+        self._refresh_in_flight(request.remaining)
         provider = self.providers[request.provider]
         self._set_unresponsive(provider, False)
-        if request.parts:
-            provider.record_request(request.received, request.began, now)
+        if request.positions:
+            provider.record_request(request.received, request.started_at, now)
         if failed:
             if not any(
                 other.provider == provider.name
                 and other.last_response_at
-                > max(other.began, now - _LATE_SECONDS)
+                > max(other.started_at, now - _LATE_SECONDS)
                 for other in self._requests
             ):
                 provider.fail(now)
                 self.providers.refresh_shared()
-        elif request.parts and request.left == request.parts:
+        elif request.positions and request.remaining == request.positions:
             # For example, its bandwidth limit is reached. Others may take
             # over.
             provider.defer(now)

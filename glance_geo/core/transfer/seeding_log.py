@@ -60,7 +60,7 @@ class SeedingLog:
         """The names of the nodes that have requested chunks of this image."""
         return self._requested_at.keys()
 
-    def others(self, node: str | None, now: float) -> int:
+    def count_other_nodes(self, node: str | None, now: float) -> int:
         """Return how many nodes other than ``node`` requested chunks in the
         last 10 s.
         """
@@ -70,14 +70,14 @@ class SeedingLog:
             if other != node
         )
 
-    def begins(self, node: str, now: float) -> int:
+    def register_request(self, node: str, now: float) -> int:
         """Record a request from ``node``, and return how many other nodes are
         fetching.
         """
         self._requested_at[node] = now
-        return self.others(node, now)
+        return self.count_other_nodes(node, now)
 
-    def give(
+    def allocate(
         self,
         node: str,
         requested: ChunkBitmaps,
@@ -97,7 +97,7 @@ class SeedingLog:
             not ask
         :returns: (the chunks to send, the referrals to other nodes)
         """
-        is_shared = self.begins(node, now) > 0
+        is_shared = self.register_request(node, now) > 0
         allocated: ChunkBitmaps = {}
         referrals: list[SentChunks] = []
         for part, mask in requested.items():
@@ -145,7 +145,9 @@ class SeedingLog:
         """
         remove(self._sent.get(part, {}), node, mask)
 
-    def news(self, node: str, seen: int) -> tuple[list[SentChunks], int]:
+    def entries_since(
+        self, node: str, seen: int
+    ) -> tuple[list[SentChunks], int]:
         """Return new log entries that show ``node`` which other nodes have
         chunks.
 

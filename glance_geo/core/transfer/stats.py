@@ -81,7 +81,7 @@ class RateMeter:
             return
         self._samples.append((now, size))
 
-    def reached(self, total: int, now: float) -> None:
+    def update_total(self, total: int, now: float) -> None:
         """Record a cumulative byte count, adding its growth since the previous
         call.
 

@@ -37,7 +37,7 @@ def is_overdue(request: ChunkRequest, speed: float, now: float) -> bool:
 
     :param speed: chunks per second expected from another connection
     """
-    elapsed = now - request.began
+    elapsed = now - request.started_at
     return (
         elapsed > WINDOW_SECONDS
         and request.received < _OVERDUE_FRACTION * speed * elapsed
@@ -64,7 +64,7 @@ class Stragglers:
         self._long = Counter(
             request.provider
             for request in requests
-            if now - request.began > WINDOW_SECONDS
+            if now - request.started_at > WINDOW_SECONDS
             and not request.is_throttled
             and providers[request.provider].rank is not SourceRank.PARTIAL
         )

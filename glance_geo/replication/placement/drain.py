@@ -185,7 +185,7 @@ class Departure:
             self.progress = HandingOn(error=str(error))
             raise
         if self.progress is not None:
-            self._meter.reached(self.progress.moved, time.monotonic())
+            self._meter.update_total(self.progress.moved, time.monotonic())
         return pause
 
     def once(self) -> float:

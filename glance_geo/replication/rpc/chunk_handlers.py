@@ -136,7 +136,7 @@ class Bits:
                     messages.number(document, 'most'),
                 )
             with self._ledgers.of(asked.manifest) as ledger:
-                others = ledger.begins(caller, time.monotonic())
+                others = ledger.register_request(caller, time.monotonic())
             return asked.answer(
                 self._load(asked, names),
                 len(names),
@@ -179,14 +179,14 @@ class Bits:
                 if not placement.at(site_of(node)).allowed
             )
             given, elsewhere = (
-                ledger.give(caller, here, most, without, time.monotonic())
+                ledger.allocate(caller, here, most, without, time.monotonic())
                 if 'without' in document
                 else (bitmaps.first_positions(here.items(), most), [])
             )
 
         def told() -> bytes:
             with self._ledgers.of(asked.manifest) as ledger:
-                news, told = ledger.news(caller, seen)
+                news, told = ledger.entries_since(caller, seen)
             return framing.pack(
                 {
                     'seen': told,

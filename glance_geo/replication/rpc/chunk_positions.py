@@ -26,11 +26,14 @@ def asked(
 
     :param bases: images that are here, and may be used to tell them
     """
-    found: dict[str, Any] = {'places': dict(names.places), 'most': names.most}
+    found: dict[str, Any] = {
+        'places': dict(names.positions),
+        'most': names.limit,
+    }
     if names.seen is not None:
         found['seen'] = names.seen
         if names.once:
-            found['without'] = sorted(names.without)
+            found['without'] = sorted(names.excluded_nodes)
     if bases:
         found['bases'] = [[each.image, each.manifest] for each in bases]
     return found

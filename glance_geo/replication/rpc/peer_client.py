@@ -241,14 +241,14 @@ class PeerClient(Exchanges):
                 'manifest': asked.manifest,
                 'start': asked.start,
                 'stop': asked.stop,
-                'most': asked.most,
+                'most': asked.limit,
                 'purpose': int(asked.purpose),
             },
-            asked.most + 2,
+            asked.limit + 2,
         ) as frames:
             yield frames
             if frames.last:
-                asked.told(chunk_positions.others(frames.last))
+                asked.on_swarm_size(chunk_positions.others(frames.last))
 
     @contextmanager
     def _give(

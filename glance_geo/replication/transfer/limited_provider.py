@@ -68,7 +68,7 @@ class LimitedProvider:
         """See ``Opener``."""
         claim = self._flow.claim(self._site, asked.purpose, asked.image)
         try:
-            granted = self._take(claim, (asked.most + 2) * AVERAGE)
+            granted = self._take(claim, (asked.limit + 2) * AVERAGE)
             with opener(self._provider).opening(asked) as frames:
                 yield self._paid(claim, frames, granted)
         except errors.UnknownToPeer:
@@ -86,7 +86,7 @@ class LimitedProvider:
         perhaps somebody else. His thread is needed otherwise."""
         self._check(claim.image)
         # Who only asks what is there by now moves next to nothing.
-        chunks = min(names.most, len(names))
+        chunks = min(names.limit, len(names))
         wanted = chunks * AVERAGE
         granted = wanted and self._flow.ask(claim, wanted)[0]
         if granted < wanted:
@@ -95,7 +95,7 @@ class LimitedProvider:
             if not granted:
                 return
         fewer = dataclasses.replace(
-            names, most=min(names.most, max(1, granted // AVERAGE))
+            names, limit=min(names.limit, max(1, granted // AVERAGE))
         )
         came = passed = 0
         with self._provider.chunks(
@@ -109,7 +109,7 @@ class LimitedProvider:
                 came, passed = came + 1, 0
                 yield data
             # Here still: at its end, the answer tells who has some of these.
-            if came < fewer.most:
+            if came < fewer.limit:
                 yield from itertools.repeat(b'', passed)
 
     def _check(self, image: str) -> None:

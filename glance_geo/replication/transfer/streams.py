@@ -133,7 +133,9 @@ class Streams:
         node, now = candidate.node, time.monotonic()
         with self.lock:
             self._busy[node] -= 1
-            self._paces[node].took(request.received, now - request.began)
+            self._paces[node].record_request(
+                request.received, now - request.started_at
+            )
             transfer.ended(request, now, cause)
             self.staff()
 
@@ -141,7 +143,7 @@ class Streams:
         """Ask over fewer connections, if there are several."""
         with self.lock:
             busy = self._busy[node]
-            self._paces[node].refused(busy)
+            self._paces[node].record_rejection(busy)
         return error if busy == 1 else None
 
     def _ask(
@@ -161,7 +163,7 @@ class Streams:
         names, purpose = transfer.asked(request, told), request.purpose
         for (name, data), place in zip(
             verified(provider, wanted.image, wanted.manifest, names, purpose),
-            bitmaps.iter_positions(request.parts),
+            bitmaps.iter_positions(request.positions),
             strict=False,
         ):
             now = time.monotonic()

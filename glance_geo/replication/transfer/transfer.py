@@ -163,7 +163,7 @@ class Transfer:
             if mask := mask & request.skipped.get(part, 0):
                 its = self._referred.setdefault((request.provider, part), {})
                 bitmaps.add(its, other, mask)
-                if other not in request.without:
+                if other not in request.excluded_nodes:
                     bitmaps.remove(request.skipped, part, mask)
 
     # -- who waits for it -------------------------------------------------
@@ -305,9 +305,11 @@ class Transfer:
         if request is None:
             return None
         # Those to whom it was referred did not give it, or it would be here.
-        for part, mask in request.parts.items():
+        for part, mask in request.positions.items():
             its = self._referred.get((node, part), {})
-            request.without |= {each for each in its if its[each] & mask}
+            request.excluded_nodes |= {
+                each for each in its if its[each] & mask
+            }
         return candidate, request
 
     def asked(
@@ -321,14 +323,14 @@ class Transfer:
         if len(self._strangers) <= _STRANGERS:
             seen = self._seen.get(request.provider, 0)
         standing = self.schedule.providers[request.provider].standing
-        request.without |= self._strangers
+        request.excluded_nodes |= self._strangers
         # What an image is like is known by its segments; they are like none.
-        is_of_segments = not any(map(bitmaps.table_of, request.parts))
+        is_of_segments = not any(map(bitmaps.table_of, request.positions))
         return PositionedNames(
-            self.tables.names(request.parts),
-            request.parts,
+            self.tables.names(request.positions),
+            request.positions,
             request.limit,
-            request.without,
+            request.excluded_nodes,
             standing is SourceRank.COMPLETE and seen is not None,
             seen,
             told,
