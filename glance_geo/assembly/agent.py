@@ -209,7 +209,7 @@ def assemble(conf: cfg.ConfigOpts, shows: Credentials) -> Agent:
         functools.partial(_client, conf, shows),
         _nodes(conf),
     )
-    made.transfers.traffic.limit(*transfers)
+    made.transfers.traffic.set_limits(*transfers)
     made.contacts.standing.zone = group.zone
     made.chunks.filler.usual = group.geo_fill
     made.storage.allower.allowances = placement_options.allowances(conf)
@@ -232,7 +232,7 @@ def reload(conf: cfg.ConfigOpts, made: Agent) -> None:
         conf.mutate_config_files()
     except cfg.Error as error:
         raise errors.ConfigurationInvalid(str(error)) from error
-    made.transfers.traffic.limit(*transfer_options.transfer_rates(conf))
+    made.transfers.traffic.set_limits(*transfer_options.transfer_rates(conf))
     made.chunks.filler.usual = conf[options.GROUP].geo_fill
 
 

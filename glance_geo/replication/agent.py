@@ -54,7 +54,7 @@ from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.sync import claim_verification, home
 from glance_geo.replication.sync.gossip import Intervals
 from glance_geo.replication.sync.service import SiteExchange
-from glance_geo.replication.transfer.service import Transfers
+from glance_geo.replication.transfer.service import TransferService
 
 LOG = logging.getLogger(__name__)
 
@@ -106,7 +106,7 @@ class Agent:
             self._reached,
         )
         self.syncs = self.exchange.syncs
-        self.transfers = Transfers(
+        self.transfers = TransferService(
             self.contacts, self.syncs, log, store, swarm, rules.site_wide
         )
         self.storage = Storage(
@@ -125,7 +125,7 @@ class Agent:
         )
         self.storage.follower.noted = self.monitor.catalogue.note
         self._forgetting = Worker(
-            'tombstones', self._forget, first=intervals.tombstones
+            'tombstones', self._forget, initial_delay=intervals.tombstones
         )
         self.peer_server = self._peer_server()
         self.actions = self._actions()
@@ -160,8 +160,8 @@ class Agent:
             },
             exchange.digests,
             exchange.attested,
-            Giving(self.site, self.transfers.traffic.given),
-            self.transfers.fetcher.ledgers,
+            Giving(self.site, self.transfers.traffic.outgoing),
+            self.transfers.fetcher.seeding_logs,
         )
 
     def _actions(self) -> Actions:
@@ -237,7 +237,7 @@ class Agent:
         self.contacts.join(credentials.certificate)
         self.exchange.attested.signer = lambda: credentials.signer
         self.exchange.site_work.announce()
-        self.transfers.traffic.look()
+        self.transfers.traffic.reload_pauses()
         self.storage.departure.start()
         self._serving['peers'] = serve_peers(
             self.peer_server,
@@ -259,7 +259,8 @@ class Agent:
             hint_path(agent_socket),
             self.exchange.written,
             lambda told: (
-                self.storage.reads.take(told) or self.monitor.take(told)
+                self.storage.reads.record_report(told)
+                or self.monitor.take(told)
             ),
         )
         self.contacts.standing.marker = Path(retired_path(agent_socket))
@@ -318,7 +319,7 @@ class Agent:
 
     def _forget_once(self) -> None:
         self.contacts.standing.mark()
-        self.transfers.traffic.look()
+        self.transfers.traffic.reload_pauses()
         self.peer_server.refusals.log_ended()
         self.monitor.catalogue.review()
         self.storage.own_stores.tidy()
@@ -347,7 +348,7 @@ class Agent:
         """A site has something new; or another node of this one has brought
         it, and each tells those who pull from it."""
         if site == self.site:
-            self.transfers.traffic.look()
+            self.transfers.traffic.reload_pauses()
             self.exchange.written()
         else:
             self.syncs.hinted(site, news)

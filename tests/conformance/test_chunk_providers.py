@@ -59,7 +59,7 @@ def case(request, tmp_path):
         if request.param == 'limited':
             traffic = rennes.agent.transfers.traffic
             # Less than the image at once: it comes by several requests.
-            traffic.fetched.limit({'paris': RateSchedule(2_500_000)})
+            traffic.incoming.set_limits({'paris': RateSchedule(2_500_000)})
             provider = traffic.limited(provider, 'paris')
         yield Case(provider, paris, manifest, paris.serving.stop)
     else:

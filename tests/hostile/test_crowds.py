@@ -7,7 +7,10 @@ from glance_geo.core import errors
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, parse_root
 from glance_geo.core.transfer import bitmaps
 from glance_geo.replication.rpc import chunk_positions, framing
-from glance_geo.replication.transfer.manifest_index import TableCache, Tables
+from glance_geo.replication.transfer.manifest_index import (
+    ManifestIndex,
+    TableCache,
+)
 
 GIVEN = ['paris/paris', 4096, 1]
 
@@ -50,7 +53,7 @@ def test_p7_parts_that_a_manifest_can_not_have_are_known_by_its_root():
         def manifest(self):
             return root
 
-    tables = Tables(View, TableCache())
+    tables = ManifestIndex(View, TableCache())
     at = [
         bitmaps.position_of(*its)[0]
         for its in ((0, 0), (1, 0), (2, 0), (2, 135))

@@ -49,6 +49,6 @@ def test_p2_false_differences_are_refused(sites, monkeypatch, what):
 
     monkeypatch.setattr(honest, 'frames', later)
     update.rest(rennes)
-    failures = rennes.agent.transfers.traffic.fetched.state()['failures']
+    failures = rennes.agent.transfers.traffic.incoming.state()['failures']
     assert asked and set(failures['paris']) == {'invalid'}
     assert 'nantes' not in failures

@@ -13,7 +13,7 @@ from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.listeners import serve_local
 from glance_geo.replication.rpc.local import LocalAgent
-from glance_geo.replication.transfer.stats import Movements
+from glance_geo.replication.transfer.stats import TransferTracker
 from glance_geo.store.download import ImageReader
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, wait, whole
@@ -36,7 +36,7 @@ def said(caplog):
 def hurried(site):
     """Let a site try without pauses; return its failures, as they come."""
     failures, puller = [], site.agent.chunks.puller
-    puller.queue._retry = puller.queue._longest = 0.001
+    puller.queue._retry = puller.queue._max_backoff = 0.001
     note = puller._failed
 
     def failed(image, error):
@@ -104,7 +104,7 @@ def test_p9_a_read_over_http_is_a_line_at_each_end(sites, said, tmp_path):
     finally:
         serving.stop()
     assert not said('HTTP')
-    rennes.agent.transfers.traffic.movements.log_ended(force=True)
+    rennes.agent.transfers.traffic.tracker.log_ended(force=True)
     begun, ended = said(IMAGE)
     assert begun == f'Image {IMAGE} is being fetched for a reader, from paris'
     assert f'{IMAGE} was fetched for a reader: ' in ended
@@ -175,9 +175,11 @@ def test_p9_a_node_that_refuses_is_no_surprise(sites, said):
 def test_p9_a_guest_that_reads_now_and_then_has_few_lines(caplog):
     caplog.set_level('INFO')
     now = [0.0]
-    movements = Movements(lambda: now[0])
+    movements = TransferTracker(lambda: now[0])
     for _ in range(24 * 60):
-        with movements.asking(IMAGE, b'', 'paris', Priority.BOOT) as came:
+        with movements.track_request(
+            IMAGE, b'', 'paris', Priority.BOOT
+        ) as came:
             came(1000, 2000)
         now[0] += 60
         movements.log_ended()
@@ -187,9 +189,11 @@ def test_p9_a_guest_that_reads_now_and_then_has_few_lines(caplog):
 def test_p9_a_fetch_is_said_when_it_begins_and_when_it_ends(caplog):
     caplog.set_level('INFO')
     now = [0.0]
-    movements = Movements(lambda: now[0])
+    movements = TransferTracker(lambda: now[0])
     for _ in range(10):
-        with movements.asking(IMAGE, b'', 'paris', Priority.READ) as came:
+        with movements.track_request(
+            IMAGE, b'', 'paris', Priority.READ
+        ) as came:
             assert len(caplog.messages) <= 1
             for _ in range(100):
                 came(1000, 2000)

@@ -45,11 +45,11 @@ def test_p6_an_image_comes_no_faster_than_its_link_may_carry(sites, seen, end):
     paris, rennes, _ = sites
     manifest, data = seen
     if end == 'where it is fetched':
-        rennes.agent.transfers.traffic.fetched.limit(
+        rennes.agent.transfers.traffic.incoming.set_limits(
             {'paris': RateSchedule(RATE)}
         )
     else:
-        paris.agent.transfers.traffic.given.limit(
+        paris.agent.transfers.traffic.outgoing.set_limits(
             {'rennes': RateSchedule(RATE)}
         )
     began = time.monotonic()
@@ -57,8 +57,8 @@ def test_p6_an_image_comes_no_faster_than_its_link_may_carry(sites, seen, end):
     took = time.monotonic() - began
     assert took > SIZE / RATE - BURST_SECONDS
     for flow, site in (
-        (rennes.agent.transfers.traffic.fetched, 'paris'),
-        (paris.agent.transfers.traffic.given, 'rennes'),
+        (rennes.agent.transfers.traffic.incoming, 'paris'),
+        (paris.agent.transfers.traffic.outgoing, 'rennes'),
     ):
         moved = flow.state()['bytes'][site]
         assert moved.keys() == {'read'}
@@ -69,13 +69,13 @@ def test_p6_a_range_goes_on_another_account_than_a_planned_copy(sites, seen):
     paris, rennes, _ = sites
     manifest, data = seen
     assert read(rennes, manifest, start=10, length=5) == data[10:15]
-    assert paris.agent.transfers.traffic.given.state()['bytes'][
+    assert paris.agent.transfers.traffic.outgoing.state()['bytes'][
         'rennes'
     ].keys() == {'boot'}
     rennes.agent.transfers.fetcher.pull(IMAGE, manifest)
     for flow, site in (
-        (rennes.agent.transfers.traffic.fetched, 'paris'),
-        (paris.agent.transfers.traffic.given, 'rennes'),
+        (rennes.agent.transfers.traffic.incoming, 'paris'),
+        (paris.agent.transfers.traffic.outgoing, 'rennes'),
     ):
         assert flow.state()['bytes'][site].keys() == {'boot', 'placement'}
 
@@ -85,7 +85,9 @@ def test_p6_a_tiny_limit_holds_no_worker_that_others_need(sites, seen):
     ever."""
     paris, rennes, nantes = sites
     manifest, data = seen
-    paris.agent.transfers.traffic.given.limit({'rennes': RateSchedule(1000)})
+    paris.agent.transfers.traffic.outgoing.set_limits(
+        {'rennes': RateSchedule(1000)}
+    )
     names = [
         extent.name
         for ref in paris.store.view([IMAGE], manifest).manifest().segments
@@ -106,7 +108,9 @@ def test_p6_a_tiny_limit_holds_no_worker_that_others_need(sites, seen):
         threading.Thread(target=ask, args=(start,), daemon=True).start()
     wait(
         lambda: (
-            paris.agent.transfers.traffic.given.state()['waiting'].get('read')
+            paris.agent.transfers.traffic.outgoing.state()['waiting'].get(
+                'read'
+            )
             == 10
         )
     )
@@ -130,18 +134,18 @@ def test_p6_a_narrow_link_holds_up_no_read_that_another_one_can_serve(
         )
     )
     if end == 'where it is fetched':
-        rennes.agent.transfers.traffic.fetched.limit(
+        rennes.agent.transfers.traffic.incoming.set_limits(
             {'paris': RateSchedule(50_000)}
         )
     else:
-        paris.agent.transfers.traffic.given.limit(
+        paris.agent.transfers.traffic.outgoing.set_limits(
             {'rennes': RateSchedule(50_000)}
         )
     began = time.monotonic()
     assert read(rennes, manifest) == data
     # By the narrow link alone, 180 seconds.
     assert time.monotonic() - began < 30
-    paris_gave = rennes.agent.transfers.traffic.fetched.state()['bytes'][
+    paris_gave = rennes.agent.transfers.traffic.incoming.state()['bytes'][
         'paris'
     ]
     assert sum(paris_gave.values()) < SIZE / 4
@@ -158,7 +162,7 @@ def test_what_is_paused_stops_under_way_and_goes_on(sites, seen, end, kind):
         'image': {'kind': 'image', 'name': IMAGE, 'names': [IMAGE]},
         'all': {'kind': 'site', 'name': ALL, 'names': []},
     }[kind]
-    rennes.agent.transfers.traffic.fetched.limit(
+    rennes.agent.transfers.traffic.incoming.set_limits(
         {'paris': RateSchedule(1_000_000)}
     )
     rennes.agent.storage.passer.patience = 1.0
@@ -178,7 +182,7 @@ def test_what_is_paused_stops_under_way_and_goes_on(sites, seen, end, kind):
     assert 'paused' in failed[0]
     assert not whole(rennes, manifest)
     own.agent.transfers.traffic.resume(asked if kind == 'site' else {})
-    rennes.agent.transfers.traffic.limit(RateSchedule(), {})
+    rennes.agent.transfers.traffic.set_limits(RateSchedule(), {})
     assert read(rennes, manifest) == data
 
 
@@ -199,9 +203,9 @@ def test_a_pause_outlives_the_agent(sites, seen):
 
 def test_who_waits_for_his_turn_ends_with_the_agent(sites, seen):
     _, rennes, _ = sites
-    flow = rennes.agent.transfers.traffic.fetched
-    flow.limit({'paris': RateSchedule(1000)})
-    claim = flow.claim('paris', Priority.READ)
+    flow = rennes.agent.transfers.traffic.incoming
+    flow.set_limits({'paris': RateSchedule(1000)})
+    claim = flow.create_ticket('paris', Priority.READ)
     while flow.ask(claim, 100_000)[0]:
         pass
     threading.Timer(0.2, rennes.agent.transfers.traffic.stop).start()
@@ -236,7 +240,7 @@ def test_p6_a_tiny_limit_holds_up_no_copy_that_comes_by_another_link(
     """Each large image waits for the one before, and a few come at a time."""
     monkeypatch.setattr(puller, '_LARGE_BYTES', 1000)
     paris, rennes, nantes = sites
-    rennes.agent.transfers.traffic.limit(
+    rennes.agent.transfers.traffic.set_limits(
         RateSchedule(), {'paris': RateSchedule(1000)}
     )
 
@@ -258,7 +262,10 @@ def test_p6_a_tiny_limit_holds_up_no_copy_that_comes_by_another_link(
     for at, image in enumerate(slow):
         create(paris, image, 1_000_000 + at)
     wait(
-        lambda: rennes.agent.transfers.traffic.fetched.copy_by('paris') in slow
+        lambda: (
+            rennes.agent.transfers.traffic.incoming.saturating_image('paris')
+            in slow
+        )
     )
     other = IMAGE.replace('1', '2')
     manifest = create(nantes, other, 3_000_000)
@@ -269,10 +276,10 @@ def test_p6_a_tiny_limit_holds_up_no_copy_that_comes_by_another_link(
 
     wait(has_come, 120)
     assert rennes.agent.chunks.puller.is_held_up(
-        rennes.agent.transfers.traffic.fetched.copy_by('paris')
+        rennes.agent.transfers.traffic.incoming.saturating_image('paris')
     )
     assert len(rennes.agent.chunks.puller.queue.workers) < 12
-    rennes.agent.transfers.traffic.limit(RateSchedule(), {})
+    rennes.agent.transfers.traffic.set_limits(RateSchedule(), {})
     wait(
         lambda: (
             not rennes.agent.chunks.puller.attempts.states()

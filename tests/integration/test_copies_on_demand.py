@@ -87,7 +87,7 @@ def test_p9_what_fails_is_listed_and_retried_on_demand(sites, run):
     rennes = sites[1]
     # Nothing but the command has it tried again.
     rennes.agent.chunks.puller.queue._retry = 1e6
-    rennes.agent.transfers.traffic.resumed = lambda: None
+    rennes.agent.transfers.traffic.on_resumed = lambda: None
     transfers.pause(agent_of(rennes))
     manifest = created(sites, geo_policy='sites', geo_sites='rennes')
     wait(lambda: run(PullList, rennes, '--failed'))

@@ -544,7 +544,7 @@ def test_p7_strangers_have_no_manifest_read_again_and_again(
     (ref, *_) = read(view).segments
     for _ in range(5):
         strange = rng.randbytes(32)
-        assert members.strangers(view, manifest, [strange, ref.name]) == [
+        assert members.find_unlisted(view, manifest, [strange, ref.name]) == [
             strange
         ]
     assert len(reads) == 1
@@ -552,9 +552,9 @@ def test_p7_strangers_have_no_manifest_read_again_and_again(
     inside, members = view.segment(ref)[0].name, ManifestMembers()
     ((name, place),) = view.places([ref.name]).items()
     node.store.damaged.quarantine(name, place, 'x')
-    assert members.strangers(view, manifest, [inside]) == [inside]
+    assert members.find_unlisted(view, manifest, [inside]) == [inside]
     node.store.damaged.restore(name, place)
-    assert members.strangers(view, manifest, [inside]) == []
+    assert members.find_unlisted(view, manifest, [inside]) == []
     node.close()
 
 

@@ -24,7 +24,7 @@ def slow(monkeypatch):
 
 
 def failures(site):
-    return site.agent.transfers.traffic.fetched.state()['failures']
+    return site.agent.transfers.traffic.incoming.state()['failures']
 
 
 def test_p5_of_an_updated_image_only_what_changed_comes(sites, slow):
@@ -35,7 +35,7 @@ def test_p5_of_an_updated_image_only_what_changed_comes(sites, slow):
     assert update.rest(rennes) < 500_000
     # What is counted is what crossed the link.
     traffic = rennes.agent.transfers.traffic
-    assert traffic.movements.of(update.manifest).moved < 1_500_000
+    assert traffic.tracker.get_stats(update.manifest).moved < 1_500_000
     assert not failures(rennes)
 
 

@@ -65,11 +65,13 @@ def decided(site):
 
 
 def slow(site, rate=500_000):
-    site.agent.transfers.traffic.fetched.limit({'paris': RateSchedule(rate)})
+    site.agent.transfers.traffic.incoming.set_limits(
+        {'paris': RateSchedule(rate)}
+    )
 
 
 def moved(site):
-    found = site.agent.transfers.traffic.fetched.state()['bytes']
+    found = site.agent.transfers.traffic.incoming.state()['bytes']
     return found.get('paris', {}).get('prefetch', 0)
 
 

@@ -242,10 +242,10 @@ def test_hints_and_pulls_use_one_connection(sites, monkeypatch):
     cost three round trips."""
     peer = client(sites, 'rennes', 'paris')
     ports = set()
-    check = peer._check
+    check = peer._check_paused
     monkeypatch.setattr(
         peer,
-        '_check',
+        '_check_paused',
         lambda answer: (
             ports.add(
                 answer.extensions['network_stream'].get_extra_info(

@@ -164,12 +164,12 @@ def test_p8_no_promise_of_a_retired_site_counts(sites):
     meet(sites)
     agent = sites['paris'].agent
     manifest = bytes.fromhex(MANIFEST)
-    assert {p.site for p in agent.transfers.keepers(ID, manifest)} == {
+    assert {p.site for p in agent.transfers.lease_grantors(ID, manifest)} == {
         'rennes',
         'nantes',
     }
     retirement.retire(sites['paris'].records, 'nantes', 'paris', True)
-    assert {p.site for p in agent.transfers.keepers(ID, manifest)} == {
+    assert {p.site for p in agent.transfers.lease_grantors(ID, manifest)} == {
         'rennes'
     }
 

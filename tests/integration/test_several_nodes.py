@@ -227,9 +227,9 @@ def test_p3_a_node_that_did_not_answer_once_is_asked_again(make, monkeypatch):
     ).values():
         peer.last_error, peer._failed = 'timed out', time.monotonic()
     with pytest.raises(errors.ImageDataUnavailable, match='paris'):
-        rennes.agent.transfers.check_holders(bits, manifest)
+        rennes.agent.transfers.check_sources(bits, manifest)
     monkeypatch.setattr(http_client, '_SILENT_SECONDS', 0.0)
-    rennes.agent.transfers.check_holders(bits, manifest)
+    rennes.agent.transfers.check_sources(bits, manifest)
 
 
 def test_p7_a_node_does_not_pass_for_another_one(make):
@@ -321,7 +321,7 @@ def test_p5_the_rest_of_what_two_nodes_read_in_part_comes_to_one(
     beside(a), beside(b), knows_nodes(rennes, 'paris', 2)
     manifest = rennes.create(DATA, geo_fill='always')
     for site in (a, b):
-        site.agent.transfers.traffic.fetched.limit(
+        site.agent.transfers.traffic.incoming.set_limits(
             {'rennes': RateSchedule(500_000)}
         )
         wait(lambda site=site: site.records.get('image', IMAGE))

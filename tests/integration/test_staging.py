@@ -94,7 +94,7 @@ def test_what_is_taken_back_ends_at_once_and_what_is_late_is_said(sites):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(9_000_000))
     known(sites)
-    rennes.agent.transfers.traffic.fetched.limit(
+    rennes.agent.transfers.traffic.incoming.set_limits(
         {'paris': RateSchedule(500_000)}
     )
     now = time.time_ns() // 1000
@@ -124,7 +124,7 @@ def test_narrower_zones_end_it(sites):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(9_000_000))
     known(sites)
-    rennes.agent.transfers.traffic.fetched.limit(
+    rennes.agent.transfers.traffic.incoming.set_limits(
         {'paris': RateSchedule(500_000)}
     )
     stage(paris, 'rennes')
@@ -221,7 +221,7 @@ def test_what_is_due_first_comes_first_by_a_slow_link(
         rennes.agent.transfers.traffic,
         rennes.agent.chunks.puller,
     )
-    traffic.fetched.limit({'paris': RateSchedule(500_000)})
+    traffic.incoming.set_limits({'paris': RateSchedule(500_000)})
     traffic.pause({'kind': 'site', 'name': '', 'names': []})
     for by, image in images.items():
         found = [paris.records.get('image', image)]

@@ -32,7 +32,7 @@ def test_p9_metrics_tell_what_readers_found_and_waited_for(sites, tmp_path):
     listener = HintListener(
         hint_path(path),
         lambda: hints.append(1),
-        rennes.agent.storage.reads.take,
+        rennes.agent.storage.reads.record_report,
     )
     agent = LocalAgent(path)
     agent.was_read(7, 3)

@@ -175,7 +175,10 @@ def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
     manifest = paris.create(data)
     known(manifest, rennes)
     segment_wanted = threading.Event()
-    want, write = Transfer.want, writer.Arrivals._commit_reference
+    want, write = (
+        Transfer.request_chunks,
+        writer.ChunkBatchWriter._commit_reference,
+    )
 
     def want_and_signal(transfer, waiter, places):
         want(transfer, waiter, places)
@@ -185,10 +188,12 @@ def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
         assert batch[0].name == manifest or segment_wanted.wait(60)
         write(writer, project, batch)
 
-    monkeypatch.setattr(Transfer, 'want', want_and_signal)
+    monkeypatch.setattr(Transfer, 'request_chunks', want_and_signal)
     monkeypatch.setattr(writer, 'BATCH', 1)
     monkeypatch.setattr(
-        writer.Arrivals, '_commit_reference', write_only_the_manifest_early
+        writer.ChunkBatchWriter,
+        '_commit_reference',
+        write_only_the_manifest_early,
     )
     assert read(rennes, manifest) == data
     total = paris.store.view([IMAGE], manifest).chunk_counts()[1]
@@ -296,7 +301,7 @@ def test_p6_a_read_does_not_wait_for_a_planned_copy_to_begin(
     assert asked.wait(30)
     assert read(rennes, manifest) == data
     # It still waits: it has not lost patience.
-    assert not rennes.agent.transfers.traffic.fetched.state()['failures']
+    assert not rennes.agent.transfers.traffic.incoming.state()['failures']
     go_on.set()
     pull.join()
 

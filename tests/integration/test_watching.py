@@ -149,7 +149,7 @@ def slow(sites, monkeypatch):
     """Rennes pulls an image from paris by a slow link."""
     monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
     paris, rennes, _ = sites
-    rennes.agent.transfers.traffic.limit(rates.parse(['2M']), {})
+    rennes.agent.transfers.traffic.set_limits(rates.parse(['2M']), {})
     paris.create(data_of(12_000_000), geo_policy='sites', geo_sites='rennes')
     for site in sites:
         wait(lambda s=site: s.records.get('image', IMAGE))
@@ -195,7 +195,7 @@ def test_p9_each_site_shows_what_comes_to_one_while_it_does(slow, monkeypatch):
         )
         its = rows(site, monkeypatch)['rennes']
         # It is what the link's budget has counted, however much that was.
-        paid = rennes.agent.transfers.traffic.fetched.state()['bytes']
+        paid = rennes.agent.transfers.traffic.incoming.state()['bytes']
         assert (
             12_000_000
             <= its['transferred_bytes']
@@ -241,7 +241,7 @@ def test_somebody_who_has_seen_enough_ends_it(monkeypatch, capsys):
     def interrupted(*_):
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(images.ImageShow, '_look', interrupted)
+    monkeypatch.setattr(images.ImageShow, '_search', interrupted)
     assert main.main(['image', 'show', IMAGE, '--watch']) == 130
     assert 'Traceback' not in capsys.readouterr().err
     assert main.main(['image', 'show', IMAGE, '--watch', '-f', 'csv']) == 1

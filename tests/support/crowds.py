@@ -15,7 +15,7 @@ from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.core.transfer.requests import SwarmInfo
 from glance_geo.core.transfer.seeding_log import SeedingLog
 from glance_geo.replication.transfer.transfer import Transfer
-from glance_geo.replication.transfer.waiters import Waiter, Wanted
+from glance_geo.replication.transfer.waiters import TransferKey, Waiter
 
 # Chunks of each table of the image.
 TABLE = 2000
@@ -60,11 +60,11 @@ class Tables:
         number = bitmaps.table_of(part)
         return 0 < number <= 1 + (self.chunks - 1) // TABLE
 
-    def names(self, places):
+    def names(self, positions):
         return [
             (bitmaps.table_of(part) - 1) * TABLE
             + bitmaps.table_index(part, bit)
-            for part, bit in bitmaps.iter_positions(places)
+            for part, bit in bitmaps.iter_positions(positions)
         ]
 
 
@@ -196,13 +196,13 @@ class Node:
         """Begin to read the image."""
         crowd = self.crowd
         self.transfer = Transfer(
-            Wanted('image', b'manifest', ''),
+            TransferKey('image', b'manifest', ''),
             crowd.tables,
             lambda: candidates,
             random.Random(f'{crowd.seed} {self.name}'),
             crowd.clock,
         )
-        self.transfer.look()
+        self.transfer.refresh_candidates()
         self.look()
 
     def look(self):
@@ -214,12 +214,12 @@ class Node:
         """Wait for the next chunks that are not here, and have more fetched
         ahead."""
         if self.waiter is not None:
-            if not self.waiter.over.is_set():
+            if not self.waiter.done.is_set():
                 self.staff()
                 return
             if self.waiter.error is not None:
                 self.crowd.failures.append(self.waiter.error)
-            self.transfer.leave(self.waiter)
+            self.transfer.remove_waiter(self.waiter)
         ahead = self.transfer.schedule.read_ahead_size()
         missing = itertools.islice(
             (n for n in range(self.crowd.tables.chunks) if n not in self.has),
@@ -230,9 +230,9 @@ class Node:
             self.ended = self.crowd.clock()
             return
         self.waiter = Waiter(dict(itertools.islice(places.items(), WINDOW)))
-        self.transfer.expect(self.waiter)
-        self.transfer.want(self.waiter, self.waiter.left)
-        self.transfer.read('reader', places)
+        self.transfer.add_waiter(self.waiter)
+        self.transfer.request_chunks(self.waiter, self.waiter.remaining)
+        self.transfer.set_read_ahead('reader', places)
         self.staff()
 
     def staff(self):
@@ -242,15 +242,17 @@ class Node:
             while self.busy[node] < schedule.providers.connections(
                 node, pace.connections
             ):
-                found = self.transfer.next(node, pace, clock())
+                found = self.transfer.next_request(node, pace, clock())
                 if found is None:
                     break
                 _, request = found
                 self.busy[node] += 1
                 self.asked[node] += 1
-                names = self.transfer.asked(
+                names = self.transfer.build_request(
                     request,
-                    lambda crowd, it=request: self.transfer.told(it, crowd),
+                    lambda crowd, it=request: self.transfer.apply_swarm_info(
+                        it, crowd
+                    ),
                 )
                 clock.after(
                     self.crowd.delay,
@@ -292,10 +294,10 @@ class Node:
         is_over = self.transfer.schedule.record_received(request, *place, now)
         self.has.add(name)
         self.ledger.record_received(*place)
-        self.transfer.came([name])
+        self.transfer.mark_stored([name])
         if is_over:
             self.over(request, None)
-        if self.waiter.over.is_set():
+        if self.waiter.done.is_set():
             self.go_on()
 
     def over(self, request, told, cause=None):
@@ -309,7 +311,7 @@ class Node:
         self.paces[request.provider].record_request(
             request.received, now - request.started_at
         )
-        self.transfer.ended(request, now, cause)
+        self.transfer.finish_request(request, now, cause)
         self.staff()
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of
-from glance_geo.replication.transfer.writer import Arrivals
+from glance_geo.replication.transfer.writer import ChunkBatchWriter
 from tests.support import chunks
 
 store = chunks.store  # a fixture
@@ -17,7 +17,7 @@ def test_p8_a_writer_that_can_not_end_leaves_nothing_behind(
     store, monkeypatch
 ):
     """Or else nothing that was written since could be collected."""
-    arrivals = Arrivals(store, list, lambda arrivals, error: None)
+    arrivals = ChunkBatchWriter(store, list, lambda arrivals, error: None)
     arrivals.unknown('', [bytes(32)])
 
     def is_full(session):
@@ -39,7 +39,9 @@ def test_p2_storing_goes_on_if_nobody_could_be_told_of_a_chunk(store):
     def kept(arrivals):
         raise errors.StoreFull('no room to note it')
 
-    arrivals = Arrivals(store, kept, lambda _, error: failures.put(error))
+    arrivals = ChunkBatchWriter(
+        store, kept, lambda _, error: failures.put(error)
+    )
     for data in (b'first', b'second'):
         arrivals.put(name_of(data), data, '', None)
         assert isinstance(failures.get(timeout=60), errors.StoreFull)

@@ -13,9 +13,9 @@ from glance_geo.core.images import similarity
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.replication.transfer.delta_bases import (
-    Alike,
-    Bases,
-    Likenesses,
+    DeltaBaseFinder,
+    DeltaBaseSelector,
+    SimilarImage,
 )
 from glance_geo.replication.transfer.manifest_index import TableCache
 from glance_geo.store.upload import upload
@@ -76,9 +76,10 @@ def holders():
 
 
 def found(store, holders, manifest, project=''):
-    likenesses = Likenesses(store, holders, holders.tenant, TableCache())
+    likenesses = DeltaBaseFinder(store, holders, holders.tenant, TableCache())
     return [
-        its.copy.image for its in likenesses.find('wanted', manifest, project)
+        its.replica.image
+        for its in likenesses.find('wanted', manifest, project)
     ]
 
 
@@ -97,7 +98,7 @@ def test_images_that_begin_together_have_the_others_read_once(
 ):
     stored(store, 'other', with_other(0.1, 1))
     wanted = stored(store, 'wanted', DATA)
-    likenesses = Likenesses(store, holders, holders.tenant, TableCache())
+    likenesses = DeltaBaseFinder(store, holders, holders.tenant, TableCache())
     sketch, made = similarity.sketch, []
 
     def slow(segments):
@@ -125,28 +126,31 @@ def test_what_is_like_an_image_is_looked_for_until_it_is_found():
         looked.release()
         return found
 
-    bases = Bases(find, lambda copy: copy, lambda: now[0])
-    assert bases.at('paris') == [] and looked.acquire(timeout=10)
+    bases = DeltaBaseSelector(find, lambda copy: copy, lambda: now[0])
+    assert bases.for_node('paris') == [] and looked.acquire(timeout=10)
     # The image before came a moment ago, and was not counted yet.
-    there.append(Alike('before', frozenset(['paris'])))
-    assert bases.at('paris') == [] and not looked.acquire(timeout=0.05)
+    there.append(SimilarImage('before', frozenset(['paris'])))
+    assert bases.for_node('paris') == [] and not looked.acquire(timeout=0.05)
     deadline = time.monotonic() + 10
-    while not bases.at('paris'):
+    while not bases.for_node('paris'):
         now[0] += 1.0
         assert time.monotonic() < deadline
-    assert bases.at('paris') == ['before'] and bases.at('nantes') == []
+    assert (
+        bases.for_node('paris') == ['before']
+        and bases.for_node('nantes') == []
+    )
     assert looked.acquire(timeout=0) and not looked.acquire(timeout=0)
-    bases.give_up()
+    bases.disable()
     now[0] += 1000.0
-    assert bases.at('paris') == [] and not looked.acquire(timeout=0.05)
+    assert bases.for_node('paris') == [] and not looked.acquire(timeout=0.05)
 
 
 def test_only_who_has_all_of_one_is_to_hear_of_it(store, holders):
     stored(store, 'other', with_other(0.1, 1))
     wanted = stored(store, 'wanted', DATA)
-    likenesses = Likenesses(store, holders, holders.tenant, TableCache())
+    likenesses = DeltaBaseFinder(store, holders, holders.tenant, TableCache())
     (its,) = likenesses.find('wanted', wanted, '')
-    assert its.holders == {'paris/paris'}
+    assert its.sources == {'paris/paris'}
 
 
 def test_p7_what_other_projects_have_makes_no_difference(store, holders):

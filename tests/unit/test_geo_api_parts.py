@@ -103,7 +103,7 @@ def test_who_missed_events_is_told_so(monkeypatch):
 
 def test_users_hear_of_a_pause_and_not_of_each_of_500_sites():
     asked = [(f'site s{n}', errors.TransferPaused('x')) for n in range(500)]
-    said = failure_causes.unavailable(IMAGE, 1, asked).plain
+    said = failure_causes.unavailable_error(IMAGE, 1, asked).plain
     assert 'paused' in said and '495 more' in said and len(said) < 400
 
 

@@ -9,7 +9,7 @@ from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.core.transfer.requests import PositionedNames
 from glance_geo.replication.transfer.limited_provider import LimitedProvider
 from glance_geo.replication.transfer.pauses import Pauses
-from glance_geo.replication.transfer.rate_limiter import Flow
+from glance_geo.replication.transfer.rate_limiter import RateLimiter
 
 
 def test_all_that_does_not_come_is_said_before_it_is_told_who_has_it():
@@ -24,7 +24,7 @@ def test_all_that_does_not_come_is_said_before_it_is_told_who_has_it():
             yield iter([b'', b'one', b'', b''])
             happened.append('told')
 
-    limited = LimitedProvider(Provider(), 'paris', Flow(Pauses(None)))
+    limited = LimitedProvider(Provider(), 'paris', RateLimiter(Pauses(None)))
     names = PositionedNames([bytes(32)] * 4, {0: 15}, 2, (), True, 0, None)
     with limited.chunks('image', b'manifest', names) as frames:
         for frame in frames:
@@ -40,8 +40,8 @@ def test_p5_who_asks_is_told_if_its_own_budget_holds_it_back(rate, times):
         def chunks(self, image, manifest, names, purpose=None):
             return contextlib.nullcontext(iter([b'one']))
 
-    flow, told = Flow(Pauses(None)), []
-    flow.limit({'paris': RateSchedule(rate)})
+    flow, told = RateLimiter(Pauses(None)), []
+    flow.set_limits({'paris': RateSchedule(rate)})
     names = PositionedNames(
         *([bytes(32)] * 8, {0: 255}, 8, (), True, 0, None),
         on_throttled=lambda: told.append(1),

@@ -5,7 +5,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, name_of
-from glance_geo.replication.transfer.first_request import _checked
+from glance_geo.replication.transfer.first_request import _verify_frames
 
 DATA = b'some bytes'
 
@@ -20,7 +20,7 @@ def answer():
 
 def checked(*frames):
     name = name_of(answer()[0])
-    return [data for _, data in _checked('site paris', name, 0, frames)]
+    return [data for _, data in _verify_frames('site paris', name, 0, frames)]
 
 
 def test_all_of_an_answer_is_verified():

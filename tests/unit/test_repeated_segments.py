@@ -10,7 +10,7 @@ from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of, parse_root
 from glance_geo.replication.rpc.delta_encoder import _Index
 from glance_geo.replication.transfer import delta_bases
-from glance_geo.replication.transfer.delta_bases import Base
+from glance_geo.replication.transfer.delta_bases import LocalDeltaBase
 from glance_geo.replication.transfer.manifest_index import TableCache
 from glance_geo.replication.transfer.manifest_members import ManifestMembers
 from glance_geo.store.chunks import compression
@@ -52,10 +52,10 @@ def test_p7_each_segment_is_looked_at_once(store, monkeypatch):
     assert found.here == TIMES * len(HERE)
     assert found.missing == len(AWAY)
     names = [name_of(HERE), name_of(AWAY), name_of(b'of no image')]
-    (stranger,) = ManifestMembers().strangers(view, view._name, names)
+    (stranger,) = ManifestMembers().find_unlisted(view, view._name, names)
     assert stranger == names[-1]
     assert list(delta_bases._names(view)) == [names[:2]]
-    base = Base(IMAGE, view._name, view, TableCache())
+    base = LocalDeltaBase(IMAGE, view._name, view, TableCache())
     _Index().fill(base.tables, [base])
     assert len(reads) < 20
 

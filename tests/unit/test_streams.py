@@ -15,7 +15,7 @@ from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.replication.transfer.streams import Streams
 from glance_geo.replication.transfer.transfer import Transfer
-from glance_geo.replication.transfer.waiters import Waiter, Wanted
+from glance_geo.replication.transfer.waiters import TransferKey, Waiter
 
 CHUNKS = {
     name_of(data): data for data in map(str.encode, map(str, range(3000)))
@@ -27,8 +27,8 @@ NAMES = {place: name for name, place in PLACES.items()}
 class Tables:
     """Of images that have the same chunks."""
 
-    def names(self, places):
-        return [NAMES[place] for place in bitmaps.iter_positions(places)]
+    def names(self, positions):
+        return [NAMES[place] for place in bitmaps.iter_positions(positions)]
 
 
 class Provider:
@@ -46,7 +46,7 @@ class Provider:
 
 def transfer(image):
     made = Transfer(
-        Wanted(image, image.encode(), image),
+        TransferKey(image, image.encode(), image),
         Tables(),
         lambda: [Candidate('paris/paris', Provider(), SourceRank.COMPLETE)],
         random.Random(1),
@@ -70,7 +70,7 @@ def test_p6_an_image_that_comes_leaves_others_their_part_of_a_link(purpose):
     def begin(its, waiter):
         with streams.lock:
             its.expect(waiter)
-            streams.bring(its, waiter)
+            streams.schedule_waiter(its, waiter)
 
     begin(first, all_of_it)
     while len(all_of_it.left) > len(PLACES) * 0.9:  # until it has its pace

@@ -14,8 +14,12 @@ from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer.concurrency import ConcurrencyControl
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.core.transfer.requests import SwarmInfo
-from glance_geo.replication.transfer.failure_causes import unavailable
-from glance_geo.replication.transfer.transfer import Transfer, Waiter, Wanted
+from glance_geo.replication.transfer.failure_causes import unavailable_error
+from glance_geo.replication.transfer.transfer import (
+    Transfer,
+    TransferKey,
+    Waiter,
+)
 from tests.support.crowds import Label, Tables
 
 PARIS, BREST = 'paris/paris', 'brest/brest'
@@ -25,7 +29,11 @@ PLACE = TABLES.place(0)
 
 def transfer(find, clock=lambda: 0.0):
     return Transfer(
-        Wanted('image', b'manifest', ''), TABLES, find, random.Random(1), clock
+        TransferKey('image', b'manifest', ''),
+        TABLES,
+        find,
+        random.Random(1),
+        clock,
     )
 
 
@@ -67,7 +75,7 @@ def test_p2_who_refers_a_chunk_to_one_that_fails_gives_it_itself():
     def wait():
         waiter = Waiter({0: PLACE})
         made.expect(waiter)
-        made.want(waiter, waiter.left)
+        made.want(waiter, waiter.remaining)
         return waiter
 
     def ask(node):
@@ -103,7 +111,7 @@ def test_p7_what_others_were_given_is_noted_only_of_the_image():
     made.look()
     waiter = Waiter({0: PLACE})
     made.expect(waiter)
-    made.want(waiter, waiter.left)
+    made.want(waiter, waiter.remaining)
     _, request = made.next(PARIS, ConcurrencyControl(), 1.0)
     there, _ = PLACE
     made.told(
@@ -117,17 +125,19 @@ def test_readers_that_have_gone_take_no_room():
     """An image that is read all the time has one transfer for ever."""
     made = transfer(candidates)
     made.look()
-    before = len(pickle.dumps([vars(made.schedule.demand), made._read]))
+    before = len(
+        pickle.dumps([vars(made.schedule.demand), made._next_scan_at])
+    )
     for number in range(2000):
         made.read(str(number), {0: PLACE}, until=math.inf)
         made.came([0])
         made._stored_columns.clear()  # as if it had been long ago
-    after = len(pickle.dumps([vars(made.schedule.demand), made._read]))
+    after = len(pickle.dumps([vars(made.schedule.demand), made._next_scan_at]))
     assert after < before + 10_000
 
 
 def test_why_chunks_do_not_come_names_everybody_who_was_asked():
-    error = unavailable(
+    error = unavailable_error(
         'i',
         2,
         [
@@ -147,7 +157,7 @@ def test_p5_everybody_is_asked_as_he_stands(standing):
     made = transfer(lambda: [Candidate(PARIS, Label('paris'), standing)])
     made.look()
     waiter = Waiter({0: PLACE})
-    made.want(waiter, waiter.left)
+    made.want(waiter, waiter.remaining)
     # Of whom nothing is known may have all.
     assert made.schedule.providers[PARIS].standing is (
         SourceRank.COMPLETE if standing is None else standing
@@ -161,7 +171,7 @@ def test_p5_a_segment_in_a_request_does_not_cost_its_differences(
     places, bases
 ):
     made = Transfer(
-        Wanted('image', b'manifest', ''),
+        TransferKey('image', b'manifest', ''),
         TABLES,
         candidates,
         random.Random(1),

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from glance_geo.core import errors
 from glance_geo.core.images.unreferenced import COPY, unwanted_references
-from glance_geo.replication.runtime.work_queue import WorkQueue, pause_after
+from glance_geo.replication.runtime.work_queue import WorkQueue, backoff_delay
 from tests.support.agents import wait
 
 
@@ -100,10 +100,10 @@ def test_what_was_asked_for_while_it_failed_replaces_it():
 
 @given(st.integers(1, 10_000), st.floats(0.01, 60), st.floats(60, 3600))
 def test_pauses_grow_and_are_bounded(tries, first, longest):
-    pauses = [pause_after(n, first, longest) for n in (1, tries, tries + 1)]
+    pauses = [backoff_delay(n, first, longest) for n in (1, tries, tries + 1)]
     assert pauses == sorted(pauses)
     assert pauses[0] == first and pauses[2] <= longest
-    assert pause_after(40, first, longest) == longest
+    assert backoff_delay(40, first, longest) == longest
 
 
 def test_what_fails_is_tried_less_and_less_until_there_is_news():
@@ -111,7 +111,7 @@ def test_what_fails_is_tried_less_and_less_until_there_is_news():
     queue = WorkQueue('test', lambda key, value: tries.append(value), 0.001)
 
     def pause():
-        return (queue.next_try('a') or (0, 0))[1]
+        return (queue.next_retry('a') or (0, 0))[1]
 
     queue.start()
     queue.put('a', 'old')
@@ -221,7 +221,7 @@ def test_what_comes_first_is_not_overtaken_when_all_are_hurried(while_tried):
     queue.put('due', 0)
     queue.start()
     if not while_tried:
-        wait(lambda: queue.next_try('due'))
+        wait(lambda: queue.next_retry('due'))
         hurry()
     wait(finished.is_set)
     queue.stop()

@@ -115,7 +115,7 @@ def test_an_end_that_comes_as_wakes_are_forgotten_is_not_lost(forgets):
     def once():
         if forgets:
             worker._woken = StopsFirst(worker)
-            worker.forget_wakes()
+            worker.clear_wakeups()
 
     worker = Worker('test', once)
     if not forgets:

@@ -240,7 +240,7 @@ def _report(node, chunks, found):
     agent = node.agent
 
     def report():
-        agent.transfers.fetcher.came(
+        agent.transfers.fetcher.on_stored(
             id, manifest, 128, 128 * 12_000, 'site rennes'
         )
         agent.chunks.held.report_touched()

@@ -22,7 +22,10 @@ from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.db import api
 from glance_geo.replication.rpc.local import LocalAgent
-from glance_geo.replication.transfer.manifest_index import TableCache, Tables
+from glance_geo.replication.transfer.manifest_index import (
+    ManifestIndex,
+    TableCache,
+)
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader
 from glance_geo.store.upload import upload
@@ -125,7 +128,7 @@ class _Node:
     ) -> int:
         """Return the stored bytes of the chunks under some (start, length)."""
         view = self.store.view([image], bytes.fromhex(manifest))
-        tables = Tables(lambda: view, TableCache())
+        tables = ManifestIndex(lambda: view, TableCache())
         names = {
             name
             for start, length in ranges

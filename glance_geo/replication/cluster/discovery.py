@@ -88,7 +88,7 @@ class Discovery:
         self._found: dict[str, Address] = {}
         self._interval = min(_LOOK_SECONDS, 3 * interval)
         self.worker = Worker(
-            'discovery', self._run, gather=min(_GATHER_SECONDS, interval)
+            'discovery', self._run, debounce=min(_GATHER_SECONDS, interval)
         )
 
     def start(self) -> None:

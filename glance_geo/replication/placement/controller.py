@@ -86,7 +86,7 @@ class Decider(Holder):
         # planned there since.
         self._planned: dict[str, tuple[int, dict[str, int]]] = {}
         self._planner: _Measured | None = None
-        self.worker = Worker('placement', self._run, gather=_GATHER_SECONDS)
+        self.worker = Worker('placement', self._run, debounce=_GATHER_SECONDS)
 
     @property
     def workers(self) -> Sequence[Worker]:

@@ -42,7 +42,7 @@ from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.replicas.leases import Copy, Promises
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.runtime.work_queue import pause_after
+from glance_geo.replication.runtime.work_queue import backoff_delay
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.sync.gossip import PeerSyncs
 
@@ -203,7 +203,7 @@ class Departure:
             is_new = (len(known.left), known.moved) != before
             self._in_vain = 0 if is_new else self._in_vain + 1
             took = time.monotonic() - began
-            return pause_after(
+            return backoff_delay(
                 1 + self._in_vain,
                 max(_PAUSE_SECONDS, took),
                 max(_IDLE_SECONDS, _IDLE_PART * took),

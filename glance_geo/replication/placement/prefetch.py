@@ -45,7 +45,7 @@ class Stager(Holder):
         # Image -> when it should be here.
         self._due: dict[str, int] = {}
         self._in_order: Mapping[str, int] | None = {}
-        self.worker = Worker('prefetch', self._run, gather=_GATHER_SECONDS)
+        self.worker = Worker('prefetch', self._run, debounce=_GATHER_SECONDS)
 
     @property
     def workers(self) -> Sequence[Worker]:

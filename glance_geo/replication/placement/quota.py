@@ -48,7 +48,7 @@ class Allower(Holder):
         self._asked: dict[str, tuple[str, ReplicaDemand]] = {}
         # The same of those that get nothing, and their home.
         self._refused: dict[str, tuple[str, ReplicaDemand, str | None]] = {}
-        self.worker = Worker('quotas', self._run, first=_LOOK_SECONDS)
+        self.worker = Worker('quotas', self._run, initial_delay=_LOOK_SECONDS)
 
     @property
     def workers(self) -> Sequence[Worker]:

@@ -90,7 +90,7 @@ class ChunkHolder(Holder):
         self._site_wide = rules.site_wide
         self._counts = HeldCounts(store)
         self._has_agreed = False
-        fetcher.came = self._came
+        fetcher.on_stored = self._came
         fitting = Fitting(log, store)
         self.puller = Puller(
             site,

@@ -94,7 +94,7 @@ class Filler:
         self.queue: WorkQueue[str, tuple[bytes, bool]] = WorkQueue(
             'filler', self._fill, _RETRY_SECONDS, _LONGEST_SECONDS, _AT_ONCE
         )
-        self.attempts = Attempts(self.queue.next_try)
+        self.attempts = Attempts(self.queue.next_retry)
 
     # -- news -------------------------------------------------------------
     @contextlib.contextmanager

@@ -7,7 +7,7 @@ from typing import Any
 
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.replication.replicas.gc import Collector
-from glance_geo.replication.runtime.work_queue import pause_after
+from glance_geo.replication.runtime.work_queue import backoff_delay
 from glance_geo.replication.runtime.worker import Worker
 
 # How often room is made, at most, while the store is nearly full.
@@ -116,7 +116,7 @@ class StoreUpkeep:
         """Do not wait for the next round if the store gets full."""
         if not self._store.has_disk_pressure():
             self._made_in_vain = 0
-        elif time.monotonic() - self._made_room > pause_after(
+        elif time.monotonic() - self._made_room > backoff_delay(
             self._made_in_vain + 1, _TIGHT_SECONDS, self._interval
         ):
             self._made_room = time.monotonic()

@@ -84,7 +84,7 @@ class PinHolder(Holder):
         self._queue: WorkQueue[str, None] = WorkQueue(
             'pinner', self._work, _RETRY_SECONDS
         )
-        self.attempts = Attempts(self._queue.next_try)
+        self.attempts = Attempts(self._queue.next_retry)
         self._telling = Telling(log, node, FILES)
         self._came: tuple[str, int] = '', 0
         self._failed: dict[str, tuple[str, int]] = {}
@@ -335,7 +335,7 @@ class PinHolder(Holder):
         """Write what was not told yet of what is on its way: what failed, once
         it is known when it is tried again."""
         for image, (cid, size) in list(self._failed.items()):
-            if self._queue.next_try(image) is not None:
+            if self._queue.next_retry(image) is not None:
                 del self._failed[image]
                 self._report(image, cid, size, whole=False)
         self._telling.tell_on()

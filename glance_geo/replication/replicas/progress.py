@@ -19,7 +19,7 @@ from glance_geo.core.transfer.stats import TransferStats
 from glance_geo.replication.replicas.attempts import Attempt
 from glance_geo.replication.replicas.chunk_backend import ChunkHolder
 from glance_geo.replication.replicas.ipfs_backend import Swarm
-from glance_geo.replication.transfer.stats import Movements
+from glance_geo.replication.transfer.stats import TransferTracker
 
 # How much of a long list is told, what failed first.
 _TOLD = 100
@@ -41,7 +41,7 @@ class Underway:
         log: RecordReader,
         chunks: ChunkHolder,
         swarm: Swarm,
-        movements: Movements,
+        movements: TransferTracker,
     ):
         self._site = site
         self._log = log
@@ -60,7 +60,7 @@ class Underway:
         ]
 
     def _moving(self, holding: dict[str, Any]) -> dict[str, Any]:
-        found = self._movements.of(bytes.fromhex(holding['manifest']))
+        found = self._movements.get_stats(bytes.fromhex(holding['manifest']))
         return {**holding, 'movement': (found or TransferStats())._asdict()}
 
     def status(self) -> dict[str, Any]:
@@ -126,8 +126,8 @@ class Underway:
         """Try again now what failed, ``of`` one image or (None) of all. May be
         repeated."""
         image, failed = asked['of'], self._attempts(failed=True)
-        self._chunks.puller.queue.hurry(image, at_once=True)
-        self._chunks.filler.queue.hurry(image, at_once=True)
+        self._chunks.puller.queue.hurry(image, immediately=True)
+        self._chunks.filler.queue.hurry(image, immediately=True)
         self._swarm.hurry()
         return {'retried': sum(image in (None, each) for each in failed)}
 
@@ -150,7 +150,7 @@ class Underway:
         self._speed = (
             sum(
                 found.speed
-                for found in map(self._movements.of, puller.pulled)
+                for found in map(self._movements.get_stats, puller.pulled)
                 if found
             )
             or self._speed

@@ -108,7 +108,7 @@ class Puller:
         self._later: dict[str, None] = {}
         # Who finds a link free also finds that those who waited are due.
         self._turns = threading.RLock()
-        self.attempts = Attempts(self.queue.next_try)
+        self.attempts = Attempts(self.queue.next_retry)
 
     @property
     def queued(self) -> int:
@@ -234,7 +234,7 @@ class Puller:
         with self._turns:
             try:
                 self._check_holders(bits, manifest)
-                if first := self.queue.kept_waiting_by(bits.image):
+                if first := self.queue.blocked_by(bits.image):
                     raise errors.FetchDeferred(
                         f'image {bits.image}: image {first} is due before it',
                         f'image {first} comes first',
@@ -250,7 +250,7 @@ class Puller:
             due = [its for its in self.queue.first() if its in self._later]
             for image in list(dict.fromkeys([*due, *self._later]))[:_NEXT]:
                 del self._later[image]
-                self.queue.hurry(image, at_once=image in due[:1])
+                self.queue.hurry(image, immediately=image in due[:1])
 
     def _bring(
         self, bits: ImageInfo, manifest: bytes, share: Shard | None

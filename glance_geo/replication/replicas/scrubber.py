@@ -28,7 +28,7 @@ class Scrubber:
         self._rate = rate
         self._damaged = damaged
         self._done: Any = None
-        self._worker = Worker('scrub', self._run, first=_FIRST_SECONDS)
+        self._worker = Worker('scrub', self._run, initial_delay=_FIRST_SECONDS)
 
     @property
     def workers(self) -> Sequence[Worker]:

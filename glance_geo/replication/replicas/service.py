@@ -36,9 +36,9 @@ from glance_geo.replication.replicas.report_compaction import Gatherer
 from glance_geo.replication.replicas.watcher import ImageFollower
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.sync.service import SiteExchange
-from glance_geo.replication.transfer.pass_through import Passer
-from glance_geo.replication.transfer.read_stats import Reads
-from glance_geo.replication.transfer.service import Transfers
+from glance_geo.replication.transfer.pass_through import PassThroughReader
+from glance_geo.replication.transfer.read_stats import ReadStats
+from glance_geo.replication.transfer.service import TransferService
 
 
 class Storage:
@@ -59,7 +59,7 @@ class Storage:
         self,
         contacts: Contacts,
         exchange: SiteExchange,
-        transfers: Transfers,
+        transfers: TransferService,
         log: SiteRecords,
         store: LocalChunks,
         rules: HoldingRules,
@@ -70,7 +70,7 @@ class Storage:
         self.swarm = swarm
         site, node = contacts.site, contacts.node
         fetcher, traffic = transfers.fetcher, transfers.traffic
-        self.evictor = Evictor(site, log, store, transfers.keepers)
+        self.evictor = Evictor(site, log, store, transfers.lease_grantors)
         self.chunks = ChunkHolder(
             site,
             node,
@@ -80,22 +80,22 @@ class Storage:
             self.evictor,
             rules,
             swarm,
-            transfers.check_holders,
+            transfers.check_sources,
         )
-        self.chunks.held.is_beside = transfers.holders.is_beside
-        self.chunks.filler.comes_beside = transfers.holders.comes_beside
-        self.chunks.puller.is_held_up = traffic.fetched.is_held_up
-        self.chunks.puller.ended = traffic.fetched.copy_ended
-        traffic.fetched.held_up = self.chunks.puller.go_on_beside
-        traffic.resumed = self.chunks.hurry
-        self.passer = Passer(
+        self.chunks.held.is_beside = transfers.source_finder.is_beside
+        self.chunks.filler.comes_beside = transfers.source_finder.comes_beside
+        self.chunks.puller.is_held_up = traffic.incoming.is_held_up
+        self.chunks.puller.ended = traffic.incoming.end_replica_download
+        traffic.incoming.on_throttled = self.chunks.puller.go_on_beside
+        traffic.on_resumed = self.chunks.hurry
+        self.passer = PassThroughReader(
             store,
             fetcher.ensure,
             transfers.sources.permit,
             transfers.order,
             self.chunks.held.touched,
         )
-        self.reads = Reads()
+        self.reads = ReadStats()
         self.own_stores = site_local_stores.OwnStores(
             site, log, free, rules.trash_days
         )
@@ -140,7 +140,7 @@ class Storage:
             Gatherer(log, node),
         )
         self.underway = Underway(
-            site, log, self.chunks, swarm, traffic.movements
+            site, log, self.chunks, swarm, traffic.tracker
         )
         self.underway.first = self.stager.first
         self.watching = Watching(

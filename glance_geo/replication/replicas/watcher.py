@@ -72,7 +72,7 @@ class ImageFollower:
         self._gatherer = gatherer or Gatherer(log, '')
         self._cursor: Context = {}
         self.noted: Callable[[Record], None] = lambda record: None
-        self.worker = Worker('watcher', self._work, gather=_GATHER_SECONDS)
+        self.worker = Worker('watcher', self._work, debounce=_GATHER_SECONDS)
 
     @property
     def workers(self) -> Sequence[Worker]:

@@ -27,10 +27,13 @@ from glance_geo.core.transfer.bitmaps import ChunkBitmaps
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.delta_encoder import Differences
-from glance_geo.replication.transfer.delta_bases import Base
-from glance_geo.replication.transfer.manifest_index import TableCache, Tables
+from glance_geo.replication.transfer.delta_bases import LocalDeltaBase
+from glance_geo.replication.transfer.manifest_index import (
+    ManifestIndex,
+    TableCache,
+)
 from glance_geo.replication.transfer.manifest_members import ManifestMembers
-from glance_geo.replication.transfer.seeding_logs import Ledgers
+from glance_geo.replication.transfer.seeding_logs import SeedingLogs
 
 # Chunks read at a time while they are sent.
 _LOADED = 16
@@ -85,7 +88,7 @@ class Bits:
         site: str,
         log: RecordReader,
         store: ChunkReader,
-        ledgers: Ledgers,
+        ledgers: SeedingLogs,
     ):
         self._site = site
         self._log = log
@@ -101,7 +104,7 @@ class Bits:
         names = messages.names(document, 'names')
         asked = self._asked(peer, document)
         strangers = set(
-            self._members.strangers(asked.view, asked.manifest, names)
+            self._members.find_unlisted(asked.view, asked.manifest, names)
         )
         return asked.answer(
             self._load(asked, [None if n in strangers else n for n in names]),
@@ -115,7 +118,7 @@ class Bits:
         :param caller: the name of the node
         """
         asked = self._asked(site_of(caller), document)
-        tables = Tables(lambda: asked.view, self._tables)
+        tables = ManifestIndex(lambda: asked.view, self._tables)
         if 'bases' in document:
             asked = asked._replace(
                 told=functools.partial(
@@ -130,12 +133,12 @@ class Bits:
         if 'start' in document:
             names = [asked.manifest]
             with contextlib.suppress(errors.ChunkMissing):
-                names += tables.opening(
+                names += tables.first_request_names(
                     messages.number(document, 'start'),
                     messages.number(document, 'stop'),
                     messages.number(document, 'most'),
                 )
-            with self._ledgers.of(asked.manifest) as ledger:
+            with self._ledgers.open(asked.manifest) as ledger:
                 others = ledger.register_request(caller, time.monotonic())
             return asked.answer(
                 self._load(asked, names),
@@ -171,7 +174,7 @@ class Bits:
         for part, bit, name in wanted:
             if name is not None:
                 bitmaps.add(here, part, bit)
-        with self._ledgers.of(asked.manifest) as ledger:
+        with self._ledgers.open(asked.manifest) as ledger:
             # Nobody is sent to a site that may not have the image by now.
             without.update(
                 node
@@ -185,7 +188,7 @@ class Bits:
             )
 
         def told() -> bytes:
-            with self._ledgers.of(asked.manifest) as ledger:
+            with self._ledgers.open(asked.manifest) as ledger:
                 news, told = ledger.entries_since(caller, seen)
             return framing.pack(
                 {
@@ -226,7 +229,7 @@ class Bits:
                 yield data
         finally:
             if left:
-                with self._ledgers.of(asked.manifest) as ledger:
+                with self._ledgers.open(asked.manifest) as ledger:
                     for place in left.items():
                         ledger.cancel_allocation(caller, *place)
 
@@ -257,14 +260,16 @@ class Bits:
             ).allowed
         )
 
-    def _bases(self, site: str, document: dict[str, Any]) -> dict[int, Base]:
+    def _bases(
+        self, site: str, document: dict[str, Any]
+    ) -> dict[int, LocalDeltaBase]:
         """Return those images that a site says it has which it may have, and
         their places in what it says."""
         found = {}
         for which, base in enumerate(messages.bases(document)):
             with contextlib.suppress(errors.PeerRefused):
                 its = self._asked(site, base)
-                found[which] = Base(
+                found[which] = LocalDeltaBase(
                     base['image'], its.manifest, its.view, self._tables
                 )
         return found
@@ -296,7 +301,7 @@ class Bits:
         return _Asked(site, image, manifest, bits, view, level)
 
 
-def _named(tables: Tables, wanted: ChunkBitmaps) -> list[_Named]:
+def _named(tables: ManifestIndex, wanted: ChunkBitmaps) -> list[_Named]:
     """Return the names at some places.
 
     :raises PeerMisbehaved: the manifest has no such place

@@ -18,8 +18,11 @@ from glance_geo.core.images import deltas
 from glance_geo.core.images.deltas import SimilarityIndex
 from glance_geo.core.images.manifest import NAME_BYTES
 from glance_geo.replication.rpc import delta_frames
-from glance_geo.replication.transfer.delta_bases import Base
-from glance_geo.replication.transfer.manifest_index import Table, Tables
+from glance_geo.replication.transfer.delta_bases import LocalDeltaBase
+from glance_geo.replication.transfer.manifest_index import (
+    ManifestIndex,
+    ManifestTable,
+)
 
 LOG = logging.getLogger(__name__)
 
@@ -57,7 +60,9 @@ class _Index:
         self.used = time.monotonic()
         self.until = self.used + _MADE_SECONDS
 
-    def fill(self, wanted: Tables, bases: Sequence[Base]) -> None:
+    def fill(
+        self, wanted: ManifestIndex, bases: Sequence[LocalDeltaBase]
+    ) -> None:
         """Add what some images have, and the wanted one has not."""
         known = bytearray(_MARKS)
         for _, table in _segments(wanted):
@@ -73,14 +78,16 @@ class _Index:
             for start in range(0, len(names), _LOADED):
                 self._add(base, dict(names[start : start + _LOADED]))
 
-    def _add(self, base: Base, names: Mapping[bytes, tuple[int, int]]) -> None:
+    def _add(
+        self, base: LocalDeltaBase, names: Mapping[bytes, tuple[int, int]]
+    ) -> None:
         here, _ = base.view.load(list(names))
         for name, data in here.items():
             self.chunks.add((base.manifest, *names[name]), data)
 
 
 def _unknown(
-    base: Base, known: bytearray
+    base: LocalDeltaBase, known: bytearray
 ) -> Iterator[tuple[bytes, tuple[int, int]]]:
     """Yield (name, its place) of chunks that are not known, which they are
     then."""
@@ -91,7 +98,7 @@ def _unknown(
                 yield table[index], (number, index)
 
 
-def _segments(tables: Tables) -> Iterator[tuple[int, Table]]:
+def _segments(tables: ManifestIndex) -> Iterator[tuple[int, ManifestTable]]:
     """Yield (number, table) of what is here of a manifest's segments."""
     with contextlib.suppress(errors.ChunkMissing):
         for number in tables.root.numbers.values():
@@ -99,7 +106,7 @@ def _segments(tables: Tables) -> Iterator[tuple[int, Table]]:
                 yield number, tables.table(number)
 
 
-def _marks(table: Table) -> Iterator[int]:
+def _marks(table: ManifestTable) -> Iterator[int]:
     for start in range(0, len(table.names), NAME_BYTES):
         yield int.from_bytes(table.names[start : start + 4]) % _MARKS
 
@@ -114,8 +121,8 @@ class Differences:
     def frames(
         self,
         manifest: bytes,
-        wanted: Tables,
-        bases: Mapping[int, Base],
+        wanted: ManifestIndex,
+        bases: Mapping[int, LocalDeltaBase],
         is_read: bool,
         chunks: Iterator[bytes],
     ) -> Iterator[bytes]:
@@ -132,7 +139,10 @@ class Differences:
             yield _frame(data, index, bases, numbers) if data else b''
 
     def _index(
-        self, manifest: bytes, wanted: Tables, bases: Sequence[Base]
+        self,
+        manifest: bytes,
+        wanted: ManifestIndex,
+        bases: Sequence[LocalDeltaBase],
     ) -> _Index | None:
         """Return what is known of some images by now; begin to make it."""
         key = manifest, frozenset(base.manifest for base in bases)
@@ -158,7 +168,9 @@ class Differences:
         return found
 
 
-def _fill(index: _Index, wanted: Tables, bases: Sequence[Base]) -> None:
+def _fill(
+    index: _Index, wanted: ManifestIndex, bases: Sequence[LocalDeltaBase]
+) -> None:
     try:
         index.fill(wanted, bases)
     except errors.GeoError as error:
@@ -170,7 +182,7 @@ def _fill(index: _Index, wanted: Tables, bases: Sequence[Base]) -> None:
 def _frame(
     data: bytes,
     index: _Index | None,
-    bases: Mapping[int, Base],
+    bases: Mapping[int, LocalDeltaBase],
     numbers: Mapping[bytes, int],
 ) -> bytes:
     found = index.chunks.find(data) if index is not None else []

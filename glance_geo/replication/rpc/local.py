@@ -105,7 +105,7 @@ class LocalAgent:
 
         :param here: how many chunks; ``missing``: how many it asked for
         """
-        self._send(read_stats.packed(here, missing))
+        self._send(read_stats.encode_read_report(here, missing))
 
     def sql_event(self, event: SQLEvent) -> None:
         """Have a trouble with the database counted; never blocks, never

@@ -42,7 +42,7 @@ class NodeClients:
         self._connect = connect
         self._lock = threading.Lock()
         self._made: dict[NodeName, PeerClient] = {}
-        self.worker = Worker('same-site', self._hint, gather=_GATHER_SECONDS)
+        self.worker = Worker('same-site', self._hint, debounce=_GATHER_SECONDS)
 
     def hint_soon(self) -> None:
         """Records came here: let the other nodes of this site know."""

@@ -41,7 +41,7 @@ from glance_geo.replication.rpc.vector_cache import Told
 from glance_geo.replication.sync import anti_entropy, home, merkle_ranges
 from glance_geo.replication.sync.attestations import Attestations, Latest
 from glance_geo.replication.sync.digest_cache import OwnDigests
-from glance_geo.replication.transfer.seeding_logs import Ledgers
+from glance_geo.replication.transfer.seeding_logs import SeedingLogs
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
@@ -146,7 +146,7 @@ class PeerServer:
         digests: OwnDigests | None = None,
         attested: Attestations | None = None,
         giving: Giving | None = None,
-        ledgers: Ledgers | None = None,
+        ledgers: SeedingLogs | None = None,
     ):
         self.refusals = Refusals('Calls')
         self._attested = attested or Attestations(site)
@@ -157,7 +157,7 @@ class PeerServer:
         self._asked = asked
         self._digests = digests
         self._bits = Bits(
-            site, log, store, ledgers or Ledgers(node_name(site))
+            site, log, store, ledgers or SeedingLogs(node_name(site))
         )
         self._told = Told()
         paced = giving.paced if giving else lambda call: call

@@ -13,7 +13,7 @@ import webob
 from glance_geo.core import errors
 from glance_geo.core.topology import site_of
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.replication.transfer.rate_limiter import Flow
+from glance_geo.replication.transfer.rate_limiter import RateLimiter
 
 Call = Callable[[str, dict[str, Any]], webob.Response]
 
@@ -39,7 +39,7 @@ class _PacedBody:
     def __init__(
         self,
         body: Iterable[bytes],
-        flow: Flow,
+        flow: RateLimiter,
         site: str,
         purpose: Priority,
         check: Callable[[], None],
@@ -47,7 +47,7 @@ class _PacedBody:
         self._body = body
         self._flow = flow
         self._check = check
-        self._claim = flow.claim(site, purpose)
+        self._claim = flow.create_ticket(site, purpose)
         self._granted = 0
 
     def __iter__(self) -> Iterator[bytes]:
@@ -79,7 +79,7 @@ class Giving:
     :param site: its own, whose nodes are no link apart
     """
 
-    def __init__(self, site: str, flow: Flow):
+    def __init__(self, site: str, flow: RateLimiter):
         self._site = site
         self._flow = flow
 

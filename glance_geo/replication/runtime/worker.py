@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an agent does again and again."""
+"""Run a recurring background task of the agent in its own thread.
+
+A worker runs when its task is due or when it is woken. It survives failures,
+and reports its last run and error for ``glance-geo status``.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +23,12 @@ _RETRY_SECONDS = 10.0
 
 @dataclasses.dataclass
 class WorkerState:
-    """How a worker fares.
+    """Statistics about the runs of a background worker.
 
-    :ivar runs: how often it has worked
-    :ivar ended: when it did so last, by the monotonic clock; None: never
-    :ivar seconds: how long that took
+    :ivar runs: number of finished runs, including failed ones
+    :ivar ended: end of the last run on the monotonic clock; None before the
+        first
+    :ivar seconds: duration of the last run
     """
 
     runs: int = 0
@@ -32,32 +37,32 @@ class WorkerState:
 
 
 class Worker:
-    """Does one kind of work in a thread of its own.
+    """Runs one recurring task in a background thread.
 
-    No failure ends it. One that ``run_once`` lets out is logged under the
-    worker's name, and the work is tried again after a while.
+    An exception from ``run_once`` does not stop the worker. It is logged under
+    the worker's name, and the task is retried after 10 seconds.
 
-    :param run_once: does what is due; returns the seconds until more is, or
-        None: when the worker is woken
-    :param first: seconds before it runs for the first time
-    :param gather: seconds between a wake and the work, so that several make
-        one run
-    :ivar errors: step -> why it failed when it was done last
-    :ivar may_hang: whether its work may take long, as far as whoever it is for
-        can tell: a pool leaves threads to others
+    :param run_once: performs the task; returns the seconds until the next run,
+        or None to wait for ``wake``
+    :param initial_delay: seconds before the first run
+    :param debounce: seconds between a ``wake`` and the run, so that several
+        wake-ups cause one run
+    :ivar errors: the error message of each step whose last attempt failed
+    :ivar may_hang: True if the task may block for a long time; a
+        ``WorkerPool`` limits the threads of such workers
     """
 
     def __init__(
         self,
         name: str,
         run_once: Callable[[], float | None],
-        first: float = 0.0,
-        gather: float = 0.0,
+        initial_delay: float = 0.0,
+        debounce: float = 0.0,
     ):
         self.name = name
         self._run_once = run_once
-        self._first = first
-        self._gather = gather
+        self._initial_delay = initial_delay
+        self._debounce = debounce
         self._state = WorkerState()
         self.errors: dict[str, str] = {}
         self.may_hang = True
@@ -67,44 +72,54 @@ class Worker:
         self._thread: threading.Thread | None = None
 
     def start(self) -> None:
-        """Begin to work; not repeatable."""
+        """Start the worker's thread. Call this only once."""
         self._thread = threading.Thread(
             target=self._run, name=self.name, daemon=True
         )
         self._thread.start()
 
     def stop(self, timeout: float = 10.0) -> None:
-        """End after what is being done, and wait so many seconds for that."""
+        """Stop the worker, waiting up to ``timeout`` seconds for its current
+        run.
+        """
         self._ending.set()
         self._woken.set()
         if self._thread is not None:
             self._thread.join(timeout=timeout)
 
     def wake(self) -> None:
-        """Work soon, and once more if it works now."""
+        """Run the task soon, or once more if it is running now."""
         self._woken.set()
 
-    def forget_wakes(self) -> None:
-        """Wait as long as ``run_once`` says, whoever woke it meanwhile."""
+    def clear_wakeups(self) -> None:
+        """Discard pending wake-ups, so that the worker sleeps for its full
+        interval.
+
+        A pending stop request is kept.
+        """
         self._woken.clear()
         if self._ending.is_set():
             self._woken.set()
 
     @property
     def stopping(self) -> bool:
-        """Whether what takes long should end."""
+        """True once ``stop`` was called; a long-running task should then
+        return.
+        """
         return self._ending.is_set()
 
     def pause(self, seconds: float) -> None:
-        """Wait, but no longer than until ``stop``."""
+        """Sleep for ``seconds``, or until the worker is stopped."""
         self._ending.wait(seconds)
 
     def attempt(self, step: str, work: Callable[[], Any]) -> bool:
-        """Do a part of the work, whose failure keeps no other from being
-        done.
+        """Run one step of the task, logging and recording an exception instead
+        of raising it.
 
-        :param step: begins its lines in the log
-        :returns: whether it succeeded
+        A failed step therefore does not prevent the following steps.
+
+        :param step: name of the step in log messages and in ``errors``
+        :returns: True if the step succeeded
         """
         try:
             work()
@@ -117,49 +132,58 @@ class Worker:
         return True
 
     def _run(self) -> None:
-        self._woken.wait(self._first)
+        self._woken.wait(self._initial_delay)
         while True:
-            # In this order: what ``stop`` sets second may be cleared here.
+            # Clear first, then check: this may clear the wake-up from
+            # ``stop``.
             self._woken.clear()
             if self._ending.is_set():
                 return
-            pause = self._work()
-            if self._woken.wait(pause):
-                self._ending.wait(self._gather)
+            delay = self._work()
+            if self._woken.wait(delay):
+                self._ending.wait(self._debounce)
 
     def _work(self) -> float | None:
-        """Do what is due; return the seconds until more is."""
-        pause: float | None = _RETRY_SECONDS
+        """Run the task once; return the seconds until the next run."""
+        delay: float | None = _RETRY_SECONDS
 
         def work() -> None:
-            nonlocal pause
-            pause = self._run_once()
+            nonlocal delay
+            delay = self._run_once()
 
-        began = time.monotonic()
+        started_at = time.monotonic()
         self.attempt(self.name, work)
-        self._state.seconds = time.monotonic() - began
+        self._state.seconds = time.monotonic() - started_at
         self._state.ended = time.monotonic()
         self._state.runs += 1
-        return pause
+        return delay
 
     def status(self) -> dict[str, Any]:
-        """Return what ``glance-geo status`` shows of it."""
-        its = self._state
+        """Return the worker's run count, last run and error for ``glance-geo
+        status``.
+        """
+        state = self._state
         return {
             'name': self.name,
-            'runs': its.runs,
+            'runs': state.runs,
             'last_run_seconds_ago': (
                 None
-                if its.ended is None
-                else round(time.monotonic() - its.ended, 1)
+                if state.ended is None
+                else round(time.monotonic() - state.ended, 1)
             ),
-            'took_seconds': round(its.seconds, 3),
+            'took_seconds': round(state.seconds, 3),
             'error': next(
-                (f'{step}: {why}' for step, why in dict(self.errors).items()),
+                (
+                    f'{step}: {reason}'
+                    for step, reason in dict(self.errors).items()
+                ),
                 None,
             ),
         }
 
 
-MakeWorker = Callable[[str, Callable[[], float | None]], Worker]
-"""Makes a worker of its name, and what it does; see ``Worker``."""
+WorkerFactory = Callable[[str, Callable[[], float | None]], Worker]
+(
+    'A factory that creates a ``Worker`` from a name and a ``run_once`` '
+    'function.'
+)

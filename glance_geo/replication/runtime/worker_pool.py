@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Threads that many workers share, where each works seldom: one for each other
-site would be hundreds.
+"""A thread pool for workers that run rarely, such as one worker per peer site.
 
-Who does not answer keeps a thread until its time is up. So that others need
-not wait for that, there are as many threads as can be busy at once, up to a
-limit, and those that are idle for a while end.
+A thread for each such worker would mean hundreds of threads. A peer that does
+not respond occupies a thread until the request times out. So that other
+workers need not wait, the pool grows on demand up to a limit, and idle threads
+exit after a minute.
 """
 
 import heapq
@@ -20,20 +20,21 @@ _IDLE_SECONDS = 60.0
 
 
 class WorkerPool:
-    """Runs workers when they are due. Safe for several threads.
+    """Runs many recurring workers on shared threads when they are due.
+    Thread-safe.
 
-    Those that may hang have no more than half of the threads: however many do,
-    the others go on.
+    Workers that may block for a long time get at most half of the threads, so
+    they cannot starve the other workers.
 
-    :param most: threads at most
+    :param max_threads: maximum number of threads
     """
 
-    def __init__(self, name: str, most: int = 32):
+    def __init__(self, name: str, max_threads: int = 32):
         self._name = name
-        self._most = most
+        self._max_threads = max_threads
         self._changed = threading.Condition()
         self._steady = _Queue()
-        self._hanging = _Queue(most // 2)
+        self._hanging = _Queue(max_threads // 2)
         self._order = itertools.count()
         self._threads = self._idle = 0
         self._stopped = False
@@ -41,23 +42,31 @@ class WorkerPool:
     def worker(
         self, name: str, run_once: Callable[[], float | None]
     ) -> 'PooledWorker':
-        """Return a new worker of the pool; see ``Worker``."""
+        """Create a worker that runs on this pool once it is started.
+
+        :param run_once: performs the task; returns the seconds until the next
+            run, or None to wait for a wake-up
+        """
         return PooledWorker(self, name, run_once)
 
     def schedule(self, worker: 'PooledWorker', seconds: float) -> None:
-        """Run a worker after a while, unless it is due sooner; by then it may
-        have become known whether it hangs."""
-        at = time.monotonic() + seconds
+        """Schedule a worker to run in ``seconds``, unless it is already due
+        earlier.
+
+        A worker whose ``may_hang`` flag has changed is always rescheduled,
+        because it belongs in the other queue.
+        """
+        due_at = time.monotonic() + seconds
         with self._changed:
             queue = self._hanging if worker.may_hang else self._steady
             if (
                 worker.due is not None
-                and worker.due <= at
+                and worker.due <= due_at
                 and worker.queue is queue
             ):
                 return
-            worker.due, worker.queue = at, queue
-            heapq.heappush(queue.due, (at, next(self._order), worker))
+            worker.due, worker.queue = due_at, queue
+            heapq.heappush(queue.due, (due_at, next(self._order), worker))
             if self._idle:
                 self._changed.notify()
             else:
@@ -70,79 +79,81 @@ class WorkerPool:
             self._changed.notify_all()
 
     def _grow(self) -> None:
-        if self._threads < self._most and not self._stopped:
+        if self._threads < self._max_threads and not self._stopped:
             self._threads += 1
             threading.Thread(
                 target=self._run, name=self._name, daemon=True
             ).start()
 
     def _run(self) -> None:
-        while (found := self._next()) is not None:
-            queue, worker = found
+        while (entry := self._next()) is not None:
+            queue, worker = entry
             worker.run()
             with self._changed:
                 queue.running -= 1
 
     def _next(self) -> 'tuple[_Queue, PooledWorker] | None':
         """Wait for a worker that is due; return None to end the thread."""
-        ends = time.monotonic() + _IDLE_SECONDS
+        idle_deadline = time.monotonic() + _IDLE_SECONDS
         with self._changed:
             while not self._stopped:
                 now = time.monotonic()
-                at, queue = min(
+                due_at, queue = min(
                     (self._steady.next_at(), self._steady),
                     (self._hanging.next_at(), self._hanging),
-                    key=lambda each: each[0],
+                    key=lambda entry: entry[0],
                 )
-                if at <= now:
+                if due_at <= now:
                     worker = queue.take()
                     if not self._idle and (
                         self._steady.due or self._hanging.due
                     ):
-                        # This one may hang, and others are due next.
+                        # This worker may block, and others are due next.
                         self._grow()
                     return queue, worker
-                # One stays for what is due later.
-                may_end = bool(self._idle) or at == math.inf
-                if may_end and now >= ends:
+                # Keep one thread for the workers that are due later.
+                may_end = bool(self._idle) or due_at == math.inf
+                if may_end and now >= idle_deadline:
                     self._threads -= 1
                     return None
-                pauses = [at - now]
+                timeouts = [due_at - now]
                 if may_end:
-                    pauses.append(ends - now)
+                    timeouts.append(idle_deadline - now)
                 self._idle += 1
-                self._changed.wait(min(pauses))
+                self._changed.wait(min(timeouts))
                 self._idle -= 1
             return None
 
 
 class _Queue:
-    """Workers that are due, or will be.
+    """Scheduled workers, ordered by due time.
 
-    :param most: how many of them run at once; None: any number
-    :ivar due: heap of (when, order, worker)
+    :param max_running: maximum number that run concurrently; None for no limit
+    :ivar due: heap of (due time, sequence number, worker)
     """
 
-    def __init__(self, most: int | None = None):
+    def __init__(self, max_running: int | None = None):
         self.due: list[tuple[float, int, PooledWorker]] = []
         self.running = 0
-        self._most = most
+        self._max_running = max_running
 
     def next_at(self) -> float:
-        """Return when the next one may run; infinite: not before another has
-        ended, or is scheduled."""
-        # What was scheduled anew since is further on, or in another queue.
+        """Return the time at which the next worker may run.
+
+        The result is infinite if a worker must first finish or be scheduled.
+        """
+        # Drop stale entries of workers that were rescheduled.
         while self.due and (
             self.due[0][2].due != self.due[0][0]
             or self.due[0][2].queue is not self
         ):
             heapq.heappop(self.due)
-        if not self.due or self.running == self._most:
+        if not self.due or self.running == self._max_running:
             return math.inf
         return self.due[0][0]
 
     def take(self) -> 'PooledWorker':
-        """Return the next one, which runs now."""
+        """Remove and return the next worker, and count it as running."""
         worker = heapq.heappop(self.due)[2]
         worker.due = None
         self.running += 1
@@ -150,10 +161,12 @@ class _Queue:
 
 
 class PooledWorker(Worker):
-    """A worker that runs in a thread of a pool: never in two at once.
+    """A worker that runs on the threads of a pool, never on two at the same
+    time.
 
-    :ivar due: when it runs next, by the monotonic clock; None: when woken
-    :ivar queue: where it waits for that
+    :ivar due: time of the next run on the monotonic clock; None if not
+        scheduled
+    :ivar queue: the pool's queue in which it was scheduled last
     """
 
     def __init__(
@@ -167,7 +180,7 @@ class PooledWorker(Worker):
         self.queue: _Queue | None = None
 
     def start(self) -> None:
-        """Begin to work; may be repeated."""
+        """Schedule the worker's first run. Further calls do nothing."""
         if not self._started:
             self._started = True
             self.wake()
@@ -183,17 +196,17 @@ class PooledWorker(Worker):
             self._pool.schedule(self, 0.0)
 
     def run(self) -> None:
-        """Work once, in the calling thread, and be scheduled again."""
+        """Run the task once in the calling thread, and schedule the next run."""
         if not self._running.acquire(blocking=False):
-            return  # whoever works sees that it was woken
+            return  # The thread that is running it will notice the wake-up.
         try:
             self._woken.clear()
             if self._ending.is_set():
                 return
-            pause = self._work()
+            delay = self._work()
         finally:
             self._running.release()
         if self._woken.is_set():
-            pause = 0.0
-        if pause is not None and not self._ending.is_set():
-            self._pool.schedule(self, pause)
+            delay = 0.0
+        if delay is not None and not self._ending.is_set():
+            self._pool.schedule(self, delay)

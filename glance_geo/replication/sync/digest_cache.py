@@ -76,7 +76,7 @@ class OwnDigests:
         self._began = 0.0
         self._incarnation: str | None = None
         self._next = 0.0
-        self.worker = Worker('digests', self._run, gather=_GATHER_SECONDS)
+        self.worker = Worker('digests', self._run, debounce=_GATHER_SECONDS)
         log.watch(self.read_again)
 
     def start(self) -> None:

@@ -23,7 +23,7 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.runtime.worker import MakeWorker, Worker
+from glance_geo.replication.runtime.worker import Worker, WorkerFactory
 from glance_geo.replication.runtime.worker_pool import WorkerPool
 from glance_geo.replication.sync import claim_verification, notifications
 from glance_geo.replication.sync.attestations import Attestations, Latest
@@ -76,7 +76,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
         intervals: Intervals,
         changed: Callable[[], None],
         reached: Callable[[], None],
-        worker: MakeWorker | None = None,
+        worker: WorkerFactory | None = None,
         leads: Callable[[], bool] = lambda: True,
         digests: OwnDigests | None = None,
         attested: Attestations | None = None,

@@ -15,7 +15,7 @@ from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, includes, join
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.runtime.worker import MakeWorker, Worker
+from glance_geo.replication.runtime.worker import Worker, WorkerFactory
 from glance_geo.replication.sync import notifications
 from glance_geo.replication.sync.attestations import Attestations
 from glance_geo.replication.sync.peer_maintenance import Upkeep
@@ -59,7 +59,7 @@ class PeerSync:
         upkeep: Upkeep,
         changed: Callable[['PeerSync'], None],
         reached: Callable[[], None] = lambda: None,
-        worker: MakeWorker = Worker,
+        worker: WorkerFactory = Worker,
         asked: notifications.Asked | None = None,
         leads: Callable[[], bool] = lambda: True,
         attested: Attestations | None = None,
@@ -297,7 +297,7 @@ class PeerSync:
             return self._rest()
         # A peer that is down must not be asked in a tight loop, but one that
         # comes back should be noticed soon.
-        self.worker.forget_wakes()
+        self.worker.clear_wakeups()
         return min(self._interval, _DOWN_SECONDS)
 
     def _rest(self) -> float | None:

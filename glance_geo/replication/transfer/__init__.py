@@ -1,20 +1,38 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chunks from node to node.
+"""Transfer image chunks between nodes.
 
-- ``fetcher``: brings what is missing into the chunk store; ``whole``: whole
-  images; ``transfer``: one image on its way; ``waiting``: who waits for it;
-  ``streams``: asks others for what is to come from them; ``causes``: why it
-  does not; ``arrivals``: stores what comes
-- ``ahead``: what is fetched before a reader waits for it
-- ``bases``: what is here and like an image that comes
-- ``opening``: the first answer of a read; ``tables``: which chunks are where
-  in a manifest
-- ``passing``: for a read whose bytes can't be kept here; ``reads``: what those
-  who read found here, and waited for
-- ``members``: which chunks a manifest has, for whoever is asked for some;
-  ``ledgers``: who was given what
-- ``traffic``: all that moves between this node and other sites, each way a
-  ``flow``; ``limited``: providers within its budget; ``measured``: providers
-  that tell ``movements``, which counts what comes of each image; ``pauses``:
-  what the operator has stopped
+This package adds threads, network requests and storage to the scheduling
+algorithms of the core package. A provider is a node, or IPFS, from which
+chunks can be downloaded.
+
+Downloading:
+
+- ``service``: connects the downloader to its sources and bandwidth limits
+- ``fetcher``: downloads missing chunks into the chunk store
+- ``image_fetcher``: downloads complete images in the background
+- ``transfer``: the state of one image's download
+- ``waiters``: callers that wait for chunks
+- ``streams``: runs the requests to providers in threads
+- ``first_request``: fetches the manifest and the first chunk in one round trip
+- ``read_ahead``: selects chunks to download before a reader needs them
+- ``delta_bases``: finds similar local images for delta compression
+- ``writer``: stores received chunks in batches
+- ``pass_through``: serves reads whose chunks cannot be stored locally
+- ``failure_causes``: explains why no provider delivered some chunks
+- ``manifest_index``: looks up chunks by position or by byte offset
+
+Sending:
+
+- ``manifest_members``: checks that requested chunks belong to an image
+- ``seeding_logs``: records which chunks were sent to which node
+
+Limits and statistics:
+
+- ``traffic``: all bandwidth limits and pauses of a node
+- ``rate_limiter``: enforces the limits in one direction
+- ``limited_provider``: applies the limits to a provider
+- ``pauses``: transfers that an operator has paused
+- ``measured_provider``: counts the bytes received from a provider
+- ``stats``: download statistics and log messages for each image
+- ``read_stats``: hit counts and waiting times of reads
 """

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images that are here and like one that comes: of what changed between them,
-only the difference has to cross the link.
+"""Find local images that resemble a downloading image, for delta compression.
 
-Whoever fetches looks for them, as nobody else knows what he has, and names
-them to those alone who are said to have them too.
+If both ends have a similar image (a delta base), only the differences have to
+cross the link. The downloading node searches for bases, because only it knows
+which images it stores. It names a base only to providers that are reported to
+have that image too.
 """
 
 import contextlib
@@ -26,26 +27,31 @@ from glance_geo.core.interfaces.chunks import (
 )
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer.provider import SourceRank
-from glance_geo.replication.transfer.manifest_index import TableCache, Tables
+from glance_geo.replication.transfer.manifest_index import (
+    ManifestIndex,
+    TableCache,
+)
 
 LOG = logging.getLogger(__name__)
 
-MOST = 2
-"""How many images may be named in a request."""
-# Images that are looked at; of those that share so much with the wanted one,
-# so many are kept: not each provider has all.
+MAX_BASES = 2
+'The maximum number of delta bases in one request.'
+# Examine _CANDIDATES images, and keep the best _MAX_MATCHES that reach
+# _MIN_SIMILARITY. Several are kept because not every provider has all of them.
 _CANDIDATES = 64
-_LEAST = 0.1
-_KEPT = 4
+_MIN_SIMILARITY = 0.1
+_MAX_MATCHES = 4
 _SKETCHES = 256
-# Where nothing is found, more of the manifest may be here soon, or an image
-# that just came may count as whole by then: it is looked for again after so
-# many seconds, and each time after twice as many.
-_AGAIN_SECONDS = 1.0
+# Initial backoff after a search without result. More of the manifest may
+# arrive soon, or a recently downloaded image may become complete.
+_RETRY_SECONDS = 1.0
 
 
-class Base:
-    """An image at one end of a link; see ``core.transfer.asked.Base``."""
+class LocalDeltaBase:
+    """A locally stored image whose chunks are the base for delta compression.
+
+    Implements ``core.transfer.requests.DeltaBase``, for senders and receivers.
+    """
 
     def __init__(
         self, image: str, manifest: bytes, view: ChunkView, cache: TableCache
@@ -53,28 +59,33 @@ class Base:
         self.image = image
         self.manifest = manifest
         self.view = view
-        self.tables = Tables(lambda: view, cache)
+        self.tables = ManifestIndex(lambda: view, cache)
 
     def read(self, table: int, index: int) -> bytes:
         return self.view.read(self.tables.table(table)[index])
 
 
-class Alike(NamedTuple):
-    """An image like one that comes.
+class SimilarImage(NamedTuple):
+    """A local image that shares many chunks with an image being downloaded.
 
-    :ivar holders: the nodes that are said to have all of it
+    :ivar replica: the local replica of the similar image
+    :ivar sources: other nodes that are reported to have a complete replica of
+        it
     """
 
-    copy: StoredReplica
-    holders: frozenset[str]
+    replica: StoredReplica
+    sources: frozenset[str]
 
 
-class Likenesses:
-    """Finds images that are like others. Safe for several threads.
+class DeltaBaseFinder:
+    """Finds similar local images to use as delta bases. Thread-safe.
 
-    :param find: returns who may have an image's bits; it and the next one
-        raise BitsUnavailable if the image is gone
-    :param tenant: returns the project whose image it is; '' for a public one
+    Both callbacks take an image ID and a manifest hash, and raise
+    ``ImageDataUnavailable`` if the image no longer exists.
+
+    :param find: returns the nodes that may have the image's data
+    :param tenant: returns the project that owns the image, or '' if it is
+        public
     """
 
     def __init__(
@@ -89,126 +100,166 @@ class Likenesses:
         self._tenant = tenant
         self._cache = cache
         self._lock = threading.Lock()
-        # Images that begin to come together would have all others read at the
-        # same time, each for itself. Nobody waits for that.
-        self._looking = threading.Lock()
-        # A manifest's name tells all that is in it.
+        # Serializes the searches. Downloads that start together would
+        # otherwise each read all candidate manifests. No reader waits for a
+        # search.
+        self._search_lock = threading.Lock()
+        # Keyed by manifest hash, so the entries never become stale.
         self._sketches: OrderedDict[bytes, Sketch] = OrderedDict()
 
-    def open(self, copy: StoredReplica) -> Base:
-        """Return what is here of an image, for a moment: it has files open."""
-        view = self._store.view([copy.image], copy.manifest)
-        return Base(copy.image, copy.manifest, view, self._cache)
+    def open(self, replica: StoredReplica) -> LocalDeltaBase:
+        """Open a local replica as a delta base.
 
-    def find(self, image: str, manifest: bytes, project: str) -> list[Alike]:
-        """Return what is like an image of which some of the manifest is here;
-        the most like it first.
-
-        What other projects have makes no difference, however chunks are
-        shared: how fast an image comes would tell its owner what is in theirs.
-
-        :param project: the one among whose chunks it is stored
-        :raises BitsUnavailable: it lists no such data
+        Keep the result only briefly, because it holds files open.
         """
-        open_to = {'', self._tenant(image, manifest)}
-        with self._looking:
-            wanted = similarity.sketch(
+        view = self._store.view([replica.image], replica.manifest)
+        return LocalDeltaBase(
+            replica.image, replica.manifest, view, self._cache
+        )
+
+    def find(
+        self, image: str, manifest: bytes, project: str
+    ) -> list[SimilarImage]:
+        """Return up to 4 local images that resemble an image, most similar
+        first.
+
+        At least part of the image's manifest must be stored locally. Private
+        images of other projects are never used, even if projects share chunks,
+        because the download speed would reveal their contents.
+
+        :param project: the project under which the image's chunks are stored
+        :raises ImageDataUnavailable: the image has no data with this manifest
+        """
+        allowed_tenants = {'', self._tenant(image, manifest)}
+        with self._search_lock:
+            target_sketch = similarity.sketch(
                 _names(self._store.view([image], manifest))
             )
-            shares = [
-                (similarity.shared(wanted, self._sketch(copy)), copy)
-                for copy in self._store.shareable(project, _CANDIDATES)
-                if copy.manifest != manifest
+            scores = [
+                (
+                    similarity.shared(target_sketch, self._sketch(replica)),
+                    replica,
+                )
+                for replica in self._store.shareable(project, _CANDIDATES)
+                if replica.manifest != manifest
             ]
-        shares.sort(key=lambda each: each[0], reverse=True)
-        found: list[Alike] = []
-        for share, copy in shares:
-            if share < _LEAST or len(found) == _KEPT:
+        scores.sort(key=lambda entry: entry[0], reverse=True)
+        matches: list[SimilarImage] = []
+        for score, replica in scores:
+            if score < _MIN_SIMILARITY or len(matches) == _MAX_MATCHES:
                 break
             with contextlib.suppress(errors.ImageDataUnavailable):
-                if self._tenant(copy.image, copy.manifest) not in open_to:
+                if (
+                    self._tenant(replica.image, replica.manifest)
+                    not in allowed_tenants
+                ):
                     continue
-                holders = frozenset(
-                    each.node
-                    for each in self._find(copy.image, copy.manifest)
-                    if each.rank is SourceRank.COMPLETE
+                sources = frozenset(
+                    entry.node
+                    for entry in self._find(replica.image, replica.manifest)
+                    if entry.rank is SourceRank.COMPLETE
                 )
-                if holders:
-                    found.append(Alike(copy, holders))
-        return found
+                if sources:
+                    matches.append(SimilarImage(replica, sources))
+        return matches
 
-    def _sketch(self, copy: StoredReplica) -> Sketch:
+    def _sketch(self, replica: StoredReplica) -> Sketch:
         with self._lock:
-            found = self._sketches.get(copy.manifest)
-        if found is None:
-            found = similarity.sketch(
-                _names(self._store.view([copy.image], copy.manifest))
+            sketch = self._sketches.get(replica.manifest)
+        if sketch is None:
+            sketch = similarity.sketch(
+                _names(self._store.view([replica.image], replica.manifest))
             )
         with self._lock:
-            self._sketches[copy.manifest] = found
-            self._sketches.move_to_end(copy.manifest)
+            self._sketches[replica.manifest] = sketch
+            self._sketches.move_to_end(replica.manifest)
             while len(self._sketches) > _SKETCHES:
                 self._sketches.popitem(last=False)
-        return found
+        return sketch
 
 
 def _names(view: ChunkView) -> Iterator[list[bytes]]:
-    """Yield the chunks of each segment that is here."""
+    """Yield the chunk names of each locally stored segment."""
     with contextlib.suppress(errors.ChunkMissing, errors.ManifestInvalid):
         for ref in view.manifest().distinct:
             with contextlib.suppress(errors.ChunkMissing):
                 yield parse_names(ref, view.read(ref.name))
 
 
-class Bases:
-    """What is like one image that comes. Safe for several threads.
+class DeltaBaseSelector:
+    """Provides the delta bases for one image download. Thread-safe.
 
-    :param find: returns it, if some of the manifest is here
+    The search runs in a background thread, and is repeated with backoff until
+    it has a result.
+
+    :param find: searches for similar local images
+    :param open: opens a local replica as a delta base
     """
 
     def __init__(
         self,
-        find: Callable[[], Sequence[Alike]],
-        open: Callable[[StoredReplica], Base],
+        find: Callable[[], Sequence[SimilarImage]],
+        open: Callable[[StoredReplica], LocalDeltaBase],
         clock: Callable[[], float] = time.monotonic,
     ):
         self._find = find
         self._open = open
         self._clock = clock
         self._lock = threading.Lock()
-        self._looks = clock()
-        self._pause = _AGAIN_SECONDS
-        self._has_ended = False
-        self._found: Sequence[Alike] = ()
+        self._next_search_at = clock()
+        self._backoff = _RETRY_SECONDS
+        self._is_disabled = False
+        self._matches: Sequence[SimilarImage] = ()
 
-    def at(self, node: str) -> Sequence[Base]:
-        """Return what a node is said to have too, ``MOST`` at most. Nothing at
-        first: nobody waits until it is found."""
+    def for_node(self, node: str) -> Sequence[LocalDeltaBase]:
+        """Return up to ``MAX_BASES`` similar local images that ``node`` also
+        has.
+
+        Never blocks: the result is empty until the background search has
+        finished.
+        """
         with self._lock:
-            begins = not self._found and self._clock() >= self._looks
-            if begins:
-                self._looks = math.inf  # until this look has ended
-        if begins:
+            should_search = (
+                not self._matches and self._clock() >= self._next_search_at
+            )
+            if should_search:
+                # No further search until this one has finished.
+                self._next_search_at = math.inf
+        if should_search:
             threading.Thread(
-                target=self._look, name='bases', daemon=True
+                target=self._search, name='bases', daemon=True
             ).start()
-        copies = [each.copy for each in self._found if node in each.holders]
-        return [self._open(copy) for copy in copies[:MOST]]
+        replicas = [
+            similar.replica
+            for similar in self._matches
+            if node in similar.sources
+        ]
+        return [self._open(replica) for replica in replicas[:MAX_BASES]]
 
-    def _look(self) -> None:
-        found: Sequence[Alike] = ()
+    def _search(self) -> None:
+        matches: Sequence[SimilarImage] = ()
         try:
-            found = self._find()
+            matches = self._find()
         except errors.GeoError as error:
-            LOG.debug('Nothing is found that is like an image: %s', error)
+            LOG.debug(
+                'The search for similar images to use as delta bases '
+                'failed: %s',
+                error,
+            )
         with self._lock:
-            if self._has_ended:
+            if self._is_disabled:
                 return
-            self._found = found
-            self._looks = self._clock() + self._pause
-            self._pause *= 2
+            self._matches = matches
+            self._next_search_at = self._clock() + self._backoff
+            self._backoff *= 2
 
-    def give_up(self) -> None:
-        """Name none any more: one was deleted, say."""
+    def disable(self) -> None:
+        """Stop offering delta bases for this download, as when one was
+        deleted.
+        """
         with self._lock:
-            self._has_ended, self._found, self._looks = True, (), math.inf
+            self._is_disabled, self._matches, self._next_search_at = (
+                True,
+                (),
+                math.inf,
+            )

@@ -1,51 +1,58 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Why nobody gave some chunks."""
+"""Build the error that explains why no provider delivered some chunks."""
 
 from collections.abc import Iterable
 
 from glance_geo.core import errors
 
 _FAILURES = {
-    errors.TransferPaused: 'is not asked: the operator paused the transfer',
+    errors.TransferPaused: 'was skipped because an operator paused the '
+    'transfer',
     errors.Unreachable: 'is unreachable',
     errors.PeerRefused: 'refuses',
-    errors.PeerMisbehaved: 'answers wrongly',
+    errors.PeerMisbehaved: 'sent an invalid response',
 }
-"""What a provider's errors come to, in few words."""
+'A short description of each provider error, for messages to API users.'
 FAILURES = tuple(_FAILURES)
-# Users are told of so many of those who were asked.
-_NAMED = 5
+# The maximum number of providers that the message for API users names.
+_MAX_NAMED_PROVIDERS = 5
 
 
-def unavailable(
-    image: str, count: int, asked: Iterable[tuple[str, Exception | None]]
+def unavailable_error(
+    image: str, count: int, attempts: Iterable[tuple[str, Exception | None]]
 ) -> errors.ImageDataUnavailable:
-    """Return an error that says who was asked for some chunks.
+    """Build the error for chunks of an image that no provider could deliver.
 
-    :param asked: (label, why it gave nothing; None: it has them not)
+    The error has a detailed message for the log and a brief one for API users.
+
+    :param count: number of missing chunks
+    :param attempts: (provider label, exception) for each provider that was
+        tried; the exception is None if the provider did not have the chunks
     """
     causes, brief = [], []
-    for label, cause in asked:
+    for label, cause in attempts:
         if cause is None:
-            causes.append(f'{label} does not have them')
-            brief.append(f'{label} does not have it')
+            causes.append(f'{label} does not have the chunks')
+            brief.append(f'{label} does not have the image data')
             continue
-        told = str(cause)
-        causes.append(told if label in told else f'{label}: {told}')
-        said = next(
+        detail = str(cause)
+        causes.append(detail if label in detail else f'{label}: {detail}')
+        summary = next(
             (
-                words
-                for kind, words in _FAILURES.items()
+                description
+                for kind, description in _FAILURES.items()
                 if isinstance(cause, kind)
             ),
             'fails',
         )
-        brief.append(f'{label} {said}')
-    if len(brief) > _NAMED:
-        brief[_NAMED:] = [f'and {len(brief) - _NAMED} more']
-    nobody = 'no other site is configured'
+        brief.append(f'{label} {summary}')
+    if len(brief) > _MAX_NAMED_PROVIDERS:
+        brief[_MAX_NAMED_PROVIDERS:] = [
+            f'and {len(brief) - _MAX_NAMED_PROVIDERS} more'
+        ]
+    no_sources = 'no other site is configured'
     return errors.ImageDataUnavailable(
         f'image {image}: {count} chunks are not at this site and could not be '
-        f'fetched: {"; ".join(causes) or nobody}',
-        '; '.join(brief) or nobody,
+        f'fetched: {"; ".join(causes) or no_sources}',
+        '; '.join(brief) or no_sources,
     )

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Fetching missing chunks from other nodes into the local chunk store.
+"""Download missing chunks from other nodes into the local chunk store.
 
-Each chunk is verified before it is stored, and durable before anyone is told
-that it is here: a transfer cut off goes on from the last verified chunk. All
-who want something of one image share one transfer.
+Each chunk is verified before it is stored, and is durable before it is
+reported as present. An interrupted download therefore resumes after the last
+verified chunk. All callers that need chunks of the same image share one
+transfer.
 """
 
 import random
@@ -14,64 +15,84 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.chunks import ChunkView, ChunkWriter
 from glance_geo.core.interfaces.sources import Candidate, ReadPosition
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.replication.transfer.delta_bases import Bases, Likenesses
-from glance_geo.replication.transfer.first_request import open_manifest
-from glance_geo.replication.transfer.manifest_index import TableCache, Tables
-from glance_geo.replication.transfer.read_ahead import look_ahead
-from glance_geo.replication.transfer.seeding_logs import Ledgers
-from glance_geo.replication.transfer.stats import Movements
+from glance_geo.replication.transfer.delta_bases import (
+    DeltaBaseFinder,
+    DeltaBaseSelector,
+)
+from glance_geo.replication.transfer.first_request import fetch_manifest
+from glance_geo.replication.transfer.manifest_index import (
+    ManifestIndex,
+    TableCache,
+)
+from glance_geo.replication.transfer.read_ahead import scan_read_ahead
+from glance_geo.replication.transfer.seeding_logs import SeedingLogs
+from glance_geo.replication.transfer.stats import TransferTracker
 from glance_geo.replication.transfer.streams import Streams
 from glance_geo.replication.transfer.transfer import Transfer
-from glance_geo.replication.transfer.waiters import Places, Waiter, Wanted
-from glance_geo.replication.transfer.writer import Arrival, Arrivals
+from glance_geo.replication.transfer.waiters import (
+    ChunkPositions,
+    TransferKey,
+    Waiter,
+)
+from glance_geo.replication.transfer.writer import (
+    ChunkBatchWriter,
+    ReceivedChunk,
+)
 
 _ATTEMPTS = 3
-# Who may be asked changes while one waits.
-_LOOK_SECONDS = 0.25
-_KEPT_SECONDS = 60.0
+# How often a waiting caller checks for new providers.
+_POLL_SECONDS = 0.25
+_IDLE_TRANSFER_SECONDS = 60.0
 
-Find = Callable[[str, bytes], Sequence[Candidate]]
-"""Returns who may have an image's bits, best first."""
+FindCandidates = Callable[[str, bytes], Sequence[Candidate]]
+('Returns the possible sources for an image ID and manifest hash, best first.')
 
 
 class Fetcher:
-    """Brings chunks from other nodes. Safe for several threads.
+    """Downloads chunks from other nodes into the local store. Thread-safe.
 
-    :param permit: returns the project among whose chunks an image's are
-        stored; raises BitsElsewhere if placement refuses the image here
-    :param node: the name of this one
-    :param tenant: returns the project whose image it is; '' for a public one
-    :ivar movements: what came of each image, for the log
-    :ivar ledgers: what came, for other nodes that ask for it
-    :ivar came: told (image, manifest, chunks, stored bytes, who gave them) of
-        what came, as soon as it is durable
+    The callbacks take an image ID and a manifest hash.
+
+    :param permit: returns the project under which the image's chunks are
+        stored; raises ``PlacementForbidden`` if the image is not allowed at
+        this site
+    :param find: returns the possible sources of the image, best first
+    :param node: the name of this node
+    :param tenant: returns the project that owns the image, or '' if it is
+        public
+    :ivar tracker: download statistics for each image
+    :ivar seeding_logs: records the received chunks for peers that request them
+    :ivar on_stored: called with (image ID, manifest hash, chunk count, stored
+        bytes, source) as soon as chunks are durable
     """
 
     def __init__(
         self,
         store: ChunkWriter,
         permit: Callable[[str, bytes], str],
-        find: Find,
+        find: FindCandidates,
         node: str,
-        movements: Movements,
+        tracker: TransferTracker,
         tenant: Callable[[str, bytes], str],
     ):
         self._store = store
         self._permit = permit
         self._find = find
         self._node = node
-        self.movements = movements
+        self.tracker = tracker
         self._tables = TableCache()
-        self._likenesses = Likenesses(store, find, tenant, self._tables)
-        self.ledgers = Ledgers(node)
-        self._arrivals = Arrivals(store, self._kept, self._failed)
-        self._streams = Streams(self._keep)
+        self._base_finder = DeltaBaseFinder(store, find, tenant, self._tables)
+        self.seeding_logs = SeedingLogs(node)
+        self._writer = ChunkBatchWriter(
+            store, self._on_batch_stored, self._failed
+        )
+        self._streams = Streams(self._store_chunk)
         self.chunks_received = 0
-        self.came: Callable[[str, bytes, int, int, str | None], None] = (
+        self.on_stored: Callable[[str, bytes, int, int, str | None], None] = (
             lambda image, manifest, chunks, stored, source: None
         )
 
-    # -- some chunks ------------------------------------------------------
+    # -- requests for chunks ----------------------------------------------
     def ensure(
         self,
         image_id: str,
@@ -80,58 +101,73 @@ class Fetcher:
         purpose: Priority = Priority.READ,
         reading: ReadPosition | None = None,
     ) -> None:
-        """Return when the named chunks are in the local chunk store.
+        """Block until the named chunks are in the local store, downloading any
+        missing.
 
-        :raises BitsElsewhere, BitsUnavailable: see ``ChunkSource``
+        :param manifest: hash of the image's manifest
+        :param reading: the position of a reader. If given, only the first
+            ``reading.needed`` names are awaited, and later chunks are read
+            ahead.
+        :raises PlacementForbidden: the image is not allowed at this site
+        :raises ImageDataUnavailable: no provider delivered the chunks
         """
         if reading is not None:
             names = names[: reading.needed]
         view = self._store.view([image_id], manifest)
-        began = time.monotonic()
+        started_at = time.monotonic()
         for _ in range(_ATTEMPTS):
             missing = view.missing(names)
             if not missing:
-                found = self._present(image_id, manifest)
-                if reading is not None and found is not None:
-                    self._read_ahead(found, view, reading, purpose)
-                if not names or self._keep_present(image_id, manifest, names):
+                current = self._existing_transfer(image_id, manifest)
+                if reading is not None and current is not None:
+                    self._read_ahead(current, view, reading, purpose)
+                if not names or self._retain_present(
+                    image_id, manifest, names
+                ):
                     return
                 continue
             transfer = self._transfer(image_id, manifest)
             absent = self._absent(transfer, missing)
             try:
-                self._bring(transfer, view, absent, purpose, reading)
+                self._download(transfer, view, absent, purpose, reading)
             except errors.ImageDataUnavailable:
-                found = self._present(image_id, manifest)
-                # Or else another one has taken its place.
-                if found is transfer and not transfer.finds_others(began):
+                current = self._existing_transfer(image_id, manifest)
+                # Retry if the transfer was replaced or has new sources.
+                if current is transfer and not transfer.has_new_candidates(
+                    started_at
+                ):
                     raise
         raise errors.ImageDataUnavailable(
-            f'image {image_id}: chunks vanish as they arrive'
+            f'image {image_id}: chunks are still missing from the local '
+            f'store after {_ATTEMPTS} download attempts; the image may have '
+            'been deleted or evicted during the download'
         )
 
-    def _keep_present(
+    def _retain_present(
         self, image: str, manifest: bytes, names: Sequence[bytes]
     ) -> bool:
-        """Keep chunks that are here; say whether they still are.
+        """Protect local chunks from garbage collection; return True if all
+        still exist.
 
-        They may be another image's, which was deleted, and a collection on
-        its way to them.
+        The chunks may belong to a deleted image, and be about to be collected.
         """
         project = self._store.add_replica(image, manifest, '')
         try:
-            return not self._arrivals.unknown(project, names)
+            return not self._writer.unknown(project, names)
         except (errors.StoreFull, errors.StoreUnusable):
-            return True  # nothing is collected that can't be written to
+            # Garbage collection cannot run on an unwritable store.
+            return True
 
-    def _present(self, image: str, manifest: bytes) -> Transfer | None:
-        """Return the transfer of an image's data, if there is one."""
+    def _existing_transfer(
+        self, image: str, manifest: bytes
+    ) -> Transfer | None:
+        """Return the existing transfer of an image, or None."""
         with self._streams.lock:
             return self._streams.transfers.get((image, manifest))
 
     def _transfer(self, image: str, manifest: bytes) -> Transfer:
-        """Return the transfer of an image's data."""
-        wanted = Wanted(
+        """Return the transfer of an image, creating it if necessary."""
+        key = TransferKey(
             image,
             manifest,
             self._store.add_replica(
@@ -139,43 +175,48 @@ class Fetcher:
             ),
         )
         with self._streams.lock:
-            found = self._streams.transfers.get((image, manifest))
-            if found is not None and found.wanted != wanted:
-                # Its chunks are kept among others now. Nobody hears of the
-                # old ones any more: who waits for some has to ask again.
-                found.fail(
-                    errors.ImageDataUnavailable(f'image {image} has moved')
+            transfer = self._streams.transfers.get((image, manifest))
+            if transfer is not None and transfer.key != key:
+                # The chunks are now stored under another project. Waiters
+                # would never be notified of the old ones, so they must retry.
+                transfer.fail(
+                    errors.ImageDataUnavailable(
+                        f'image {image} moved to another project during the '
+                        'download: try again'
+                    )
                 )
-                found = None
-            if found is None:
-                found = Transfer(
-                    wanted,
-                    Tables(
+                transfer = None
+            if transfer is None:
+                transfer = Transfer(
+                    key,
+                    ManifestIndex(
                         lambda: self._store.view([image], manifest),
                         self._tables,
                     ),
                     lambda: self._find(image, manifest),
                     random.Random(f'{self._node} {image}'),
-                    bases=Bases(
-                        lambda: self._likenesses.find(*wanted),
-                        self._likenesses.open,
+                    bases=DeltaBaseSelector(
+                        lambda: self._base_finder.find(*key),
+                        self._base_finder.open,
                     ),
                 )
-                self._streams.transfers[image, manifest] = found
-            found.used = time.monotonic()
-        return found
+                self._streams.transfers[image, manifest] = transfer
+            transfer.used = time.monotonic()
+        return transfer
 
     def _absent(
         self, transfer: Transfer, missing: Iterable[bytes]
     ) -> list[bytes]:
-        """Take what the project has here already; return the others."""
+        """Reuse chunks that the project already stores; return the other
+        names.
+        """
         missing = list(missing)
-        wanted = transfer.wanted
-        absent = self._arrivals.unknown(wanted.project, missing)
-        self._tell(wanted, len(missing) - len(absent))
+        key = transfer.key
+        absent = self._writer.unknown(key.project, missing)
+        self._report_stored(key, len(missing) - len(absent))
         return absent
 
-    def _bring(
+    def _download(
         self,
         transfer: Transfer,
         view: ChunkView,
@@ -183,108 +224,112 @@ class Fetcher:
         purpose: Priority,
         reading: ReadPosition | None,
     ) -> None:
-        """Fetch chunks, and wait for them."""
-        transfer.look()
-        if transfer.wanted.manifest in names:
-            self._open(transfer, view, purpose, reading)
+        """Download the named chunks, and wait until they are stored."""
+        transfer.refresh_candidates()
+        if transfer.key.manifest in names:
+            self._fetch_manifest(transfer, view, purpose, reading)
             names = view.missing(names)
         if not names:
             return
         start = reading.start if reading else 0
-        places = self._placed(transfer, names, start, purpose)
-        waiter = self._want(transfer, view, places, purpose)
+        positions = self._find_positions(transfer, names, start, purpose)
+        waiter = self._request_chunks(transfer, view, positions, purpose)
 
         def read_ahead() -> None:
             if reading is not None:
                 self._read_ahead(transfer, view, reading, purpose)
 
         read_ahead()
-        self._wait(transfer, waiter, meanwhile=read_ahead)
+        self._wait(transfer, waiter, on_poll=read_ahead)
 
-    def _open(
+    def _fetch_manifest(
         self,
         transfer: Transfer,
         view: ChunkView,
         purpose: Priority,
         reading: ReadPosition | None,
     ) -> None:
-        """Fetch the manifest itself, and with it what a reader needs next."""
-        wanted = transfer.wanted
-        waiter = Waiter({wanted.manifest: None}, purpose)
-        with transfer.opening[not waiter.is_reader]:
-            if not view.missing([wanted.manifest]):
+        """Download the manifest root, together with the first data that a
+        reader needs.
+        """
+        key = transfer.key
+        waiter = Waiter({key.manifest: None}, purpose)
+        with transfer.manifest_locks[not waiter.is_reader]:
+            if not view.missing([key.manifest]):
                 return
             with self._streams.lock:
-                transfer.expect(waiter)
+                transfer.add_waiter(waiter)
             try:
                 received = list(
-                    open_manifest(
-                        wanted,
-                        transfer.look(),
+                    fetch_manifest(
+                        key,
+                        transfer.refresh_candidates(),
                         reading,
                         purpose,
-                        transfer.opened,
+                        transfer.record_swarm_size,
                     )
                 )
                 # Readers request the other chunks as soon as the manifest is
                 # stored, so mark all of them as received before storing any.
                 with self._streams.lock:
                     for _, name, _ in received:
-                        transfer.storing(name)
+                        transfer.mark_received(name)
                 for label, name, data in received:
-                    self._keep(transfer, label, name, data)
+                    self._store_chunk(transfer, label, name, data)
             except BaseException:
                 with self._streams.lock:
-                    transfer.leave(waiter)
+                    transfer.remove_waiter(waiter)
                 raise
             self._wait(transfer, waiter)
 
-    def _placed(
+    def _find_positions(
         self,
         transfer: Transfer,
         names: Sequence[bytes],
         start: int,
         purpose: Priority,
-    ) -> Places:
-        """Return the places of chunks in the manifest.
+    ) -> ChunkPositions:
+        """Return the position of each named chunk in the manifest.
 
-        :param start: where in the image they are, about
-        :raises BitsUnavailable: one has none, as far as is known here
+        :param start: approximate byte offset of the chunks in the image
+        :raises ImageDataUnavailable: a chunk is not in the local part of the
+            manifest
         """
-        wanted = transfer.wanted
+        key = transfer.key
         for _ in range(_ATTEMPTS):
-            found, lacking = transfer.tables.find(
-                wanted.manifest, names, start
+            positions, missing_segment = transfer.tables.find(
+                key.manifest, names, start
             )
-            if lacking is None:
+            if missing_segment is None:
                 break
-            # Whoever reads knows that part of the manifest: it went by when
-            # there was no room for it.
-            self.ensure(wanted.image, wanted.manifest, [lacking], purpose)
-        unlisted = set(names) - found.keys()
+            # The reader got this segment by a pass-through read while the disk
+            # was full, so it is not stored yet.
+            self.ensure(key.image, key.manifest, [missing_segment], purpose)
+        unlisted = set(names) - positions.keys()
         if unlisted:
             raise errors.ImageDataUnavailable(
-                f'image {wanted.image}: {len(unlisted)} chunks are not in '
-                f'what is here of its manifest'
+                f'image {key.image}: cannot download {len(unlisted)} '
+                'requested chunks, because the locally stored part of the '
+                'manifest does not list them'
             )
-        return found
+        return positions
 
-    def _want(
+    def _request_chunks(
         self,
         transfer: Transfer,
         view: ChunkView,
-        places: Places,
+        positions: ChunkPositions,
         purpose: Priority,
     ) -> Waiter:
-        """Begin to wait for chunks that somebody wants."""
-        waiter = Waiter(places, purpose)
+        """Schedule the download of some chunks, and return a waiter for them."""
+        waiter = Waiter(positions, purpose)
         with self._streams.lock:
-            transfer.expect(waiter)
-        # Some may have come before they were expected.
-        missing = view.missing(places)
+            transfer.add_waiter(waiter)
+        # Some chunks may have arrived before the waiter was registered.
+        missing = view.missing(positions)
         with self._streams.lock:
-            waiter.came(places.keys() - set(missing))
-            self._streams.bring(transfer, waiter)
+            waiter.mark_stored(positions.keys() - set(missing))
+            self._streams.schedule_waiter(transfer, waiter)
         return waiter
 
     def _wait(
@@ -292,24 +337,25 @@ class Fetcher:
         transfer: Transfer,
         waiter: Waiter,
         stopped: Callable[[], bool] = lambda: False,
-        meanwhile: Callable[[], None] = lambda: None,
+        on_poll: Callable[[], None] = lambda: None,
     ) -> None:
-        """Wait until chunks are here.
+        """Block until the waiter's chunks are stored or ``stopped`` returns
+        True.
 
-        :param meanwhile: called now and then
-        :raises BitsUnavailable: nobody gives them
+        :param on_poll: called periodically during the wait
+        :raises ImageDataUnavailable: no provider delivered the chunks
         """
         try:
-            while not waiter.over.wait(_LOOK_SECONDS) and not stopped():
-                transfer.look()
-                meanwhile()
+            while not waiter.done.wait(_POLL_SECONDS) and not stopped():
+                transfer.refresh_candidates()
+                on_poll()
                 with self._streams.lock:
                     if waiter.elsewhere:
-                        self._streams.bring(transfer, waiter)
+                        self._streams.schedule_waiter(transfer, waiter)
                     self._streams.staff()
         finally:
             with self._streams.lock:
-                transfer.leave(waiter)
+                transfer.remove_waiter(waiter)
         if waiter.error is not None:
             raise waiter.error
 
@@ -320,9 +366,9 @@ class Fetcher:
         reading: ReadPosition,
         purpose: Priority,
     ) -> None:
-        """Have fetched what a reader needs after what it waits for."""
+        """Schedule the chunks that a reader will need after its current ones."""
         with self._streams.lock:
-            ahead = transfer.lacks_ahead(reading.reader, reading.start)
+            ahead = transfer.read_ahead_due(reading.reader, reading.start)
         if not ahead:
             return
 
@@ -330,52 +376,58 @@ class Fetcher:
             missing = view.missing(names)
             return self._absent(transfer, missing) if missing else ()
 
-        places, until = look_ahead(transfer.tables, reading, ahead, absent)
+        positions, until = scan_read_ahead(
+            transfer.tables, reading, ahead, absent
+        )
         with self._streams.lock:
-            transfer.read(reading.reader, places, purpose, until)
+            transfer.set_read_ahead(reading.reader, positions, purpose, until)
             self._streams.staff()
 
-    # -- what comes -------------------------------------------------------
-    def _keep(
+    # -- received chunks --------------------------------------------------
+    def _store_chunk(
         self, transfer: Transfer, source: str, name: bytes, data: bytes
     ) -> None:
-        self._arrivals.put(
-            name, data, transfer.wanted.project, (transfer.wanted, source)
+        self._writer.put(
+            name, data, transfer.key.project, (transfer.key, source)
         )
 
-    def _kept(self, arrivals: Sequence[Arrival]) -> None:
-        """Chunks of one project are durable."""
-        names = [each.name for each in arrivals]
+    def _on_batch_stored(self, chunks: Sequence[ReceivedChunk]) -> None:
+        """Notify listeners and waiters that chunks of one project are durable."""
+        names = [chunk.name for chunk in chunks]
         self.chunks_received += len(names)
-        its: dict[tuple[Wanted, str], list[int]] = {}
-        for each in arrivals:
-            its.setdefault(each.owner, []).append(len(each.stored))
-        for (wanted, source), sizes in its.items():
-            self._tell(wanted, len(sizes), sum(sizes), source)
+        sizes_by_source: dict[tuple[TransferKey, str], list[int]] = {}
+        for chunk in chunks:
+            sizes_by_source.setdefault(chunk.owner, []).append(
+                len(chunk.stored)
+            )
+        for (key, source), sizes in sizes_by_source.items():
+            self._report_stored(key, len(sizes), sum(sizes), source)
         with self._streams.lock:
             for transfer in self._streams.transfers.values():
-                if transfer.wanted.project == arrivals[0].project:
-                    self.ledgers.got(
-                        transfer.wanted.manifest, transfer.came(names)
+                if transfer.key.project == chunks[0].project:
+                    self.seeding_logs.record_received(
+                        transfer.key.manifest, transfer.mark_stored(names)
                     )
 
-    def _failed(self, arrivals: Sequence[Arrival], error: Exception) -> None:
-        """Chunks of one project can't be stored."""
+    def _failed(
+        self, chunks: Sequence[ReceivedChunk], error: Exception
+    ) -> None:
+        """Fail the transfers whose chunks could not be stored."""
         with self._streams.lock:
-            for wanted in {each.owner[0] for each in arrivals}:
-                transfer = self._streams.transfers.pop(wanted[:2], None)
+            for key in {chunk.owner[0] for chunk in chunks}:
+                transfer = self._streams.transfers.pop(key[:2], None)
                 if transfer is not None:
                     transfer.fail(error)
 
-    def _tell(
+    def _report_stored(
         self,
-        wanted: Wanted,
+        key: TransferKey,
         chunks: int,
         stored: int = 0,
         source: str | None = None,
     ) -> None:
         if chunks:
-            self.came(wanted.image, wanted.manifest, chunks, stored, source)
+            self.on_stored(key.image, key.manifest, chunks, stored, source)
 
     def close_sessions(self) -> None:
         """Close all write sessions. Running transfers open new ones.
@@ -383,12 +435,15 @@ class Fetcher:
         :raises StoreFull, StoreUnusable: a session could not be committed and
             was aborted; the chunks that it had stored remain
         """
-        self._arrivals.close_idle_sessions(force=True)
+        self._writer.close_idle_sessions(force=True)
 
     def close_idle_sessions(self, force: bool = False) -> None:
-        """Close the packs in use, and forget transfers, once nothing came for
-        a while."""
-        self.movements.log_ended(force)
+        """Close idle write sessions, and log and discard idle transfers.
+
+        :param force: also close the active sessions and log the unfinished
+            downloads, as at shutdown
+        """
+        self.tracker.log_ended(force)
         with self._streams.lock:
-            self._streams.forget(_KEPT_SECONDS)
-        self._arrivals.close_idle_sessions(force)
+            self._streams.discard_idle(_IDLE_TRANSFER_SECONDS)
+        self._writer.close_idle_sessions(force)

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Beginning to read an image of which nothing is here.
+"""Start reading an image that is not stored locally, in a single round trip.
 
-The manifest, the segment that lists what is read first, and the first chunks
-come in one answer: each would cost a round trip.
+One response carries the manifest root, the segment that covers the start of
+the read, and the first chunk. Separate requests would cost a round trip each.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -20,127 +20,148 @@ from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.requests import FirstRequest
 from glance_geo.replication.transfer.failure_causes import (
     FAILURES,
-    unavailable,
+    unavailable_error,
 )
-from glance_geo.replication.transfer.manifest_index import Table
-from glance_geo.replication.transfer.pass_through import verified
-from glance_geo.replication.transfer.waiters import Wanted
+from glance_geo.replication.transfer.manifest_index import ManifestTable
+from glance_geo.replication.transfer.pass_through import fetch_verified
+from glance_geo.replication.transfer.waiters import TransferKey
 
-# Chunks that come with the manifest: some of them may be here already.
-_FIRST = 1
+# Chunks to request with the manifest. Few, as they may already be stored here.
+_FIRST_CHUNKS = 1
 
-Named = tuple[bytes, bytes]
-"""(name, bytes) of a chunk."""
+NamedChunk = tuple[bytes, bytes]
+'The name and the data of a chunk.'
 
 
 @runtime_checkable
-class Opener(Protocol):
-    """A provider that gives all that in one answer."""
+class FirstRequestProvider(Protocol):
+    """A chunk provider that can send a manifest and the first chunks in one
+    response.
+    """
 
     def opening(
-        self, asked: FirstRequest
+        self, request: FirstRequest
     ) -> AbstractContextManager[Iterable[bytes]]: ...
 
 
-def opener(provider: ChunkProvider) -> Opener:
-    """Return a provider that gives all that in one answer.
+def as_first_request_provider(provider: ChunkProvider) -> FirstRequestProvider:
+    """Return ``provider`` if it can send a manifest and first chunks in one
+    response.
 
-    :raises UnknownToPeer: it does not
+    :raises UnknownToPeer: the provider does not support such requests
     """
-    if not isinstance(provider, Opener):
-        raise errors.UnknownToPeer(f'{provider.label} has no such call')
+    if not isinstance(provider, FirstRequestProvider):
+        raise errors.UnknownToPeer(
+            f'{provider.label} does not support fetching a manifest and its '
+            'first chunks in one request'
+        )
     return provider
 
 
-def open_manifest(
-    wanted: Wanted,
+def fetch_manifest(
+    key: TransferKey,
     candidates: Iterable[Candidate],
     reading: ReadPosition | None,
     purpose: Priority,
-    told: Callable[[int], None],
+    on_swarm_size: Callable[[int], None],
 ) -> Iterator[tuple[str, bytes, bytes]]:
-    """Yield (who gave it, name, bytes) of the manifest, and of what a reader
-    needs next.
+    """Download an image's manifest root from the first candidate that has it.
 
-    :param told: called with how many other nodes fetch the image, if that is
-        told
-    :raises BitsUnavailable: nobody has it
+    For a reader, the same response also carries the first segment and chunk
+    that it needs, if the provider supports that. All data is verified.
+
+    :param on_swarm_size: called with the number of other nodes that are
+        fetching the image, if the provider reports it
+    :returns: (provider label, chunk name, data) for each received item
+    :raises ImageDataUnavailable: no candidate delivered the manifest
     """
-    asked: list[tuple[str, Exception | None]] = []
+    attempts: list[tuple[str, Exception | None]] = []
     for _, provider, _ in candidates:
-        has_it, cause = False, None
+        has_manifest, cause = False, None
         try:
-            for name, data in _from(provider, wanted, reading, purpose, told):
-                has_it = True
+            for name, data in _fetch_from(
+                provider, key, reading, purpose, on_swarm_size
+            ):
+                has_manifest = True
                 yield provider.label, name, data
         except FAILURES as error:
             cause = error
-        if has_it:
-            return  # what did not come with it is fetched like the rest
-        asked.append((provider.label, cause))
-    raise unavailable(wanted.image, 1, asked)
+        if has_manifest:
+            return  # Anything that is still missing is fetched normally.
+        attempts.append((provider.label, cause))
+    raise unavailable_error(key.image, 1, attempts)
 
 
-def _from(
+def _fetch_from(
     provider: ChunkProvider,
-    wanted: Wanted,
+    key: TransferKey,
     reading: ReadPosition | None,
     purpose: Priority,
-    told: Callable[[int], None],
-) -> Iterator[Named]:
+    on_swarm_size: Callable[[int], None],
+) -> Iterator[NamedChunk]:
     if reading is not None:
-        asked = FirstRequest(
-            wanted.image,
-            wanted.manifest,
+        request = FirstRequest(
+            key.image,
+            key.manifest,
             reading.start,
             reading.stop,
-            _FIRST,
+            _FIRST_CHUNKS,
             purpose,
-            told,
+            on_swarm_size,
         )
         try:
-            with opener(provider).opening(asked) as frames:
-                yield from _checked(
-                    provider.label, wanted.manifest, reading.start, frames
+            with as_first_request_provider(provider).opening(
+                request
+            ) as frames:
+                yield from _verify_frames(
+                    provider.label, key.manifest, reading.start, frames
                 )
             return
         except errors.UnknownToPeer:
-            pass  # not an Opener (IPFS, for example): fetch the manifest alone
-    for name, data in verified(
-        provider, wanted.image, wanted.manifest, [wanted.manifest], purpose
+            pass  # For example IPFS: fetch only the manifest.
+    for name, data in fetch_verified(
+        provider, key.image, key.manifest, [key.manifest], purpose
     ):
         if data:
             yield name, data
 
 
-def _checked(
+def _verify_frames(
     label: str, manifest: bytes, start: int, frames: Iterable[bytes]
-) -> Iterator[Named]:
-    """Yield what an answer has, each part verified by the one before.
+) -> Iterator[NamedChunk]:
+    """Yield the items of a response, each verified against the list that names
+    it.
 
-    :raises PeerMisbehaved: something is not what its name says
+    :raises PeerMisbehaved: the data of an item does not match its hash
     """
     expected: Iterator[bytes] = iter([manifest])
-    table: Table | None = None
+    table: ManifestTable | None = None
     is_listed = True
-    for place, data in enumerate(frames):
+    for index, data in enumerate(frames):
         name = next(expected, None)
-        # A node that lost what lists the rest has done no wrong.
-        is_listed &= place > 1 or bool(data)
+        # A missing root or segment is no error, but makes the rest
+        # unverifiable.
+        is_listed &= index > 1 or bool(data)
         if not data or not is_listed:
             continue
         if name is None or name_of(data) != name:
             raise errors.PeerMisbehaved(
-                f'{label} sent wrong bytes for chunk {(name or b"").hex()}'
+                f'{label} sent data that does not match the hash of chunk '
+                f'{(name or b"").hex()}'
             )
         yield name, data
-        if place == 0:
+        if index == 0:
             root = parse_root(data)
-            table = Table.of_root(root)
-            ref = root.segments[table.under(start)] if root.segments else None
-            expected = iter([ref.name] if ref else [])
-        elif place == 1 and ref is not None and table is not None:
-            its = Table(
-                parse_segment(ref, data), table.starts[table.under(start)]
+            table = ManifestTable.from_root(root)
+            ref = (
+                root.segments[table.index_at(start)] if root.segments else None
             )
-            expected = map(its.__getitem__, range(its.under(start), len(its)))
+            expected = iter([ref.name] if ref else [])
+        elif index == 1 and ref is not None and table is not None:
+            segment_table = ManifestTable(
+                parse_segment(ref, data), table.starts[table.index_at(start)]
+            )
+            expected = map(
+                segment_table.__getitem__,
+                range(segment_table.index_at(start), len(segment_table)),
+            )

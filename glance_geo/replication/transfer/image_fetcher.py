@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bringing whole images, for which no reader waits."""
+"""Download complete images in the background, with no reader waiting."""
 
 from collections import deque
 from collections.abc import Callable
@@ -11,36 +11,45 @@ from glance_geo.replication.transfer.fetcher import Fetcher
 from glance_geo.replication.transfer.transfer import Transfer
 from glance_geo.replication.transfer.waiters import Waiter
 
-# Of a large image so many chunks are planned at a time.
-_PLANNED = 16384
+# For a large image, only about this many chunks are scheduled at a time.
+_MAX_PLANNED_CHUNKS = 16384
 
 
 class ImageFetcher(Fetcher):
-    """Brings all chunks of an image, or some. Safe for several threads."""
+    """A ``Fetcher`` that can also download all chunks of an image.
+    Thread-safe.
+    """
 
     def pull(
         self,
         image: str,
         name: bytes,
         stopped: Callable[[], bool] = lambda: False,
-        check_room: Callable[[], None] = lambda: None,
+        check_capacity: Callable[[], None] = lambda: None,
         purpose: Priority = Priority.PLACEMENT,
         keeps: Keeps = all_of,
     ) -> None:
-        """Bring a whole image; may be repeated, goes on where it stopped.
+        """Download an image's manifest and chunks, and block until they are
+        stored.
 
-        :param check_room: called once it is known what is missing, which is
-            not fetched if this raises
-        :param keeps: which chunks are brought
-        :raises BitsElsewhere, BitsUnavailable, ManifestInvalid: see there
+        Safe to call again: an interrupted download resumes where it stopped.
+
+        :param name: hash of the image's manifest
+        :param stopped: polled during the download; if True, this returns early
+        :param check_capacity: called after the manifest has been downloaded;
+            it may raise an exception to prevent the download of the chunks
+        :param keeps: selects the chunks to download by name; by default, all
+        :raises PlacementForbidden: the image is not allowed at this site
+        :raises ImageDataUnavailable: no provider delivered some of the chunks
+        :raises ManifestInvalid: the manifest cannot be parsed
         """
         view = self._store.view([image], name)
         self.ensure(image, name, [name], purpose)
         segments = view.manifest().numbers
         self.ensure(image, name, [ref.name for ref in segments], purpose)
-        check_room()
+        check_capacity()
         transfer = self._transfer(image, name)
-        transfer.look()
+        transfer.refresh_candidates()
         waiting: deque[Waiter] = deque()
         try:
             for number in segments.values():
@@ -49,7 +58,10 @@ class ImageFetcher(Fetcher):
                 waiting.append(
                     self._plan(transfer, view, number, purpose, keeps)
                 )
-                while sum(len(its.left) for its in waiting) > _PLANNED:
+                while (
+                    sum(len(waiter.remaining) for waiter in waiting)
+                    > _MAX_PLANNED_CHUNKS
+                ):
                     self._wait(transfer, waiting[0], stopped)
                     waiting.popleft()
             while waiting and not stopped():
@@ -58,11 +70,12 @@ class ImageFetcher(Fetcher):
         finally:
             with self._streams.lock:
                 for waiter in waiting:
-                    transfer.leave(waiter)
+                    transfer.remove_waiter(waiter)
         for number in segments.values():
             if stopped():
                 return
-            # What is here already stays only if it is asked for.
+            # Existing chunks are protected from garbage collection only if
+            # they are requested.
             self.ensure(
                 image,
                 name,
@@ -80,14 +93,14 @@ class ImageFetcher(Fetcher):
         purpose: Priority,
         keeps: Keeps,
     ) -> Waiter:
-        """Have the chunks of a segment brought when no reader lacks any."""
-        places = {
+        """Schedule the missing chunks of one segment as background work."""
+        positions = {
             name: (part, bit)
             for part, bit, name in transfer.tables.listed(number)
             if keeps(name)
         }
-        missing = view.missing(places)
+        missing = view.missing(positions)
         absent = self._absent(transfer, missing) if missing else []
-        return self._want(
-            transfer, view, {name: places[name] for name in absent}, purpose
+        return self._request_chunks(
+            transfer, view, {name: positions[name] for name in absent}, purpose
         )

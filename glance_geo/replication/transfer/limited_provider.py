@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chunks from another site, no faster than its link's budget has it.
+"""Apply bandwidth limits to the chunks that are downloaded from another site.
 
-A provider is asked for as many chunks as may come at the moment, and again for
-more: who waits for the budget holds no connection, and no thread of the other
-node. What comes beyond that is waited for while it comes, and TCP holds the
-sender back.
+Each request asks only for as many chunks as the rate limiter has granted. A
+transfer that waits for bandwidth therefore holds no connection, and no thread
+on the other node. If a response is larger than the grant, it is read more
+slowly, and TCP flow control throttles the sender.
 """
 
 import contextlib
@@ -18,23 +18,28 @@ from glance_geo.core.interfaces.sources import ChunkProvider
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.requests import FirstRequest, PositionedNames
 from glance_geo.core.transfer.token_bucket import Ticket
-from glance_geo.replication.transfer.first_request import opener
-from glance_geo.replication.transfer.rate_limiter import Flow
+from glance_geo.replication.transfer.first_request import (
+    as_first_request_provider,
+)
+from glance_geo.replication.transfer.rate_limiter import RateLimiter
 
-# For so long somebody waits who may ask others, or for something else.
-_SECONDS = 2.0
+# Maximum wait for bandwidth when the caller can switch to another provider or
+# to other chunks.
+_ACQUIRE_TIMEOUT_SECONDS = 2.0
 
 
 class LimitedProvider:
-    """A provider at the other end of a link.
+    """Wraps a remote chunk provider to enforce bandwidth limits and pauses.
 
-    :param site: where it is
+    :param site: the provider's site, which selects the bandwidth limit
     """
 
-    def __init__(self, provider: ChunkProvider, site: str, flow: Flow):
+    def __init__(
+        self, provider: ChunkProvider, site: str, limiter: RateLimiter
+    ):
         self._provider = provider
         self._site = site
-        self._flow = flow
+        self._limiter = limiter
 
     @property
     def label(self) -> str:
@@ -48,116 +53,134 @@ class LimitedProvider:
         names: Sequence[bytes],
         purpose: Priority = Priority.READ,
     ) -> Iterator[Iterator[bytes]]:
-        """See ``ChunkProvider``.
+        """Request chunks like ``ChunkProvider.chunks``, within the bandwidth
+        limits.
 
-        :raises TransferPaused: the operator has stopped it
+        :raises TransferPaused: an operator has paused this image or site
         """
-        claim = self._flow.claim(self._site, purpose, image)
+        ticket = self._limiter.create_ticket(self._site, purpose, image)
         try:
             with contextlib.closing(
-                self._frames(claim, manifest, names)
+                self._frames(ticket, manifest, names)
             ) as frames:
                 yield frames
         except errors.GeoError as error:
-            # Also of whoever takes the chunks, and finds them wrong.
-            self._flow.failed(self._site, error)
+            # Includes errors of the caller, which verifies the chunks.
+            self._limiter.failed(self._site, error)
             raise
 
     @contextlib.contextmanager
-    def opening(self, asked: FirstRequest) -> Iterator[Iterator[bytes]]:
-        """See ``Opener``."""
-        claim = self._flow.claim(self._site, asked.purpose, asked.image)
+    def opening(self, request: FirstRequest) -> Iterator[Iterator[bytes]]:
+        """Request a manifest and its first chunks, within the bandwidth
+        limits.
+
+        :raises UnknownToPeer: the wrapped provider does not support this
+            request
+        """
+        ticket = self._limiter.create_ticket(
+            self._site, request.purpose, request.image
+        )
         try:
-            granted = self._take(claim, (asked.limit + 2) * AVERAGE)
-            with opener(self._provider).opening(asked) as frames:
-                yield self._paid(claim, frames, granted)
+            granted = self._acquire(ticket, (request.limit + 2) * AVERAGE)
+            with as_first_request_provider(self._provider).opening(
+                request
+            ) as frames:
+                yield self._throttle(ticket, frames, granted)
         except errors.UnknownToPeer:
             raise  # not a link failure: the provider has no such call
         except errors.GeoError as error:
-            self._flow.failed(self._site, error)
+            self._limiter.failed(self._site, error)
             raise
         finally:
-            self._flow.leave(claim)
+            self._limiter.leave(ticket)
 
-    def _some(
-        self, claim: Ticket, manifest: bytes, names: PositionedNames
+    def _granted_frames(
+        self, ticket: Ticket, manifest: bytes, names: PositionedNames
     ) -> Generator[bytes, None, None]:
-        """Yield what may come now: who asks so asks again for the rest, and
-        perhaps somebody else. His thread is needed otherwise."""
-        self._check(claim.image)
-        # Who only asks what is there by now moves next to nothing.
+        """Yield only the chunks that the bandwidth limit allows now.
+
+        The scheduler requests the rest again, possibly from another provider.
+        Returning early frees the thread for other requests.
+        """
+        self._check_paused(ticket.image)
+        # A poll for new chunks names none, and needs almost no bandwidth.
         chunks = min(names.limit, len(names))
-        wanted = chunks * AVERAGE
-        granted = wanted and self._flow.ask(claim, wanted)[0]
-        if granted < wanted:
+        nbytes = chunks * AVERAGE
+        granted = nbytes and self._limiter.ask(ticket, nbytes)[0]
+        if granted < nbytes:
             names.on_throttled()
-            granted = granted or self._take(claim, wanted, _SECONDS)
+            granted = granted or self._acquire(
+                ticket, nbytes, _ACQUIRE_TIMEOUT_SECONDS
+            )
             if not granted:
                 return
-        fewer = dataclasses.replace(
+        limited = dataclasses.replace(
             names, limit=min(names.limit, max(1, granted // AVERAGE))
         )
-        came = passed = 0
+        received = skipped = 0
         with self._provider.chunks(
-            claim.image, manifest, fewer, claim.purpose
+            ticket.image, manifest, limited, ticket.purpose
         ) as frames:
-            for data in self._paid(claim, frames, granted):
+            for data in self._throttle(ticket, frames, granted):
                 if not data:
-                    passed += 1
+                    skipped += 1
                     continue
-                yield from itertools.repeat(b'', passed)
-                came, passed = came + 1, 0
+                yield from itertools.repeat(b'', skipped)
+                received, skipped = received + 1, 0
                 yield data
-            # Here still: at its end, the answer tells who has some of these.
-            if came < fewer.limit:
-                yield from itertools.repeat(b'', passed)
+            # Do this inside the block: the end of the response refers the
+            # caller to other nodes for some of the skipped chunks.
+            if received < limited.limit:
+                yield from itertools.repeat(b'', skipped)
 
-    def _check(self, image: str) -> None:
-        self._flow.pauses.check(self._site, image)
+    def _check_paused(self, image: str) -> None:
+        self._limiter.pauses.check(self._site, image)
 
-    def _take(
-        self, claim: Ticket, wanted: int, patience: float = float('inf')
+    def _acquire(
+        self, ticket: Ticket, nbytes: int, timeout: float = float('inf')
     ) -> int:
-        return self._flow.take(
-            claim, wanted, lambda: self._check(claim.image), patience
+        return self._limiter.take(
+            ticket, nbytes, lambda: self._check_paused(ticket.image), timeout
         )
 
     def _frames(
-        self, claim: Ticket, manifest: bytes, names: Sequence[bytes]
+        self, ticket: Ticket, manifest: bytes, names: Sequence[bytes]
     ) -> Generator[bytes, None, None]:
         try:
             if isinstance(names, PositionedNames):
-                yield from self._some(claim, manifest, names)
+                yield from self._granted_frames(ticket, manifest, names)
                 return
             while names:
-                granted = self._take(claim, len(names) * AVERAGE)
-                some = names[: max(1, granted // AVERAGE)]
-                came = 0
+                granted = self._acquire(ticket, len(names) * AVERAGE)
+                batch = names[: max(1, granted // AVERAGE)]
+                received = 0
                 with self._provider.chunks(
-                    claim.image, manifest, some, claim.purpose
+                    ticket.image, manifest, batch, ticket.purpose
                 ) as frames:
-                    for data in self._paid(claim, frames, granted):
-                        came += 1
+                    for data in self._throttle(ticket, frames, granted):
+                        received += 1
                         yield data
-                if came < len(some):
+                if received < len(batch):
                     return
-                names = names[len(some) :]
+                names = names[len(batch) :]
         finally:
-            self._flow.leave(claim)
+            self._limiter.leave(ticket)
 
-    def _paid(
-        self, claim: Ticket, frames: Iterable[bytes], granted: int
+    def _throttle(
+        self, ticket: Ticket, frames: Iterable[bytes], granted: int
     ) -> Iterator[bytes]:
-        """Yield what comes, and wait when that is more than was granted."""
+        """Yield the frames, waiting for more bandwidth when they exceed the
+        grant.
+        """
         size = 0
         try:
             for data in frames:
-                # On the link it is compressed, if the provider can tell.
+                # Count the compressed size, if the provider reports it.
                 size = getattr(frames, 'received', size + len(data))
-                self._check(claim.image)
+                self._check_paused(ticket.image)
                 while size > granted:
-                    granted += self._take(claim, size - granted)
+                    granted += self._acquire(ticket, size - granted)
                 yield data
             size = getattr(frames, 'received', size)
         finally:
-            self._flow.moved(claim, size, granted)
+            self._limiter.moved(ticket, size, granted)

@@ -1,6 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The tables of a manifest, as a node has them: names of chunks by their
-places, and places by what they cover of the image."""
+"""Look up the chunks of a locally stored manifest by position or byte offset.
+
+The root of a manifest lists segments, and each segment lists chunks. Both
+kinds of list are parsed into compact tables, which are cached. For the
+numbering of tables and positions, see ``core.transfer.bitmaps``.
+"""
 
 import bisect
 import itertools
@@ -14,14 +18,17 @@ from glance_geo.core.images.manifest import NAME_BYTES, Extent, Manifest
 from glance_geo.core.interfaces.chunks import ChunkView
 from glance_geo.core.transfer import bitmaps
 
-_KEPT = 64
+_CACHE_SIZE = 64
 
 
-class Table:
-    """What a root or a segment lists, in few bytes.
+class ManifestTable:
+    """A compact list of the names in a manifest root or segment, with byte
+    offsets.
 
-    :ivar starts: where in the image each begins
-    :ivar end: where the last one ends, or the hole behind it
+    :param offset: byte offset in the image at which the first extent starts
+    :ivar starts: the byte offset in the image of each entry
+    :ivar end: the byte offset after the last entry and any hole that follows
+        it
     """
 
     __slots__ = ('names', 'starts', 'end')
@@ -38,17 +45,23 @@ class Table:
         self.end = offset
 
     @classmethod
-    def of_root(cls, root: Manifest) -> 'Table':
-        """Return the segments that a root lists."""
-        return cls([Extent(its.length, its.name) for its in root.segments], 0)
+    def from_root(cls, root: Manifest) -> 'ManifestTable':
+        """Build the table of the segments that a manifest root lists."""
+        return cls(
+            [
+                Extent(segment.length, segment.name)
+                for segment in root.segments
+            ],
+            0,
+        )
 
     def __len__(self) -> int:
         return len(self.starts)
 
     def __getitem__(self, index: int) -> bytes:
-        """Return a name.
+        """Return the name (hash) of the entry at ``index``.
 
-        :raises IndexError: there are not so many
+        :raises IndexError: the index is out of range
         """
         if not 0 <= index < len(self):
             raise IndexError(index)
@@ -57,82 +70,102 @@ class Table:
     def __iter__(self) -> Iterator[bytes]:
         return map(self.__getitem__, range(len(self)))
 
-    def under(self, start: int) -> int:
-        """Return which name covers a place of the image, or is the last one
-        before it."""
+    def index_at(self, start: int) -> int:
+        """Return the index of the last entry that starts at or before byte
+        ``start``.
+
+        The result is 0 if there is no such entry.
+        """
         return max(0, bisect.bisect_right(self.starts, start) - 1)
 
     def between(self, start: int, stop: int) -> range:
-        """Return which names a range of the image needs."""
-        return range(self.under(start), bisect.bisect_left(self.starts, stop))
+        """Return the indexes of the entries needed to read bytes ``start`` to
+        ``stop``.
+        """
+        return range(
+            self.index_at(start), bisect.bisect_left(self.starts, stop)
+        )
 
 
 class TableCache:
-    """Tables that were read last. Safe for several threads.
+    """An LRU cache of 64 parsed manifest segments. Thread-safe.
 
-    Each is named by its bytes: what was read once stays true.
+    The key is the segment's hash and byte offset, so entries never become
+    stale.
     """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._kept: OrderedDict[tuple[bytes, int], Table] = OrderedDict()
+        self._tables: OrderedDict[tuple[bytes, int], ManifestTable] = (
+            OrderedDict()
+        )
 
-    def get(self, key: tuple[bytes, int]) -> Table | None:
+    def get(self, key: tuple[bytes, int]) -> ManifestTable | None:
+        """Return the table cached for (segment hash, byte offset), or None."""
         with self._lock:
-            if key in self._kept:
-                self._kept.move_to_end(key)
-            return self._kept.get(key)
+            if key in self._tables:
+                self._tables.move_to_end(key)
+            return self._tables.get(key)
 
-    def put(self, key: tuple[bytes, int], table: Table) -> None:
+    def put(self, key: tuple[bytes, int], table: ManifestTable) -> None:
+        """Cache a table, evicting the least recently used one if the cache is
+        full.
+        """
         with self._lock:
-            self._kept[key] = table
-            while len(self._kept) > _KEPT:
-                self._kept.popitem(last=False)
+            self._tables[key] = table
+            while len(self._tables) > _CACHE_SIZE:
+                self._tables.popitem(last=False)
 
 
-class Tables:
-    """Of one manifest.
+class ManifestIndex:
+    """Finds the chunks of one manifest by position, name or byte offset.
 
-    Each method raises ChunkMissing if the root, or the segment that it needs,
-    is not here.
+    Every method raises ``ChunkMissing`` if the manifest root, or a segment
+    that the method needs, is not stored locally.
 
-    :param view: returns what is here of it. That has files open: kept for as
-        long as these tables, it would keep the room of what is deleted.
+    :param view: opens the local chunks of the image. A view is opened for each
+        access, because its open files would keep deleted data on disk.
     """
 
     def __init__(self, view: Callable[[], ChunkView], cache: TableCache):
         self._view = view
         self._cache = cache
-        self._root: tuple[Manifest, Table] | None = None
+        self._root: tuple[Manifest, ManifestTable] | None = None
 
-    def _read_root(self) -> tuple[Manifest, Table]:
+    def _read_root(self) -> tuple[Manifest, ManifestTable]:
         if self._root is None:
             root = self._view().manifest()
-            self._root = root, Table.of_root(root)
+            self._root = root, ManifestTable.from_root(root)
         return self._root
 
     @property
     def root(self) -> Manifest:
+        """The parsed root of the manifest, read on first use."""
         return self._read_root()[0]
 
-    def table(self, number: int) -> Table:
-        """Return a table.
+    def table(self, number: int) -> ManifestTable:
+        """Return the list of names in the manifest root or in one segment.
 
-        :raises IndexError: there are not so many
+        :param number: 0 for the root, n + 1 for segment n
+        :raises IndexError: the manifest has no such segment
         """
         root, segments = self._read_root()
         if not number:
             return segments
         ref, offset = root.segments[number - 1], segments.starts[number - 1]
-        found = self._cache.get((ref.name, offset))
-        if found is None:
-            found = Table(self._view().segment(ref), offset)
-            self._cache.put((ref.name, offset), found)
-        return found
+        table = self._cache.get((ref.name, offset))
+        if table is None:
+            table = ManifestTable(self._view().segment(ref), offset)
+            self._cache.put((ref.name, offset), table)
+        return table
 
     def may_have(self, part: int) -> bool:
-        """Say whether a part is one of the manifest, as far as its root
-        tells."""
+        """Return True if a part (group of 64 chunk positions) may exist in the
+        manifest.
+
+        Only the manifest root is consulted, so the result can be a false
+        positive.
+        """
         number, first = bitmaps.table_of(part), bitmaps.table_index(part, 1)
         segments = self.root.segments
         if not number:
@@ -142,67 +175,87 @@ class Tables:
             and first * NAME_BYTES < segments[number - 1].size
         )
 
-    def names(self, places: Mapping[int, int]) -> list[bytes]:
-        """Return the names at some places, in their order.
+    def names(self, positions: Mapping[int, int]) -> list[bytes]:
+        """Return the names of the chunks at the given manifest positions, in
+        order.
 
-        :raises IndexError: there is no such place
+        :param positions: maps part numbers to bit masks; see
+            ``core.transfer.bitmaps``
+        :raises IndexError: the manifest has no such position
         """
-        found = []
-        for part, mask in places.items():
+        names = []
+        for part, mask in positions.items():
             table = self.table(bitmaps.table_of(part))
-            found += [
+            names += [
                 table[bitmaps.table_index(part, b)]
                 for b in bitmaps.iter_bits(mask)
             ]
-        return found
+        return names
 
     def find(
         self, manifest: bytes, names: Collection[bytes], start: int
     ) -> tuple[dict[bytes, tuple[int, int]], bytes | None]:
-        """Return the places of chunks, and what has to come before the rest
-        can be found; None: there is no rest, or it has no place.
+        """Search the manifest for the positions of the named chunks.
 
-        :param manifest: its name
-        :param start: where in the image they are, about
+        :param manifest: hash of the manifest root
+        :param start: byte offset in the image at which to start the search
+        :returns: (the (part, bit) position of each chunk that was located, the
+            name of the root or segment that must be downloaded to continue the
+            search). The second item is None if the search finished.
         """
-        left, found, last = set(names), {}, manifest
+        remaining, positions, last = set(names), {}, manifest
         try:
             for part, bit, name in itertools.chain(
                 self.listed(0),
                 self.window(start, self.root.size),
                 self.window(0, start),
             ):
-                if name in left:
-                    left.remove(name)
-                    found[name] = part, bit
-                    if not left:
+                if name in remaining:
+                    remaining.remove(name)
+                    positions[name] = part, bit
+                    if not remaining:
                         break
                 last = name
         except errors.ChunkMissing:
-            return found, last
-        return found, None
+            return positions, last
+        return positions, None
 
     def listed(self, number: int) -> Iterator[tuple[int, int, bytes]]:
-        """Yield (part, mask, name) of what a table lists."""
+        """Yield the bitmap position and name of each entry of a manifest
+        table.
+
+        :param number: 0 for the root, n + 1 for segment n
+        :returns: (part number, one-bit mask, name) tuples
+        """
         for index, name in enumerate(self.table(number)):
             yield *bitmaps.position_of(number, index), name
 
-    def opening(self, start: int, stop: int, most: int) -> list[bytes]:
-        """Return the names of what a read of a range needs to begin: the
-        segment there, and some of its chunks."""
+    def first_request_names(
+        self, start: int, stop: int, limit: int
+    ) -> list[bytes]:
+        """Return the names needed to start reading bytes ``start`` to
+        ``stop``.
+
+        :returns: the segment that covers ``start``, followed by at most
+            ``limit`` of its chunks; empty if the manifest has no segments
+        """
         root, segments = self._read_root()
         if not root.segments:
             return []
-        number = segments.under(start)
+        number = segments.index_at(start)
         table = self.table(number + 1)
-        under = table.between(start, stop)[:most]
-        return [segments[number], *map(table.__getitem__, under)]
+        indexes = table.between(start, stop)[:limit]
+        return [segments[number], *map(table.__getitem__, indexes)]
 
     def window(
         self, start: int, stop: int
     ) -> Iterator[tuple[int, int, bytes]]:
-        """Yield (part, mask, name) of what a read of a range needs, in order:
-        each segment, then its chunks."""
+        """Yield the segments and chunks needed to read bytes ``start`` to
+        ``stop``.
+
+        :returns: (part number, one-bit mask, name) tuples in the order of
+            reading, with each segment before its chunks
+        """
         _, segments = self._read_root()
         for number in segments.between(start, stop):
             yield *bitmaps.position_of(0, number), segments[number]

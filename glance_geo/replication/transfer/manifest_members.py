@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which chunks belong to a manifest."""
+"""Check that the chunks that a peer requests belong to the image that it
+names.
+"""
 
 import threading
 from collections.abc import Sequence
@@ -9,43 +11,54 @@ from glance_geo.core.interfaces.chunks import ChunkView
 
 
 class ManifestMembers:
-    """Which chunks belong to a manifest, for a sender to check (P7).
+    """Lets a sender verify that requested chunks belong to a given manifest.
 
-    Keeps the sets of the manifests asked for last.
+    The check prevents a peer from obtaining the chunks of other images.
+
+    :param cache_size: number of manifests whose chunk sets are cached
     """
 
-    def __init__(self, keep: int = 4):
-        self._keep = keep
+    def __init__(self, cache_size: int = 4):
+        self._cache_size = cache_size
         self._lock = threading.Lock()
         self._sets: dict[bytes, frozenset[bytes]] = {}
         self._partial: set[bytes] = set()
 
-    def strangers(
+    def find_unlisted(
         self, view: ChunkView, name: bytes, names: Sequence[bytes]
     ) -> list[bytes]:
-        """Return those of the names that are not part of a manifest."""
-        known = self._sets.get(name)
-        outside = [n for n in names if known is None or n not in known]
-        # Perhaps more of the manifest has arrived since, if it was not all:
-        # who asks for strangers again and again must not have it read each
-        # time.
-        if outside and (known is None or name in self._partial):
-            known, whole = self._read(view, name)
+        """Return those chunk ``names`` that the manifest does not list.
+
+        Only the locally stored segments of the manifest are considered.
+
+        :param view: the local chunks of the image
+        :param name: hash of the manifest root
+        """
+        members = self._sets.get(name)
+        unlisted = [n for n in names if members is None or n not in members]
+        # Reread only an incomplete manifest, of which more may have arrived.
+        # Otherwise, a peer could force a read with each invalid request.
+        if unlisted and (members is None or name in self._partial):
+            members, is_complete = self._read(view, name)
             with self._lock:
                 self._sets.pop(name, None)
-                self._sets[name] = known
-                (self._partial.discard if whole else self._partial.add)(name)
-                while len(self._sets) > self._keep:
-                    gone = next(iter(self._sets))
-                    self._sets.pop(gone)
-                    self._partial.discard(gone)
-            outside = [n for n in names if n not in known]
-        return outside
+                self._sets[name] = members
+                (self._partial.discard if is_complete else self._partial.add)(
+                    name
+                )
+                while len(self._sets) > self._cache_size:
+                    oldest = next(iter(self._sets))
+                    self._sets.pop(oldest)
+                    self._partial.discard(oldest)
+            unlisted = [n for n in names if n not in members]
+        return unlisted
 
     @staticmethod
     def _read(view: ChunkView, name: bytes) -> tuple[frozenset[bytes], bool]:
-        """Return the chunks of what is here of a manifest; is that all?"""
-        members, whole = {name}, True
+        """Return (the manifest's known chunk names, whether the manifest is
+        complete).
+        """
+        members, is_complete = {name}, True
         try:
             root = view.manifest()
         except errors.ChunkMissing:
@@ -57,5 +70,5 @@ class ManifestMembers:
                     extent.name for extent in view.segment(ref) if extent.name
                 )
             except errors.ChunkMissing:
-                whole = False
-        return frozenset(members), whole
+                is_complete = False
+        return frozenset(members), is_complete

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Measuring what comes of each image, chunk by chunk, from whoever is asked.
+"""Count the bytes of each image that are received from each provider.
 
-Whoever fetches knows nothing of it: it is measured where providers are
-handed out.
+Providers are wrapped where they are handed out, so the downloading code needs
+no knowledge of the measurement.
 """
 
 import contextlib
@@ -12,16 +12,18 @@ from contextlib import AbstractContextManager
 from glance_geo.core.interfaces.sources import ChunkProvider
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.requests import FirstRequest
-from glance_geo.replication.transfer.first_request import opener
-from glance_geo.replication.transfer.stats import Movements
+from glance_geo.replication.transfer.first_request import (
+    as_first_request_provider,
+)
+from glance_geo.replication.transfer.stats import TransferTracker
 
 
 class MeasuredProvider:
-    """A provider of which it is told what it gives."""
+    """Wraps a chunk provider, and reports the received bytes to a tracker."""
 
-    def __init__(self, provider: ChunkProvider, movements: Movements):
+    def __init__(self, provider: ChunkProvider, tracker: TransferTracker):
         self._provider = provider
-        self._movements = movements
+        self._tracker = tracker
 
     @property
     def label(self) -> str:
@@ -34,54 +36,65 @@ class MeasuredProvider:
         manifest: bytes,
         names: Sequence[bytes],
         purpose: Priority = Priority.READ,
-    ) -> Iterator['_Measured']:
-        """See ``ChunkProvider``."""
+    ) -> Iterator['_CountedFrames']:
+        """Request chunks like ``ChunkProvider.chunks``, counting the received
+        bytes.
+        """
         with (
-            self._asking(image, manifest, purpose) as came,
+            self._track_request(image, manifest, purpose) as on_received,
             self._provider.chunks(image, manifest, names, purpose) as frames,
         ):
-            yield _Measured(frames, came)
+            yield _CountedFrames(frames, on_received)
 
     @contextlib.contextmanager
-    def opening(self, asked: FirstRequest) -> Iterator['_Measured']:
-        """See ``Opener``."""
-        with (
-            self._asking(asked.image, asked.manifest, asked.purpose) as came,
-            opener(self._provider).opening(asked) as frames,
-        ):
-            yield _Measured(frames, came)
+    def opening(self, request: FirstRequest) -> Iterator['_CountedFrames']:
+        """Request a manifest and its first chunks, counting the received
+        bytes.
 
-    def _asking(
+        :raises UnknownToPeer: the wrapped provider does not support this
+            request
+        """
+        with (
+            self._track_request(
+                request.image, request.manifest, request.purpose
+            ) as on_received,
+            as_first_request_provider(self._provider).opening(
+                request
+            ) as frames,
+        ):
+            yield _CountedFrames(frames, on_received)
+
+    def _track_request(
         self, image: str, manifest: bytes, purpose: Priority
     ) -> AbstractContextManager[Callable[[int, int], None]]:
         source = self.label.removeprefix('site ').removeprefix('node ')
-        return self._movements.asking(image, manifest, source, purpose)
+        return self._tracker.track_request(image, manifest, source, purpose)
 
 
-class _Measured:
-    """An answer's chunks, which are counted as they are taken."""
+class _CountedFrames:
+    """The frames of a response, which are counted as they are consumed."""
 
     def __init__(
-        self, frames: Iterable[bytes], came: Callable[[int, int], None]
+        self, frames: Iterable[bytes], on_received: Callable[[int, int], None]
     ):
         self._frames = frames
-        self._came = came
-        self._own = self._counted = 0
+        self._on_received = on_received
+        self._data_bytes = self._counted = 0
 
     @property
     def received(self) -> int:
-        """How many bytes came for it on the link by now."""
-        # There it is compressed, if the provider can tell.
-        return getattr(self._frames, 'received', self._own)
+        """The bytes of this response that have crossed the network so far."""
+        # Use the compressed size, if the provider reports it.
+        return getattr(self._frames, 'received', self._data_bytes)
 
     def __iter__(self) -> Iterator[bytes]:
         for data in self._frames:
-            self._own += len(data)
+            self._data_bytes += len(data)
             self._count(len(data))
             yield data
         self._count(0)
 
-    def _count(self, own: int) -> None:
+    def _count(self, data_bytes: int) -> None:
         size = self.received - self._counted
         self._counted += size
-        self._came(size, own)
+        self._on_received(size, data_bytes)

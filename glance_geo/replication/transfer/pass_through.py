@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chunks from other nodes that are not kept here: a read is served also where
-its bytes can't be stored."""
+"""Pass-through reads: serve chunks from other nodes without storing them.
+
+A download from Glance then succeeds even if the local chunk store is full or
+unusable. The chunks are verified, and cached briefly in memory.
+"""
 
 import logging
 import threading
@@ -19,71 +22,78 @@ from glance_geo.replication.transfer.failure_causes import FAILURES
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
-# What passed last: other readers of the image are seldom far behind.
+# Size of the memory cache. Other readers of the image are rarely far behind.
 _RECENT_BYTES = 32 * 1024 * 1024
-_AGAIN_SECONDS = 0.25
+_RETRY_SECONDS = 0.25
 
-Order = Callable[[str, bytes], Sequence[ChunkProvider]]
+ProviderOrder = Callable[[str, bytes], Sequence[ChunkProvider]]
 Key = tuple[str, bytes, bytes]
-"""(image, manifest, chunk): what one image's readers may see is no other's."""
+(
+    '(image, manifest, chunk). The image is part of the key, so that its '
+    'readers cannot obtain the chunks of another image.'
+)
 
 
-def verified(
+def fetch_verified(
     provider: ChunkProvider,
     image: str,
     manifest: bytes,
     names: Sequence[bytes],
     purpose: Priority,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Yield (name, bytes) of chunks; b'' for one that a provider does not
-    give.
+    """Request chunks from a provider, and verify each one against its hash.
 
-    :raises PeerMisbehaved: bytes are not what their name says, or more came
-        than was asked for
-    :raises Unreachable, PeerRefused: it gives none
+    :returns: (name, data) pairs in the order of ``names``; the data is empty
+        for a chunk that the provider did not send
+    :raises PeerMisbehaved: a chunk does not match its hash, or the provider
+        sent more chunks than requested
+    :raises Unreachable, PeerRefused: the request failed
     """
     with provider.chunks(image, manifest, names, purpose) as frames:
-        for place, data in enumerate(frames):
-            if place >= len(names):
+        for index, data in enumerate(frames):
+            if index >= len(names):
                 raise errors.PeerMisbehaved(
-                    f'{provider.label} sent more than was asked for'
+                    f'{provider.label} sent more chunks than were requested'
                 )
-            if data and name_of(data) != names[place]:
+            if data and name_of(data) != names[index]:
                 raise errors.PeerMisbehaved(
-                    f'{provider.label} sent wrong bytes for chunk '
-                    f'{names[place].hex()}'
+                    f'{provider.label} sent data that does not match the '
+                    f'hash of chunk {names[index].hex()}'
                 )
-            yield names[place], data
+            yield names[index], data
 
 
-class Passer:
-    """Brings chunks for readers; those that can't be kept it passes on.
+class PassThroughReader:
+    """Fetches chunks for readers, returning them in memory if they cannot be
+    stored.
 
-    Calls that want the same chunk of an image share one transfer.
+    Concurrent calls for the same chunk of an image share one download.
 
-    :param keep: brings chunks into the store
-    :param touched: called with (image, manifest) when it has
-    :param permit: raises BitsElsewhere if placement refuses an image here
-    :param order: returns whom to ask for an image's chunks, best first
-    :ivar passed: how many chunks went by
-    :ivar patience: seconds for which a read waits in its middle
+    :param fetch_to_store: downloads chunks into the local store
+    :param permit: raises ``PlacementForbidden`` if an image is not allowed
+        here
+    :param order: returns the providers of an image, best first
+    :param touched: called with (image ID, manifest hash) after chunks are
+        stored
+    :ivar chunks_passed_through: number of chunks served without being stored
+    :ivar stall_timeout: seconds that a read in progress waits for a source
     """
 
     def __init__(
         self,
         store: ChunkWriter,
-        keep: Callable[..., object],
+        fetch_to_store: Callable[..., object],
         permit: Callable[[str, bytes], object],
-        order: Order,
+        order: ProviderOrder,
         touched: Callable[[str, bytes], object],
     ):
         self._store = store
-        self._keep = keep
+        self._fetch_to_store = fetch_to_store
         self._touched = touched
         self._permit = permit
         self._order = order
         self._lock = threading.Lock()
-        self._flying: dict[Key, Future[bytes | None]] = {}
+        self._in_flight: dict[Key, Future[bytes | None]] = {}
         self._recent: OrderedDict[Key, bytes] = OrderedDict()
         self._recent_bytes = 0
         self.passed = 0
@@ -98,29 +108,39 @@ class Passer:
         purpose: Priority = Priority.READ,
         reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
-        """See ``ChunkSource``. A read of which bytes went out waits for a link
-        or a holder before it breaks."""
-        work = f'Read of image {image}, which waits'
-        failed: float | None = None
+        """Make the named chunks available to a reader; see ``ChunkSource``.
+
+        If the reader has already sent data to its client, an unavailable
+        source is retried for ``stall_timeout`` seconds.
+
+        :param kept: False to bypass the local store, because it cannot be read
+        :returns: the data, by name, of the chunks that were not stored locally
+        :raises PlacementForbidden: the image is not allowed at this site
+        :raises ImageDataUnavailable: no provider delivered the chunks
+        """
+        description = f'Read of image {image} is waiting for a source'
+        first_failure_at: float | None = None
         while True:
             try:
-                found = self._ensure(
+                chunks = self._ensure(
                     image, manifest, names, kept, purpose, reading
                 )
             except errors.ImageDataUnavailable as error:
                 now = time.monotonic()
-                failed = now if failed is None else failed
+                first_failure_at = (
+                    now if first_failure_at is None else first_failure_at
+                )
                 if (
                     reading is None
                     or not reading.has_begun
-                    or now - failed >= self.patience
+                    or now - first_failure_at >= self.patience
                 ):
                     raise
-                INCIDENTS.failed(work, error)
-                time.sleep(_AGAIN_SECONDS)
+                INCIDENTS.failed(description, error)
+                time.sleep(_RETRY_SECONDS)
             else:
-                INCIDENTS.worked(work)
-                return found
+                INCIDENTS.worked(description)
+                return chunks
 
     def _ensure(
         self,
@@ -131,18 +151,18 @@ class Passer:
         purpose: Priority,
         reading: ReadPosition | None,
     ) -> Mapping[bytes, bytes]:
-        later = names[reading.needed :] if reading else ()
+        optional = names[reading.needed :] if reading else ()
         if not kept:
             return self.bring(
                 image,
                 manifest,
                 names,
-                'what is stored can not be read',
+                'the locally stored chunks cannot be read',
                 purpose,
-                later,
+                optional,
             )
         try:
-            self._keep(
+            self._fetch_to_store(
                 image, manifest, names, purpose=purpose, reading=reading
             )
         except (errors.StoreFull, errors.StoreUnusable) as error:
@@ -152,7 +172,7 @@ class Passer:
                 self._store.view([image], manifest).missing(names),
                 str(error),
                 purpose,
-                later,
+                optional,
             )
         self._touched(image, manifest)
         return {}
@@ -162,95 +182,104 @@ class Passer:
         image: str,
         manifest: bytes,
         names: Sequence[bytes],
-        why: str,
+        reason: str,
         purpose: Priority = Priority.READ,
-        later: Sequence[bytes] = (),
+        optional: Sequence[bytes] = (),
     ) -> dict[bytes, bytes]:
-        """Return chunks, each verified.
+        """Download and verify chunks without storing them; return their data
+        by name.
 
-        :param why: they can't be kept
-        :param later: those that are not needed yet, and may be left out
-        :raises BitsElsewhere, BitsUnavailable: see ``ChunkSource``
+        :param reason: why the chunks cannot be stored, for log and error
+            messages
+        :param optional: names that are not needed yet, and may be missing in
+            the result
+        :raises PlacementForbidden: the image is not allowed at this site
+        :raises ImageDataUnavailable: no provider delivered a required chunk
         """
         self._permit(image, manifest)
         INCIDENTS.failed(
-            f'Image {image} is read from other sites and not kept here', why
+            f'Image {image} is served from other sites without being stored '
+            'locally',
+            reason,
         )
-        found: dict[bytes, bytes] = {}
-        mine, others = self._divide(image, manifest, names, found)
-        causes = self._fetch(image, manifest, mine, found, purpose)
-        for name, future in others.items():
+        chunks: dict[bytes, bytes] = {}
+        to_fetch, in_flight = self._partition(image, manifest, names, chunks)
+        causes = self._fetch(image, manifest, to_fetch, chunks, purpose)
+        for name, future in in_flight.items():
             data = future.result()
             if data is not None:
-                found[name] = data
-        left = set(names).difference(found, later)
-        if left:
+                chunks[name] = data
+        remaining = set(names).difference(chunks, optional)
+        if remaining:
             raise errors.ImageDataUnavailable(
-                f'image {image}: {len(left)} chunks are not at this site and '
+                f'image {image}: {len(remaining)} chunks are not at this site and '
                 f'could not be fetched: '
-                + ('; '.join(causes) or 'no other site gave them')
-                + f' (they are not kept here: {why})'
+                + ('; '.join(causes) or 'no other site sent them')
+                + f' (they cannot be stored locally: {reason})'
             )
-        return found
+        return chunks
 
-    def _divide(
+    def _partition(
         self,
         image: str,
         manifest: bytes,
         names: Sequence[bytes],
-        found: dict[bytes, bytes],
+        chunks: dict[bytes, bytes],
     ) -> tuple[list[bytes], dict[bytes, Future[bytes | None]]]:
-        """Return the chunks to fetch, and the transfers to wait for; add
-        what just passed to what is found."""
-        mine: list[bytes] = []
-        others: dict[bytes, Future[bytes | None]] = {}
+        """Return (chunks that this call must fetch, futures of those already
+        in flight).
+
+        Chunks from the memory cache are added to ``chunks``.
+        """
+        to_fetch: list[bytes] = []
+        in_flight: dict[bytes, Future[bytes | None]] = {}
         with self._lock:
             for name in dict.fromkeys(names):
                 key = (image, manifest, name)
                 if key in self._recent:
                     self._recent.move_to_end(key)
-                    found[name] = self._recent[key]
-                elif key in self._flying:
-                    others[name] = self._flying[key]
+                    chunks[name] = self._recent[key]
+                elif key in self._in_flight:
+                    in_flight[name] = self._in_flight[key]
                 else:
-                    self._flying[key] = Future()
-                    mine.append(name)
-        return mine, others
+                    self._in_flight[key] = Future()
+                    to_fetch.append(name)
+        return to_fetch, in_flight
 
     def _fetch(
         self,
         image: str,
         manifest: bytes,
         names: list[bytes],
-        found: dict[bytes, bytes],
+        chunks: dict[bytes, bytes],
         purpose: Priority,
     ) -> list[str]:
-        """Ask one provider after the other; return why some gave nothing."""
+        """Try the providers in order; return the errors of those that failed."""
         causes: list[str] = []
-        left = dict.fromkeys(names)
+        remaining = dict.fromkeys(names)
         try:
             for provider in self._order(image, manifest) if names else ():
                 try:
-                    for name, data in verified(
-                        provider, image, manifest, list(left), purpose
+                    for name, data in fetch_verified(
+                        provider, image, manifest, list(remaining), purpose
                     ):
                         if not data:
                             continue
-                        del left[name]
-                        found[name] = data
-                        self._arrived((image, manifest, name), data)
+                        del remaining[name]
+                        chunks[name] = data
+                        self._resolve((image, manifest, name), data)
                 except FAILURES as error:
                     causes.append(str(error))
-                if not left:
+                if not remaining:
                     break
         finally:
-            for name in left:
-                self._arrived((image, manifest, name), None)
+            for name in remaining:
+                self._resolve((image, manifest, name), None)
         return causes
 
-    def _arrived(self, key: Key, data: bytes | None) -> None:
+    def _resolve(self, key: Key, data: bytes | None) -> None:
         with self._lock:
-            future = self._flying.pop(key)
+            future = self._in_flight.pop(key)
             if data is not None:
                 self.passed += 1
                 self._recent[key] = data

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Transfers that the operator has stopped.
+"""Track the transfers that an operator has paused.
 
-What is stopped is noted beside the site's records: it stays so when the agent
-is started again, and all nodes of the site go by it.
+Pauses are stored in the site's local state in the metadata backend. They
+therefore survive a restart of the agent, and apply to all nodes of the site.
 """
 
 import threading
@@ -13,94 +13,118 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import LocalState
 
-NOTE = 'paused'
-"""The note of what is paused: ``site`` or ``image`` -> its name -> ``since``,
-in microseconds since 1970, and ``names``: of an image, the ids that requests
-have for it."""
+STATE_KEY = 'paused'
+(
+    'The key of the pauses in the local state. The value maps ``site`` or '
+    '``image`` to a name, and the name to ``since`` (microseconds since '
+    '1970) and ``names`` (for an image, the IDs by which chunk requests '
+    'refer to it).'
+)
 ALL = ''
-"""In place of a site's name: all of them."""
+'The site name that stands for all sites.'
 
 
 class Pauses:
-    """What is paused, as far as is known here. Safe for several threads."""
+    """This node's view of the sites and images with paused transfers.
+    Thread-safe.
+    """
 
-    def __init__(self, notes: LocalState):
-        self._notes = notes
+    def __init__(self, local_state: LocalState):
+        self._local_state = local_state
         self._lock = threading.Lock()
         self._sites: frozenset[str] = frozenset()
         self._images: frozenset[str] = frozenset()
-        self._found: dict[str, dict[str, dict[str, Any]]] = {}
+        self._pauses: dict[str, dict[str, dict[str, Any]]] = {}
 
-    def look(self) -> bool:
-        """Read what is paused; return whether something goes on that was.
+    def reload(self) -> bool:
+        """Reload the pauses; return True if a site or image is no longer
+        paused.
 
-        :raises EngineUnavailable: what was known counts on
+        :raises BackendUnavailable: the metadata backend cannot be read; the
+            previously loaded pauses remain in effect
         """
         with self._lock:
             before = self._sites | self._images
-            self._take(self._notes.get(NOTE))
+            self._load(self._local_state.get(STATE_KEY))
             return bool(before - self._sites - self._images)
 
-    def _take(self, found: dict[str, Any]) -> None:
-        self._found = found
-        self._sites = frozenset(found.get('site', {}))
+    def _load(self, pauses: dict[str, Any]) -> None:
+        self._pauses = pauses
+        self._sites = frozenset(pauses.get('site', {}))
         self._images = frozenset(
             name
-            for its in found.get('image', {}).values()
-            for name in its['names']
+            for entry in pauses.get('image', {}).values()
+            for name in entry['names']
         )
 
     def check(self, site: str, image: str) -> None:
-        """Return if an image's chunks may move between this site and another.
+        """Check that chunks of ``image`` may be transferred to or from
+        ``site``.
 
-        :raises TransferPaused: they may not
+        :raises TransferPaused: an operator has paused the site or the image
         """
         if not (self._sites or self._images):
             return
         if self._sites & {site, ALL}:
             raise errors.TransferPaused(
-                f'transfers with site {site} are paused'
+                f'transfers with site {site} are paused: run "glance-geo '
+                'transfer resume" at the site that paused them'
             )
         if image in self._images:
             raise errors.TransferPaused(
-                f'transfers of image {image} are paused'
+                f'transfers of image {image} are paused: run "glance-geo '
+                'transfer resume" at the site that paused them'
             )
 
     def pause(self, kind: str, name: str, names: Sequence[str] = ()) -> None:
-        """Stop transfers, also those under way. May be repeated.
+        """Pause the transfers of a site or image, including running ones.
+        Idempotent.
 
-        :param kind: ``site`` or ``image``; see ``NOTE``
+        :param kind: ``site`` or ``image``
+        :param name: identifies the site or image; an empty site name means all
+            sites
+        :param names: for an image, the IDs by which chunk requests refer to it
         """
-        its = {'since': time.time_ns() // 1000, 'names': list(names)}
+        entry = {'since': time.time_ns() // 1000, 'names': list(names)}
         self._change(
-            lambda found: {**found, kind: {name: its, **found.get(kind, {})}}
+            lambda pauses: {
+                **pauses,
+                kind: {name: entry, **pauses.get(kind, {})},
+            }
         )
 
     def resume(self, kind: str, name: str) -> None:
-        """Let them go on. May be repeated."""
+        """Remove the pause of one site or image. Idempotent.
+
+        :param kind: ``site`` or ``image``
+        """
         self._change(
-            lambda found: {
-                **found,
+            lambda pauses: {
+                **pauses,
                 kind: {
-                    each: its
-                    for each, its in found.get(kind, {}).items()
-                    if each != name
+                    other_name: entry
+                    for other_name, entry in pauses.get(kind, {}).items()
+                    if other_name != name
                 },
             }
         )
 
     def resume_all(self) -> None:
-        """Let everything go on."""
-        self._change(lambda found: {})
+        """Remove the pauses of all sites and images."""
+        self._change(lambda pauses: {})
 
     def _change(self, change: Any) -> None:
         with self._lock:
-            self._take(self._notes.change(NOTE, change))
+            self._load(self._local_state.change(STATE_KEY, change))
 
     def state(self) -> list[dict[str, Any]]:
-        """Return what is paused, and since when."""
+        """List the pauses, each with ``kind``, ``name`` and ``since``.
+
+        ``kind`` is ``site`` or ``image``, and ``since`` is in microseconds
+        since 1970.
+        """
         return [
-            {'kind': kind, 'name': name, 'since': its['since']}
-            for kind, found in sorted(self._found.items())
-            for name, its in sorted(found.items())
+            {'kind': kind, 'name': name, 'since': entry['since']}
+            for kind, entries in sorted(self._pauses.items())
+            for name, entry in sorted(entries.items())
         ]

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What moves between this node and other sites, within its budget."""
+"""Enforce the bandwidth limits between this node and other sites.
+
+This module adds locking, blocking waits, time-of-day schedules and counters to
+the token buckets in ``core.transfer.token_bucket``.
+"""
 
 import threading
 import time
@@ -14,18 +18,18 @@ from glance_geo.core.transfer.token_bucket import Ticket, TokenBuckets
 from glance_geo.replication.transfer.pauses import Pauses
 
 NODE = ''
-"""In place of a site's name: all sites together."""
-# Of a packet, a twentieth is headers, and a rate is the link's.
+'The site name that stands for the limit on all sites together.'
+# Limits apply to the link, where headers take about 5% of each packet.
 _PAYLOAD = 0.95
-# Who waits for a link does so again and again.
-_HELD_UP_SECONDS = 5.0
+# A link counts as saturated for this long after a transfer had to wait for it.
+_SATURATED_SECONDS = 5.0
 FAILURES: dict[type[errors.GeoError], str] = {
     errors.Unreachable: 'unreachable',
     errors.PeerRefused: 'refused',
     errors.PeerMisbehaved: 'invalid',
 }
-# How often it is looked whether another rate counts by now.
-_LOOK_SECONDS = 5.0
+# How often to check whether another time window of a limit applies.
+_REFRESH_SECONDS = 5.0
 
 
 def _minute() -> int:
@@ -33,12 +37,14 @@ def _minute() -> int:
     return now.tm_hour * 60 + now.tm_min
 
 
-class Flow:
-    """What moves one way. Safe for several threads.
+class RateLimiter:
+    """Limits and counts a node's inter-site traffic in one direction.
+    Thread-safe.
 
-    :param minute: returns the minute of the day
-    :ivar pauses: what does not move at all
-    :ivar held_up: called when a planned copy begins to wait for its link
+    :param minute: returns the local time in minutes after midnight
+    :ivar pauses: the sites and images whose transfers are paused
+    :ivar on_throttled: called when the download of a required replica starts
+        to wait for the bandwidth limit of a site
     """
 
     def __init__(
@@ -51,153 +57,187 @@ class Flow:
         self._clock = clock
         self._minute = minute
         self._lock = threading.Lock()
-        self._budget = TokenBuckets()
+        self._buckets = TokenBuckets()
         self._rates: Mapping[str, RateSchedule] = {}
-        self._counts: dict[str, float] = {}
-        self._until = float('-inf')
+        self._current_limits: dict[str, float] = {}
+        self._next_refresh_at = float('-inf')
         self._ending = threading.Event()
-        self.held_up: Callable[[], object] = lambda: None
-        # Site -> when somebody waited for its link last.
-        self._full: dict[str, float] = {}
-        # Site -> the image whose planned copy waits for the link, and when it
-        # did last.
-        self._copies: dict[str, tuple[str, float]] = {}
-        self._moved: Counter[tuple[str, Priority]] = Counter()
+        self.on_throttled: Callable[[], object] = lambda: None
+        # For each site, the last time that a transfer waited for its limit.
+        self._saturated_at: dict[str, float] = {}
+        # For each site, the image whose replica download waits for its limit,
+        # and the last time that it waited.
+        self._throttled_replicas: dict[str, tuple[str, float]] = {}
+        self._transferred: Counter[tuple[str, Priority]] = Counter()
         self._waited = dict.fromkeys(Priority, 0.0)
         self._failures: Counter[tuple[str, str]] = Counter()
 
-    def limit(self, rates: Mapping[str, RateSchedule]) -> None:
-        """Go by other rates from now on.
+    def set_limits(self, rates: Mapping[str, RateSchedule]) -> None:
+        """Replace the bandwidth limits, with immediate effect.
 
-        :param rates: site, or ``NODE``, -> how many bytes may move a second
+        :param rates: the limit for each site name; the key ``NODE`` limits the
+            total
         """
         with self._lock:
             self._rates = rates
-            self._until = float('-inf')
-            self._look(self._clock())
+            self._next_refresh_at = float('-inf')
+            self._refresh_limits(self._clock())
 
-    def _look(self, now: float) -> None:
-        if now < self._until:
+    def _refresh_limits(self, now: float) -> None:
+        if now < self._next_refresh_at:
             return
-        self._until = now + _LOOK_SECONDS
+        self._next_refresh_at = now + _REFRESH_SECONDS
         minute = self._minute() if self._rates else 0
-        counts = {
+        limits = {
             name: rate
-            for name, its in self._rates.items()
-            if (rate := its.at(minute)) is not None
+            for name, schedule in self._rates.items()
+            if (rate := schedule.at(minute)) is not None
         }
-        if counts != self._counts:
-            self._counts = counts
-            self._budget.set(
-                {name: rate * _PAYLOAD for name, rate in counts.items()}, now
+        if limits != self._current_limits:
+            self._current_limits = limits
+            self._buckets.set(
+                {name: rate * _PAYLOAD for name, rate in limits.items()}, now
             )
 
-    def claim(self, site: str, purpose: Priority, image: str = '') -> Ticket:
-        """Return what stands for somebody who moves bytes from or to a site;
-        to be left in the end."""
+    def create_ticket(
+        self, site: str, purpose: Priority, image: str = ''
+    ) -> Ticket:
+        """Create the ticket with which a transfer to or from a site requests
+        bandwidth.
+
+        Pass the ticket to ``release`` when the transfer ends.
+        """
         return Ticket(purpose, (NODE, site), image)
 
-    def ask(self, claim: Ticket, wanted: int) -> tuple[int, float]:
-        """Return how many bytes somebody may move now; or 0, and in how many
-        seconds to ask again."""
+    def ask(self, ticket: Ticket, nbytes: int) -> tuple[int, float]:
+        """Request bandwidth for a transfer without blocking.
+
+        :returns: (bytes granted, 0), or (0, seconds until the caller should
+            retry)
+        """
         with self._lock:
             now = self._clock()
-            self._look(now)
-            granted = self._budget.try_acquire(claim, wanted, now)
+            self._refresh_limits(now)
+            granted = self._buckets.try_acquire(ticket, nbytes, now)
             if granted:
                 return granted, 0.0
-            seconds, rate = self._budget.retry_delay(claim)
-            self._full[rate] = now
-            is_news = (
+            seconds, rate = self._buckets.retry_delay(ticket)
+            self._saturated_at[rate] = now
+            is_newly_throttled = (
                 rate != NODE
-                and claim.purpose is Priority.PLACEMENT
-                and self._hold_up(rate, claim.image, now)
+                and ticket.purpose is Priority.PLACEMENT
+                and self._record_throttled(rate, ticket.image, now)
             )
-        if is_news:
-            self.held_up()
+        if is_newly_throttled:
+            self.on_throttled()
         return 0, seconds
 
-    def _hold_up(self, site: str, image: str, now: float) -> bool:
-        """Note that a planned copy waits for its link; say whether it is the
-        first one that does."""
-        before = self._copy_by(site, now)
-        if before in (None, image):
-            self._copies[site] = image, now
-        return before is None
+    def _record_throttled(self, site: str, image: str, now: float) -> bool:
+        """Record that a replica download waits for a site; return True if it
+        is the first.
+        """
+        current = self._saturating_image(site, now)
+        if current in (None, image):
+            self._throttled_replicas[site] = image, now
+        return current is None
 
-    def _copy_by(self, site: str, now: float) -> str | None:
-        image, last = self._copies.get(site, ('', float('-inf')))
-        return image if now - last < _HELD_UP_SECONDS else None
+    def _saturating_image(self, site: str, now: float) -> str | None:
+        image, last = self._throttled_replicas.get(site, ('', float('-inf')))
+        return image if now - last < _SATURATED_SECONDS else None
 
-    def is_full(self, site: str) -> bool:
-        """Say whether the link to a site carries all that it may."""
+    def is_saturated(self, site: str) -> bool:
+        """Return True if a transfer waited for the site's bandwidth limit in
+        the last 5 s.
+        """
         with self._lock:
-            last = self._full.get(site, float('-inf'))
-            return self._clock() - last < _HELD_UP_SECONDS
+            last = self._saturated_at.get(site, float('-inf'))
+            return self._clock() - last < _SATURATED_SECONDS
 
-    def copy_by(self, site: str) -> str | None:
-        """Return the image whose planned copy takes all that the link to a
-        site may carry; None: none does."""
-        with self._lock:
-            return self._copy_by(site, self._clock())
+    def saturating_image(self, site: str) -> str | None:
+        """Return the image whose replica download uses up the site's bandwidth
+        limit.
 
-    def copy_ended(self, image: str) -> None:
-        """Note that the planned copy of an image takes no link any more:
-        others need not wait for it."""
+        :returns: the image ID, or None if there is no such download
+        """
         with self._lock:
-            self._copies = {
-                site: copy
-                for site, copy in self._copies.items()
-                if copy[0] != image
+            return self._saturating_image(site, self._clock())
+
+    def end_replica_download(self, image: str) -> None:
+        """Record that an image's replica download has ended.
+
+        Downloads that were deferred because it saturated a link can then
+        start.
+        """
+        with self._lock:
+            self._throttled_replicas = {
+                site: entry
+                for site, entry in self._throttled_replicas.items()
+                if entry[0] != image
             }
 
     def is_held_up(self, image: str) -> bool:
-        """Say whether the planned copy of an image waits for its link."""
+        """Return True if the image's replica download is waiting for a
+        bandwidth limit.
+        """
         with self._lock:
             now = self._clock()
-            return any(self._copy_by(s, now) == image for s in self._copies)
+            return any(
+                self._saturating_image(s, now) == image
+                for s in self._throttled_replicas
+            )
 
     def take(
         self,
-        claim: Ticket,
-        wanted: int,
-        check: Callable[[], None],
-        patience: float = float('inf'),
+        ticket: Ticket,
+        nbytes: int,
+        check_cancelled: Callable[[], None],
+        timeout: float = float('inf'),
     ) -> int:
-        """Wait until somebody may move bytes; return how many.
+        """Block until the rate limiter grants bandwidth.
 
-        :param check: raises an error if he is not to wait any longer
-        :param patience: for so many seconds; he may move 0 then
-        :raises Unreachable: this agent stops
+        :param check_cancelled: called before each attempt; raises to abort the
+            wait
+        :param timeout: maximum wait in seconds
+        :returns: bytes granted, at most ``nbytes``; 0 after a timeout
+        :raises Unreachable: the agent is shutting down
         """
-        until = self._clock() + patience
+        deadline = self._clock() + timeout
         while True:
-            check()
-            granted, seconds = self.ask(claim, wanted)
-            if granted or self._clock() >= until:
+            check_cancelled()
+            granted, seconds = self.ask(ticket, nbytes)
+            if granted or self._clock() >= deadline:
                 return granted
-            self.waited(claim, seconds)
+            self.waited(ticket, seconds)
             if self._ending.wait(seconds):
-                raise errors.Unreachable('this agent stops')
+                raise errors.Unreachable(
+                    'the transfer was aborted because this agent is '
+                    'shutting down'
+                )
 
-    def waited(self, claim: Ticket, seconds: float) -> None:
-        """Count what somebody waits for his turn."""
-        with self._lock:
-            self._waited[claim.purpose] += seconds
-
-    def moved(self, claim: Ticket, size: int, granted: int) -> None:
-        """Count what somebody moved.
-
-        :param granted: how many bytes he was to
+    def waited(self, ticket: Ticket, seconds: float) -> None:
+        """Add to the statistics the seconds that a transfer waits for
+        bandwidth.
         """
         with self._lock:
-            self._moved[claim.rates[-1], claim.purpose] += size
-            self._budget.adjust(claim, size - granted)
+            self._waited[ticket.purpose] += seconds
+
+    def moved(self, ticket: Ticket, size: int, granted: int) -> None:
+        """Count transferred bytes, and charge or refund their difference from
+        the grant.
+
+        :param size: bytes actually transferred
+        :param granted: bytes that the limiter had granted for them
+        """
+        with self._lock:
+            self._transferred[ticket.rates[-1], ticket.purpose] += size
+            self._buckets.adjust(ticket, size - granted)
 
     def failed(self, site: str, error: errors.GeoError) -> None:
-        """Count a request that a site did not answer as it should; not what
-        the operator has stopped, nor what went wrong here."""
-        why = next(
+        """Count a failed request to a site, by the type of error.
+
+        Paused transfers and local errors are not counted.
+        """
+        reason = next(
             (
                 text
                 for kind, text in FAILURES.items()
@@ -205,33 +245,39 @@ class Flow:
             ),
             None,
         )
-        if why is not None and not isinstance(error, errors.TransferPaused):
+        if reason is not None and not isinstance(error, errors.TransferPaused):
             with self._lock:
-                self._failures[site, why] += 1
+                self._failures[site, reason] += 1
 
-    def leave(self, claim: Ticket) -> None:
-        """Somebody moves nothing any more."""
+    def leave(self, ticket: Ticket) -> None:
+        """Release a finished transfer's ticket, and refund its uncollected
+        bandwidth.
+        """
         with self._lock:
-            self._budget.release(claim)
+            self._buckets.release(ticket)
 
     def stop(self) -> None:
-        """Let nobody wait any longer."""
+        """Abort all current and future waits for bandwidth, at shutdown."""
         self._ending.set()
 
     def state(self) -> dict[str, Any]:
-        """Return the rates that count now, what has moved and has failed, and
-        who waits."""
+        """Return the current limits and the traffic counters for the status
+        report.
+
+        The limits are in bytes per second. The counters cover bytes and
+        failures by site, and waiting transfers and waiting time by priority.
+        """
         with self._lock:
-            self._look(self._clock())
+            self._refresh_limits(self._clock())
             waiting = Counter(
-                each.purpose.label for each in self._budget.waiting
+                ticket.purpose.label for ticket in self._buckets.waiting
             )
             return {
-                'rate_limits': dict(self._counts),
+                'rate_limits': dict(self._current_limits),
                 'bytes': _by_site(
                     {
                         (site, purpose.label): size
-                        for (site, purpose), size in self._moved.items()
+                        for (site, purpose), size in self._transferred.items()
                     }
                 ),
                 'failures': _by_site(self._failures),
@@ -247,7 +293,7 @@ class Flow:
 def _by_site(
     counts: Mapping[tuple[str, str], int],
 ) -> dict[str, dict[str, int]]:
-    found: dict[str, dict[str, int]] = {}
-    for (site, what), count in sorted(counts.items()):
-        found.setdefault(site, {})[what] = count
-    return found
+    by_site: dict[str, dict[str, int]] = {}
+    for (site, label), count in sorted(counts.items()):
+        by_site.setdefault(site, {})[label] = count
+    return by_site

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is to be fetched ahead of a reader.
+"""Select the chunks to download ahead of a reader.
 
-The reader waits while that is looked for, a third of a second on a fast link.
-So each look also says when the next one is worth its time.
+The reader is blocked during the scan, which takes about a third of a second
+for the window of a fast link. Each scan therefore also determines when the
+next one will be worthwhile.
 """
 
 import itertools
@@ -13,58 +14,64 @@ from typing import NamedTuple
 from glance_geo.core import errors
 from glance_geo.core.images.chunker import AVERAGE
 from glance_geo.core.interfaces.sources import ReadPosition
-from glance_geo.replication.transfer.manifest_index import Tables
-from glance_geo.replication.transfer.waiters import Place
+from glance_geo.replication.transfer.manifest_index import ManifestIndex
+from glance_geo.replication.transfer.waiters import ChunkPosition
 
-# One slow connection may hold up the reader, and not the link: then most of
-# what comes next is here, and it is looked so many times as far.
-_FURTHER = 4
-# Of what should be on its way. It is looked again when half is left.
+# A slow connection can stall the reader while the link has spare capacity.
+# Most of the next window is then already stored, so scan up to this many
+# windows.
+_MAX_WINDOWS = 4
+# Stop the scan once this fraction of a window is missing. The next scan runs
+# when half a window remains.
 _ENOUGH = 0.75
 
 
-class Ahead(NamedTuple):
-    """What a reader lacks next.
+class ReadAhead(NamedTuple):
+    """The result of a read-ahead scan: the missing chunks that a reader needs
+    next.
 
-    :ivar places: of the chunks, in order
-    :ivar until: before the reader is at this byte of the image, another look
-        finds no more
+    :ivar positions: the manifest position of each chunk by name, in order
+    :ivar until: byte offset that the reader must reach before another scan can
+        find more chunks
     """
 
-    places: dict[bytes, Place]
+    positions: dict[bytes, ChunkPosition]
     until: float
 
 
-def look_ahead(
-    tables: Tables,
+def scan_read_ahead(
+    tables: ManifestIndex,
     reading: ReadPosition,
     chunks: int,
     absent: Callable[[Collection[bytes]], Collection[bytes]],
-) -> Ahead:
-    """Return what a reader lacks next.
+) -> ReadAhead:
+    """Scan the manifest from a reader's position for chunks to download in
+    advance.
 
-    :param chunks: how many should be on their way
-    :param absent: returns those of some chunks that have to be fetched
+    :param chunks: target number of chunks in flight
+    :param absent: given chunk names, returns those that have to be downloaded
     """
     window = tables.window(reading.start, reading.stop)
     seen: set[bytes] = set()
-    found: dict[bytes, Place] = {}
-    for _ in range(_FURTHER):
+    positions: dict[bytes, ChunkPosition] = {}
+    for _ in range(_MAX_WINDOWS):
         listed: list[tuple[int, int, bytes]] = []
         try:
             listed.extend(itertools.islice(window, chunks))
             until = math.inf if len(listed) < chunks else None
         except errors.ChunkMissing:
-            until = 0  # the next segment is not here: it comes first
-        lacking = set(absent({name for _, _, name in listed} - seen))
+            until = 0  # The next segment must be downloaded first.
+        missing = set(absent({name for _, _, name in listed} - seen))
         for part, bit, name in listed:
             seen.add(name)
-            if name in lacking:
-                found.setdefault(name, (part, bit))
-        if until is None and len(found) > _ENOUGH * chunks:
+            if name in missing:
+                positions.setdefault(name, (part, bit))
+        if until is None and len(positions) > _ENOUGH * chunks:
             until = 0
         if until is not None:
             break
     else:
         until = reading.start + chunks * AVERAGE // 2
-    return Ahead(dict(sorted(found.items(), key=lambda its: its[1])), until)
+    return ReadAhead(
+        dict(sorted(positions.items(), key=lambda entry: entry[1])), until
+    )

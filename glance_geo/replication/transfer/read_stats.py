@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What reads at a node found there, and what they waited for."""
+"""Count the chunks that reads find locally, and the time that reads wait.
+
+glance-api reads local chunks without the agent, so it reports its counts to
+the agent in a datagram.
+"""
 
 import contextlib
 import struct
@@ -11,24 +15,27 @@ from typing import Any
 
 from glance_geo.core.transfer.priority import Priority
 
-_TOLD = struct.Struct('<4sII')
+_REPORT = struct.Struct('<4sII')
 _MARK = b'read'
-_MOST = (1 << 32) - 1
+_MAX_COUNT = (1 << 32) - 1
 
 
-def packed(here: int, missing: int) -> bytes:
-    """Return what glance-api tells the agent of a read, as a datagram.
+def encode_read_report(local: int, missing: int) -> bytes:
+    """Encode the datagram in which glance-api reports one image read to the
+    agent.
 
-    :param here: how many chunks it found at this node
-    :param missing: how many it had to ask for
+    :param local: number of chunks that were already stored on this node
+    :param missing: number of chunks that had to be requested
     """
-    return _TOLD.pack(_MARK, min(here, _MOST), min(missing, _MOST))
+    return _REPORT.pack(
+        _MARK, min(local, _MAX_COUNT), min(missing, _MAX_COUNT)
+    )
 
 
-class Reads:
-    """Adds up the reads at a node. Safe for several threads.
+class ReadStats:
+    """Statistics of the image reads on this node. Thread-safe.
 
-    :param clock: in seconds
+    :param clock: returns the current time in seconds
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic):
@@ -37,12 +44,14 @@ class Reads:
         self._waiting = 0
         self._waits: Counter[Priority] = Counter()
         self._seconds = dict.fromkeys(Priority, 0.0)
-        self._here = self._missing = 0
+        self._local = self._missing = 0
 
     @contextlib.contextmanager
     def waiting(self, purpose: Priority) -> Iterator[None]:
-        """Note that a read waits for chunks from elsewhere."""
-        began = self._clock()
+        """Count and time the enclosed block as a read that waits for remote
+        chunks.
+        """
+        started_at = self._clock()
         with self._lock:
             self._waiting += 1
         try:
@@ -51,23 +60,29 @@ class Reads:
             with self._lock:
                 self._waiting -= 1
                 self._waits[purpose] += 1
-                self._seconds[purpose] += self._clock() - began
+                self._seconds[purpose] += self._clock() - started_at
 
-    def take(self, datagram: bytes) -> bool:
-        """Count a read of which glance-api tells; False: this is no word of
-        one."""
-        if len(datagram) != _TOLD.size or not datagram.startswith(_MARK):
+    def record_report(self, datagram: bytes) -> bool:
+        """Add a read report from glance-api to the counts of local and missing
+        chunks.
+
+        :returns: False if the datagram is not a read report
+        """
+        if len(datagram) != _REPORT.size or not datagram.startswith(_MARK):
             return False
-        _, here, missing = _TOLD.unpack(datagram)
+        _, local, missing = _REPORT.unpack(datagram)
         with self._lock:
-            self._here += here
+            self._local += local
             self._missing += missing
         return True
 
     def state(self) -> dict[str, Any]:
-        """Return how many wait now; and since the agent began, by what they
-        read for, how often they did and for how long, and how many chunks were
-        here and how many were not."""
+        """Return the read statistics for the status report.
+
+        They comprise the number of reads that are waiting now, and totals
+        since the agent started: the number and seconds of waits by priority,
+        and the numbers of local and missing chunks.
+        """
         with self._lock:
             return {
                 'waiting': self._waiting,
@@ -79,6 +94,6 @@ class Reads:
                     purpose.label: round(self._seconds[purpose], 3)
                     for purpose in self._waits
                 },
-                'chunks_local': self._here,
+                'chunks_local': self._local,
                 'chunks_missing': self._missing,
             }

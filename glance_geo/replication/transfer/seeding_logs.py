@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who has what, of the images that other nodes ask this one for."""
+"""Keep a log of the chunks sent to peers, for each recently requested image."""
 
 import contextlib
 import threading
@@ -8,35 +8,49 @@ from collections.abc import Iterator
 from glance_geo.core.transfer.bitmaps import ChunkBitmaps
 from glance_geo.core.transfer.seeding_log import SeedingLog
 
-# Manifests of which it is known.
-_KEPT = 64
+# The number of manifests for which a log is kept.
+_MAX_LOGS = 64
 
 
-class Ledgers:
-    """Of the manifests asked for last. Safe for several threads.
+class SeedingLogs:
+    """Records which chunks were sent to which peers, for the last 64 requested
+    images.
 
-    :param node: the name of this one
+    Thread-safe.
+
+    :param node: the name of this node
     """
 
     def __init__(self, node: str):
         self._node = node
         self._lock = threading.Lock()
-        self._kept: dict[bytes, SeedingLog] = {}
+        self._logs: dict[bytes, SeedingLog] = {}
 
     @contextlib.contextmanager
-    def of(self, manifest: bytes) -> Iterator[SeedingLog]:
-        """Give a manifest's ledger, to one thread at a time."""
+    def open(self, manifest: bytes) -> Iterator[SeedingLog]:
+        """Lock and provide the log of chunks sent for a manifest, creating it
+        if needed.
+        """
         with self._lock:
-            found = self._kept.pop(manifest, None) or SeedingLog(self._node)
-            self._kept[manifest] = found
-            while len(self._kept) > _KEPT:
-                del self._kept[next(iter(self._kept))]
-            yield found
+            seeding_log = self._logs.pop(manifest, None) or SeedingLog(
+                self._node
+            )
+            self._logs[manifest] = seeding_log
+            while len(self._logs) > _MAX_LOGS:
+                del self._logs[next(iter(self._logs))]
+            yield seeding_log
 
-    def got(self, manifest: bytes, places: ChunkBitmaps) -> None:
-        """Note chunks that came to this node, for those that ask it."""
+    def record_received(
+        self, manifest: bytes, positions: ChunkBitmaps
+    ) -> None:
+        """Log chunks that this node received, so that peers learn that it has
+        them.
+
+        Does nothing unless a peer has recently requested chunks of the
+        manifest.
+        """
         with self._lock:
-            ledger = self._kept.get(manifest)
-            if ledger is not None:
-                for place in places.items():
-                    ledger.record_received(*place)
+            seeding_log = self._logs.get(manifest)
+            if seeding_log is not None:
+                for position in positions.items():
+                    seeding_log.record_received(*position)

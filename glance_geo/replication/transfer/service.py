@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Image bits from other nodes: whom they are asked of, and how they come."""
+"""Assemble the agent's download path: source selection, limits and the
+fetcher.
+"""
 
 import logging
 from collections.abc import Sequence
@@ -23,55 +25,63 @@ from glance_geo.replication.transfer.traffic import Traffic
 LOG = logging.getLogger(__name__)
 
 
-class Transfers:
-    """Brings chunks to a node, within what its links may carry.
+class TransferService:
+    """Downloads image data to this node from peers and IPFS, within bandwidth
+    limits.
 
-    :param site_wide: whether all projects share chunks
-    :ivar holders: which other nodes may have an image
-    :ivar sources: whether an image may be read here, and from whom
-    :ivar traffic: budgets of the links, and what was stopped
+    :param site_wide: True if all projects share deduplicated chunks
+    :ivar source_finder: finds the other nodes that may have an image
+    :ivar sources: decides whether an image may be read here, and from which
+        nodes
+    :ivar traffic: the bandwidth limits and the paused transfers
     """
 
     def __init__(
         self,
         contacts: Contacts,
         syncs: PeerSyncs,
-        log: SiteRecords,
+        records: SiteRecords,
         store: LocalChunks,
-        swarm: Swarm,
+        ipfs: Swarm,
         site_wide: bool,
     ):
         self._syncs = syncs
-        self._swarm = swarm
+        self._ipfs = ipfs
         site, nodes = contacts.site, contacts.nodes
-        self.traffic = Traffic(site, log.local_state, nodes.hint_soon)
-        self.holders = Holders(contacts.node, log, syncs, nodes)
-        self.holders.is_full = self.traffic.fetched.is_full
-        self.sources = Sources(site, log, self.holders, site_wide)
+        self.traffic = Traffic(site, records.local_state, nodes.hint_soon)
+        self.source_finder = Holders(contacts.node, records, syncs, nodes)
+        self.source_finder.is_full = self.traffic.incoming.is_saturated
+        self.sources = Sources(site, records, self.source_finder, site_wide)
         self.fetcher = ImageFetcher(
             store,
             self.sources.permit,
             self.candidates,
             contacts.node,
-            self.traffic.movements,
+            self.traffic.tracker,
             self.sources.tenant,
         )
-        swarm.measure(self.traffic.measured)
+        ipfs.measure(self.traffic.measured)
 
     def close(self) -> None:
-        """Make durable what came last."""
+        """Commit the most recently received chunks at shutdown, logging any
+        failure.
+        """
         try:
             self.fetcher.close_idle_sessions(force=True)
         except errors.GeoError as error:
-            LOG.warning('Last chunks: %s', error)
+            LOG.warning(
+                'Cannot commit the most recently downloaded chunks at '
+                'shutdown: %s',
+                error,
+            )
 
-    # -- whom to ask ------------------------------------------------------
+    # -- source selection -------------------------------------------------
     def order(self, image: str, manifest: bytes) -> Sequence[ChunkProvider]:
-        """Return whom to ask for an image's chunks, best first.
+        """Return the rate-limited providers of an image's chunks, best first.
 
-        :raises BitsUnavailable: the image lists no such data
+        :raises ImageDataUnavailable: the image has no data with this manifest
         """
-        return self._swarm.with_peers(
+        return self._ipfs.with_peers(
             [
                 self.traffic.limited(peer, peer.site)
                 for peer in self.sources.order(image, manifest)
@@ -79,25 +89,32 @@ class Transfers:
         )
 
     def candidates(self, image: str, manifest: bytes) -> Sequence[Candidate]:
-        """Return the same, and how much of it each has.
+        """Return the possible download sources of an image, best first.
 
-        :raises BitsUnavailable: the image lists no such data
+        Each has a rate-limited provider, and a rank that shows whether its
+        replica is complete, partial or at this site.
+
+        :raises ImageDataUnavailable: the image has no data with this manifest
         """
-        return self._swarm.with_candidates(
+        return self._ipfs.with_candidates(
             [
-                each._replace(
+                candidate._replace(
                     provider=self.traffic.limited(
-                        each.provider, site_of(each.node)
+                        candidate.provider, site_of(candidate.node)
                     )
                 )
-                for each in self.sources.candidates(image, manifest)
+                for candidate in self.sources.candidates(image, manifest)
             ]
         )
 
-    def keepers(self, image: str, manifest: bytes) -> list[PeerClient]:
-        """Return the peers whose promise to keep a copy counts, best first.
+    def lease_grantors(self, image: str, manifest: bytes) -> list[PeerClient]:
+        """Return the peers that can be asked for a lease on a replica, best
+        first.
 
-        :raises BitsUnavailable: the image lists no such data
+        A lease is a commitment to keep the replica. Only peers at member sites
+        qualify.
+
+        :raises ImageDataUnavailable: the image has no data with this manifest
         """
         members = self._syncs.members()
         return [
@@ -106,22 +123,28 @@ class Transfers:
             if peer.site in members
         ]
 
-    def check_holders(self, bits: ImageInfo, manifest: bytes) -> None:
-        """Return if it is this node's turn to fetch an image, and somebody
-        can be asked for it. Asks nobody.
+    def check_sources(self, image_info: ImageInfo, manifest: bytes) -> None:
+        """Check, without contacting a peer, that this node should download an
+        image now.
 
-        :raises BitsUnavailable, ComesBeside, ComesLater: see ``Holders``
+        :raises ImageDataUnavailable: no source of the image is available
+        :raises FetchedByOtherNode: another node of this site downloads it
+            first
+        :raises FetchDeferred: the download has to wait, as for a saturated
+            link
         """
-        self.holders.check_turn(bits, manifest)
-        if not self._swarm.has_chunks:
-            self.holders.check(bits, manifest)
-            self.holders.check_links(
-                bits, manifest, self.traffic.fetched.copy_by
+        self.source_finder.check_turn(image_info, manifest)
+        if not self._ipfs.has_chunks:
+            self.source_finder.check(image_info, manifest)
+            self.source_finder.check_links(
+                image_info, manifest, self.traffic.incoming.saturating_image
             )
 
-    # -- telling ----------------------------------------------------------
+    # -- status -----------------------------------------------------------
     def status(self) -> dict[str, Any]:
-        """Return what ``glance-geo status`` shows of them."""
+        """Return the chunk count and the traffic statistics for ``glance-geo
+        status``.
+        """
         return {
             'chunks_received': self.fetcher.chunks_received,
             'transfers': self.traffic.state({}),

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What comes of each image, from whom and for whom: counted once, for those
-who look at it now, and for the log.
+"""Collect download statistics for each image, for progress reports and the
+log.
 
-The log has a line when a fetch begins, and one when it is over.
+One message is logged when a download starts, and one when it has ended.
 """
 
 import contextlib
@@ -18,214 +18,237 @@ from glance_geo.core.transfer.stats import RateMeter, TransferStats
 
 LOG = logging.getLogger(__name__)
 
-_REMEMBERED = 1000
-# Who gave nothing for so long gives nothing now, unless he is being asked:
-# chunks may be seconds apart by a slow link.
-_OVER_SECONDS = 3.0
+_MAX_IMAGES = 1000
+# A source with no open request is inactive after this long without data. With
+# an open request it stays active: on a slow link, chunks can be seconds apart.
+_SOURCE_IDLE_SECONDS = 3.0
 
-# A read asks for a part at a time: it is over once it has not for so long. Who
-# reads a little now and then, as a guest does, has a line ever more seldom.
-_FETCH_SECONDS = 30.0
-_LONGEST_SECONDS = 3600.0
-# When he begins again, that is said only if it takes so long.
-_AGAIN_SECONDS = 3.0
+# A read consists of many requests, and counts as ended after this idle time.
+# The time doubles for a client that reads a little at intervals, such as a
+# running instance, so that it is logged less and less often.
+_MIN_IDLE_SECONDS = 30.0
+_MAX_IDLE_SECONDS = 3600.0
+# A repeated download is logged as started only once it has lasted this long.
+_REPEAT_LOG_SECONDS = 3.0
 
 _READER = 'a reader'
-_FOR = {
+_PURPOSE_LABELS = {
     Priority.BOOT: _READER,
     Priority.READ: _READER,
     Priority.PREFETCH: 'later readers',
     Priority.PLACEMENT: 'placement',
     Priority.REPAIR: 'a repair',
 }
-"""For whom an image is fetched, as the log has it."""
+'The purpose of a download, as shown in log messages.'
 
 
 class _Source:
-    """Somebody who gives some of an image.
+    """Statistics of one source of an image.
 
-    :ivar asked: how many requests to him are open
+    :ivar open_requests: number of requests in flight to the source
     """
 
     def __init__(self) -> None:
         self.meter = RateMeter()
-        self.asked = 0
+        self.open_requests = 0
         self.last = 0.0
 
-    def gives(self, now: float) -> bool:
-        return self.asked > 0 or now - self.last < _OVER_SECONDS
+    def is_active(self, now: float) -> bool:
+        return self.open_requests > 0 or now - self.last < _SOURCE_IDLE_SECONDS
 
 
 class _Image:
-    """What came of one image's bits.
+    """Download statistics of one image.
 
-    :ivar moved: bytes on links
-    :ivar own: of the image itself
+    :ivar wire_bytes: bytes received over the network
+    :ivar data_meter: rate of uncompressed image data
     """
 
     def __init__(self) -> None:
-        self.moved = 0
-        self.own = RateMeter()
+        self.wire_bytes = 0
+        self.data_meter = RateMeter()
         self.sources: defaultdict[str, _Source] = defaultdict(_Source)
 
 
 @dataclasses.dataclass
 class _Fetch:
-    """What came of one image for some purpose, until nothing does for a while.
+    """One download of an image for one purpose, which ends after an idle
+    period.
 
-    :ivar over: how many seconds that is
-    :ivar told: whether the log says that it began
-    :ivar asked: how many requests are open
-    :ivar moved: bytes on links
-    :ivar sources: who gave something, in order
+    :ivar idle_timeout: length of that period in seconds
+    :ivar is_logged: True once the start of the download has been logged
+    :ivar open_requests: number of requests in flight
+    :ivar wire_bytes: bytes received over the network
+    :ivar sources: the sources that sent data, in order
     """
 
-    began: float
+    started_at: float
     last: float
-    over: float = _FETCH_SECONDS
-    told: bool = False
-    asked: int = 0
-    moved: int = 0
+    idle_timeout: float = _MIN_IDLE_SECONDS
+    is_logged: bool = False
+    open_requests: int = 0
+    wire_bytes: int = 0
     sources: dict[str, None] = dataclasses.field(default_factory=dict)
 
     def __str__(self) -> str:
         return (
-            f'{self.moved} bytes came from {", ".join(self.sources)} in '
-            f'{self.last - self.began:.1f} s'
+            f'{self.wire_bytes} bytes received from {", ".join(self.sources)} in '
+            f'{self.last - self.started_at:.1f} s'
         )
 
-    def is_news(self) -> bool:
-        """Say whether the log is to say now that it began."""
-        if self.told or (
-            self.over > _FETCH_SECONDS
-            and self.last - self.began < _AGAIN_SECONDS
+    def should_log_start(self) -> bool:
+        """Return True, at most once, when the start of the download should be
+        logged.
+        """
+        if self.is_logged or (
+            self.idle_timeout > _MIN_IDLE_SECONDS
+            and self.last - self.started_at < _REPEAT_LOG_SECONDS
         ):
             return False
-        self.told = True
+        self.is_logged = True
         return True
 
 
-class Movements:
-    """What came of the images that moved last. Safe for several threads.
+class TransferTracker:
+    """Keeps and logs download statistics for the last 1000 images.
+    Thread-safe.
 
-    :param clock: in seconds
+    :param clock: returns the current time in seconds
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic):
         self._clock = clock
         self._lock = threading.Lock()
         self._images: OrderedDict[bytes, _Image] = OrderedDict()
-        # (image, for whom) -> what comes.
+        # The active downloads, by (image, purpose).
         self._fetches: dict[tuple[str, str], _Fetch] = {}
-        # When fetches ended that may begin again, and their pause by then.
+        # The end time and idle timeout of downloads that may start again.
         self._ended: dict[tuple[str, str], tuple[float, float]] = {}
 
     @contextlib.contextmanager
-    def asking(
+    def track_request(
         self, image: str, manifest: bytes, source: str, purpose: Priority
     ) -> Iterator[Callable[[int, int], None]]:
-        """Note that somebody is asked for some of an image; gives what is to
-        be told (bytes on the link, bytes of the image) of all that comes."""
-        whom = _FOR[purpose]
-        with self._lock:
-            found = self._image(manifest)
-            its = found.sources[source]
-            fetch = self._fetches.get((image, whom)) or self._begin(
-                image, whom
-            )
-            its.asked += 1
-            fetch.asked += 1
+        """Track the enclosed block as a request to ``source`` for chunks of an
+        image.
 
-        def came(size: int, own: int) -> None:
+        The context value is a callback. Call it with (bytes on the network,
+        bytes of uncompressed image data) whenever data arrives.
+        """
+        label = _PURPOSE_LABELS[purpose]
+        with self._lock:
+            stats = self._image(manifest)
+            source_stats = stats.sources[source]
+            fetch = self._fetches.get((image, label)) or self._begin(
+                image, label
+            )
+            source_stats.open_requests += 1
+            fetch.open_requests += 1
+
+        def on_received(size: int, data_bytes: int) -> None:
             now = self._clock()
             with self._lock:
-                found.moved += size
-                fetch.moved += size
-                # Who says that he has nothing gives nothing.
-                if not own:
+                stats.wire_bytes += size
+                fetch.wire_bytes += size
+                # A response without chunks does not make its sender a source.
+                if not data_bytes:
                     return
-                found.own.add(own, now)
-                its.meter.add(size, now)
-                its.last = fetch.last = now
+                stats.data_meter.add(data_bytes, now)
+                source_stats.meter.add(size, now)
+                source_stats.last = fetch.last = now
                 fetch.sources[source] = None
-                is_news = fetch.is_news()
-            if is_news:
+                should_log = fetch.should_log_start()
+            if should_log:
                 LOG.info(
                     'Image %s is being fetched for %s, from %s',
                     image,
-                    whom,
+                    label,
                     source,
                 )
 
         try:
-            yield came
+            yield on_received
         finally:
             with self._lock:
-                its.asked -= 1
-                fetch.asked -= 1
+                source_stats.open_requests -= 1
+                fetch.open_requests -= 1
 
     def _image(self, manifest: bytes) -> _Image:
-        found = self._images.setdefault(manifest, _Image())
+        stats = self._images.setdefault(manifest, _Image())
         self._images.move_to_end(manifest)
-        while len(self._images) > _REMEMBERED:
+        while len(self._images) > _MAX_IMAGES:
             self._images.popitem(last=False)
-        return found
+        return stats
 
-    def of(self, manifest: bytes) -> TransferStats | None:
-        """Return what came of an image; None: nothing that is known."""
+    def get_stats(self, manifest: bytes) -> TransferStats | None:
+        """Return the download statistics for a manifest hash, or None if there
+        are none.
+        """
         now = self._clock()
         with self._lock:
-            found = self._images.get(manifest)
-            if found is None:
+            stats = self._images.get(manifest)
+            if stats is None:
                 return None
             rates = {
-                source: its.meter.rate(now)
-                for source, its in found.sources.items()
-                if its.gives(now)
+                source: source_stats.meter.rate(now)
+                for source, source_stats in stats.sources.items()
+                if source_stats.is_active(now)
             }
             return TransferStats(
-                found.moved,
-                found.own.steady_rate(now),
+                stats.wire_bytes,
+                stats.data_meter.steady_rate(now),
                 {source: rate for source, rate in rates.items() if rate},
             )
 
-    # -- for the log ------------------------------------------------------
-    def _begin(self, image: str, whom: str) -> _Fetch:
+    # -- logging ----------------------------------------------------------
+    def _begin(self, image: str, label: str) -> _Fetch:
         now = self._clock()
-        ended, over = self._ended.pop((image, whom), (now, 0.0))
-        if now - ended > _LONGEST_SECONDS:
-            over = 0.0
-        fetch = self._fetches[image, whom] = _Fetch(
-            now, now, min(max(_FETCH_SECONDS, 2 * over), _LONGEST_SECONDS)
+        ended, idle_timeout = self._ended.pop((image, label), (now, 0.0))
+        if now - ended > _MAX_IDLE_SECONDS:
+            idle_timeout = 0.0
+        fetch = self._fetches[image, label] = _Fetch(
+            now,
+            now,
+            min(max(_MIN_IDLE_SECONDS, 2 * idle_timeout), _MAX_IDLE_SECONDS),
         )
         return fetch
 
     def end(self, image: str, purpose: Priority) -> str:
-        """Forget a fetch that is over; return what came, '' if nothing did."""
-        return self._end(image, _FOR[purpose])
+        """Stop tracking a finished download, and return a summary for the log.
 
-    def _end(self, image: str, whom: str) -> str:
+        :returns: text with the bytes, sources and duration; '' if nothing was
+            received
+        """
+        return self._end(image, _PURPOSE_LABELS[purpose])
+
+    def _end(self, image: str, label: str) -> str:
         with self._lock:
-            fetch = self._fetches.pop((image, whom), None)
+            fetch = self._fetches.pop((image, label), None)
         return str(fetch) if fetch is not None and fetch.sources else ''
 
     def log_ended(self, force: bool = False) -> None:
-        """Log the fetches that are over.
+        """Log a summary of each download that has been idle long enough to
+        have ended.
 
-        :param force: whatever has come, at the end of the process
+        :param force: also log the active downloads, as at shutdown
         """
         now = self._clock()
         with self._lock:
-            over = [
+            finished = [
                 key
                 for key, fetch in self._fetches.items()
                 if force
-                or (not fetch.asked and now - fetch.last >= fetch.over)
+                or (
+                    not fetch.open_requests
+                    and now - fetch.last >= fetch.idle_timeout
+                )
             ]
-            for key in over:
-                self._ended[key] = now, self._fetches[key].over
-            while len(self._ended) > _REMEMBERED:
+            for key in finished:
+                self._ended[key] = now, self._fetches[key].idle_timeout
+            while len(self._ended) > _MAX_IMAGES:
                 del self._ended[next(iter(self._ended))]
-        for image, whom in over:
-            if told := self._end(image, whom):
-                LOG.info('Image %s was fetched for %s: %s', image, whom, told)
+        for image, label in finished:
+            if summary := self._end(image, label):
+                LOG.info(
+                    'Image %s was fetched for %s: %s', image, label, summary
+                )

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Asking providers for what transfers want, over as many connections as pay:
-each request in a thread of its own, and so many threads for all."""
+"""Run the chunk requests of all transfers, each in its own thread.
+
+The number of connections to each provider adapts to its link, and the total
+number of threads is limited.
+"""
 
 import logging
 import threading
@@ -14,74 +17,86 @@ from glance_geo.core.transfer import bitmaps
 from glance_geo.core.transfer.concurrency import ConcurrencyControl
 from glance_geo.core.transfer.requests import ChunkRequest, SwarmInfo
 from glance_geo.replication.transfer.failure_causes import FAILURES
-from glance_geo.replication.transfer.pass_through import verified
+from glance_geo.replication.transfer.pass_through import fetch_verified
 from glance_geo.replication.transfer.transfer import Transfer
 from glance_geo.replication.transfer.waiters import Waiter
 
 LOG = logging.getLogger(__name__)
 
-# Requests at a time, each in a thread, however many images move.
+# Maximum number of concurrent requests for all images together.
 _THREADS = 64
 
-Keep = Callable[[Transfer, str, bytes, bytes], object]
-"""Has (name, bytes) stored that a provider, named by its label, gave."""
+StoreChunk = Callable[[Transfer, str, bytes, bytes], object]
+'Stores a received chunk, given (transfer, provider label, name, data).'
 
 
 class Streams:
-    """Requests that are under way. Safe for several threads.
+    """Starts and runs the chunk requests of all image downloads. Thread-safe.
 
-    :ivar lock: held by whoever uses a transfer
+    :param store_chunk: called for each received and verified chunk
+    :ivar lock: must be held to use a ``Transfer``
+    :ivar transfers: the downloads, by (image ID, manifest hash)
     """
 
-    def __init__(self, keep: Keep):
-        self._keep = keep
+    def __init__(self, store_chunk: StoreChunk):
+        self._store_chunk = store_chunk
         self.lock = threading.Lock()
         self.transfers: dict[tuple[str, bytes], Transfer] = {}
-        self._paces: dict[str, ConcurrencyControl] = {}
+        self._concurrency: dict[str, ConcurrencyControl] = {}
         self._busy: Counter[str] = Counter()
 
-    def bring(self, transfer: Transfer, waiter: Waiter) -> None:
-        """Have brought what somebody waits for; with the lock held. May be
-        repeated.
+    def schedule_waiter(self, transfer: Transfer, waiter: Waiter) -> None:
+        """Schedule the chunks that a waiter still needs, and start requests
+        for them.
 
-        If no reader needs it, what another image's transfer brings is left to
-        that.
+        For a background waiter, chunks that another image's transfer is
+        already downloading are not requested again. Idempotent. The caller
+        must hold ``lock``.
         """
-        places = {name: place for name, place in waiter.left.items() if place}
-        others = [
-            each
-            for each in self.transfers.values()
+        positions = {
+            name: position
+            for name, position in waiter.remaining.items()
+            if position
+        }
+        other_transfers = [
+            other
+            for other in self.transfers.values()
             if not waiter.is_reader
-            and each is not transfer
-            and each.wanted.project == transfer.wanted.project
+            and other is not transfer
+            and other.key.project == transfer.key.project
         ]
         waiter.elsewhere = {
             name
-            for name in places
-            if any(each.brings(name) for each in others)
+            for name in positions
+            if any(other.is_pending(name) for other in other_transfers)
         }
         for name in waiter.elsewhere:
-            del places[name]
-        transfer.want(waiter, places)
+            del positions[name]
+        transfer.request_chunks(waiter, positions)
         self.staff()
 
     def staff(self) -> None:
-        """Ask everybody who can be asked for something; with the lock held."""
-        for transfer in self._in_turn():
-            for node in transfer.schedule.providers.names:
-                self._begin(transfer, node)
+        """Start as many chunk requests as the connection limits allow.
 
-    def forget(self, seconds: float) -> None:
-        """Forget transfers of which nobody wants anything for so long."""
+        The caller must hold ``lock``.
+        """
+        for transfer in self._in_service_order():
+            for node in transfer.schedule.providers.names:
+                self._start_requests(transfer, node)
+
+    def discard_idle(self, seconds: float) -> None:
+        """Discard the transfers that have been idle for at least ``seconds``."""
         now = time.monotonic()
         for key, transfer in list(self.transfers.items()):
             if transfer.is_idle and now - transfer.used >= seconds:
                 del self.transfers[key]
 
-    def _in_turn(self) -> Iterator[Transfer]:
-        """Yield the transfers; those that somebody reads first. What is read
-        ahead of one reader can fill any link: of these, the one goes first
-        for which least is asked now."""
+    def _in_service_order(self) -> Iterator[Transfer]:
+        """Yield the transfers in order of service, those with readers first.
+
+        One reader's read-ahead can saturate a link, so among the transfers
+        with readers, the one with the fewest open requests is first.
+        """
 
         def turn(transfer: Transfer) -> tuple[bool, int]:
             schedule = transfer.schedule
@@ -90,26 +105,28 @@ class Streams:
 
         yield from sorted(self.transfers.values(), key=turn)
 
-    def _begin(self, transfer: Transfer, node: str) -> None:
-        pace, schedule = (
-            self._paces.setdefault(node, ConcurrencyControl()),
+    def _start_requests(self, transfer: Transfer, node: str) -> None:
+        concurrency, schedule = (
+            self._concurrency.setdefault(node, ConcurrencyControl()),
             transfer.schedule,
         )
-        # How many pay, they do for all images; how many one may have at first,
-        # and beside others that fetch it, is for that one to keep to.
+        # The concurrency limit covers all images. Each schedule has its own
+        # lower limit at the start of a download and in a swarm.
         while (
             self._busy.total() < _THREADS
-            and self._busy[node] < pace.connections
+            and self._busy[node] < concurrency.connections
             and schedule.count_requests(node)
-            < schedule.providers.connections(node, pace.connections)
+            < schedule.providers.connections(node, concurrency.connections)
         ):
-            found = transfer.next(node, pace, time.monotonic())
-            if found is None:
+            assignment = transfer.next_request(
+                node, concurrency, time.monotonic()
+            )
+            if assignment is None:
                 return
             self._busy[node] += 1
             threading.Thread(
                 target=self._run,
-                args=(transfer, *found),
+                args=(transfer, *assignment),
                 name=f'fetch-{node}',
                 daemon=True,
             ).start()
@@ -119,63 +136,73 @@ class Streams:
     ) -> None:
         cause: Exception | None = None
         try:
-            self._ask(transfer, candidate, request)
+            self._send_request(transfer, candidate, request)
         except errors.PeerBusy as error:
-            cause = self._refused(candidate.node, error)
+            cause = self._handle_busy(candidate.node, error)
         except errors.DeltaBaseMissing:
             with self.lock:
-                transfer.lost_base(request)
+                transfer.disable_deltas(request)
         except FAILURES as error:
             cause = error
         except Exception as error:
-            LOG.exception('Asking %s', candidate.provider.label)
+            LOG.exception(
+                'Unexpected error in a chunk request to %s',
+                candidate.provider.label,
+            )
             cause = error
         node, now = candidate.node, time.monotonic()
         with self.lock:
             self._busy[node] -= 1
-            self._paces[node].record_request(
+            self._concurrency[node].record_request(
                 request.received, now - request.started_at
             )
-            transfer.ended(request, now, cause)
+            transfer.finish_request(request, now, cause)
             self.staff()
 
-    def _refused(self, node: str, error: Exception) -> Exception | None:
-        """Ask over fewer connections, if there are several."""
+    def _handle_busy(self, node: str, error: Exception) -> Exception | None:
+        """Use fewer connections to a busy node; return the error if there was
+        only one.
+        """
         with self.lock:
             busy = self._busy[node]
-            self._paces[node].record_rejection(busy)
+            self._concurrency[node].record_rejection(busy)
         return error if busy == 1 else None
 
-    def _ask(
+    def _send_request(
         self, transfer: Transfer, candidate: Candidate, request: ChunkRequest
     ) -> None:
-        """Ask for some chunks, and have stored what comes.
+        """Send one request, and pass the received chunks to the writer.
 
-        :raises Unreachable, PeerRefused, PeerMisbehaved: it broke off
+        :raises Unreachable, PeerRefused, PeerMisbehaved: the request failed
         """
-        wanted, provider = transfer.wanted, candidate.provider
-        pace = self._paces[candidate.node]
+        key, provider = transfer.key, candidate.provider
+        concurrency = self._concurrency[candidate.node]
 
-        def told(crowd: SwarmInfo) -> None:
+        def on_swarm_info(swarm_info: SwarmInfo) -> None:
             with self.lock:
-                transfer.told(request, crowd)
+                transfer.apply_swarm_info(request, swarm_info)
 
-        names, purpose = transfer.asked(request, told), request.purpose
-        for (name, data), place in zip(
-            verified(provider, wanted.image, wanted.manifest, names, purpose),
+        names, purpose = (
+            transfer.build_request(request, on_swarm_info),
+            request.purpose,
+        )
+        for (name, data), position in zip(
+            fetch_verified(provider, key.image, key.manifest, names, purpose),
             bitmaps.iter_positions(request.positions),
             strict=False,
         ):
             now = time.monotonic()
             with self.lock:
                 if not data:
-                    transfer.schedule.record_skipped(request, *place, now)
+                    transfer.schedule.record_skipped(request, *position, now)
                     continue
-                pace.record_bytes(len(data), self._busy[candidate.node], now)
-                is_over = transfer.schedule.record_received(
-                    request, *place, now
+                concurrency.record_bytes(
+                    len(data), self._busy[candidate.node], now
                 )
-                transfer.storing(name)
-            self._keep(transfer, provider.label, name, data)
-            if is_over:
+                should_abort = transfer.schedule.record_received(
+                    request, *position, now
+                )
+                transfer.mark_received(name)
+            self._store_chunk(transfer, provider.label, name, data)
+            if should_abort:
                 return

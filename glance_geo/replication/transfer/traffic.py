@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""All that moves between this node and other sites: what comes and what goes,
-each with budgets of its own, as links carry both at once."""
+"""Manage the bandwidth limits, pauses and statistics of a node's traffic.
+
+Incoming and outgoing traffic have separate limiters, because links are full
+duplex.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -11,85 +14,113 @@ from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.replication.transfer.limited_provider import LimitedProvider
 from glance_geo.replication.transfer.measured_provider import MeasuredProvider
 from glance_geo.replication.transfer.pauses import Pauses
-from glance_geo.replication.transfer.rate_limiter import NODE, Flow
-from glance_geo.replication.transfer.stats import Movements
+from glance_geo.replication.transfer.rate_limiter import NODE, RateLimiter
+from glance_geo.replication.transfer.stats import TransferTracker
 
 
 class Traffic:
-    """Budgets of a node, and what its operator has stopped.
+    """The bandwidth limits, paused transfers and traffic statistics of one
+    node.
 
-    :param site: the node's own: nodes of one site are no link apart
-    :param tell: tells the other nodes of the site to look what is stopped
-    :ivar movements: what comes of each image now
-    :ivar resumed: called when something goes on that was stopped
+    :param site: this node's site; traffic within the site is not limited
+    :param notify_nodes: asks the other nodes of the site to reload the pauses
+    :ivar incoming: the rate limiter for received chunks
+    :ivar outgoing: the rate limiter for sent chunks
+    :ivar tracker: download statistics for each image
+    :ivar on_resumed: called when paused transfers are resumed
     """
 
     def __init__(
-        self, site: str, notes: LocalState, tell: Callable[[], object]
+        self,
+        site: str,
+        local_state: LocalState,
+        notify_nodes: Callable[[], object],
     ):
         self._site = site
-        self._tell = tell
-        self.pauses = Pauses(notes)
-        self.fetched = Flow(self.pauses)
-        self.given = Flow(self.pauses)
-        self.movements = Movements()
-        self.resumed: Callable[[], object] = lambda: None
+        self._notify_nodes = notify_nodes
+        self.pauses = Pauses(local_state)
+        self.incoming = RateLimiter(self.pauses)
+        self.outgoing = RateLimiter(self.pauses)
+        self.tracker = TransferTracker()
+        self.on_resumed: Callable[[], object] = lambda: None
 
-    def limit(
+    def set_limits(
         self, node: RateSchedule, sites: Mapping[str, RateSchedule]
     ) -> None:
-        """Go by other rates from now on.
+        """Replace the bandwidth limits, which apply separately to each
+        direction.
 
-        :param node: of all links together
+        :param node: the limit for all other sites together
+        :param sites: the limit for each site, by name
         """
-        for flow in (self.fetched, self.given):
-            flow.limit({NODE: node, **sites})
+        for limiter in (self.incoming, self.outgoing):
+            limiter.set_limits({NODE: node, **sites})
 
     def stop(self) -> None:
-        """Let nobody wait any longer: the agent stops."""
-        self.fetched.stop()
+        """Abort the downloads that are waiting for bandwidth, at shutdown."""
+        self.incoming.stop()
 
     def measured(self, provider: ChunkProvider) -> ChunkProvider:
-        """Return a provider of which is counted what it gives."""
-        return MeasuredProvider(provider, self.movements)
+        """Wrap a chunk provider so that the bytes received from it are
+        counted.
+        """
+        return MeasuredProvider(provider, self.tracker)
 
     def limited(self, provider: ChunkProvider, site: str) -> ChunkProvider:
-        """Return a provider as its link lets it be used, and measured."""
+        """Wrap a provider at ``site`` to count its traffic and enforce limits
+        and pauses.
+
+        A provider at this node's own site is only counted.
+        """
         measured = self.measured(provider)
         if site == self._site:
             return measured
-        return LimitedProvider(measured, site, self.fetched)
+        return LimitedProvider(measured, site, self.incoming)
 
-    def look(self) -> None:
-        """Another node of this site may have stopped something, or not stop
-        it any more."""
-        if self.pauses.look():
-            self.resumed()
+    def reload_pauses(self) -> None:
+        """Reload the paused transfers, which another node of the site may have
+        changed.
 
-    # -- what commands ask ------------------------------------------------
-    def pause(self, asked: Mapping[str, Any]) -> dict[str, Any]:
-        """Stop transfers; see ``Pauses.pause``."""
-        self.pauses.pause(asked['kind'], asked['name'], asked['names'])
-        self._tell()
+        Calls ``on_resumed`` if a pause was removed.
+        """
+        if self.pauses.reload():
+            self.on_resumed()
+
+    # -- handlers for operator commands -----------------------------------
+    def pause(self, request: Mapping[str, Any]) -> dict[str, Any]:
+        """Pause transfers on all nodes of the site, and return the new traffic
+        state.
+
+        :param request: has ``kind`` (``site`` or ``image``), ``name`` and
+            ``names``, as for ``Pauses.pause``
+        """
+        self.pauses.pause(request['kind'], request['name'], request['names'])
+        self._notify_nodes()
         return self.state({})
 
-    def resume(self, asked: Mapping[str, Any]) -> dict[str, Any]:
-        """Let transfers go on.
+    def resume(self, request: Mapping[str, Any]) -> dict[str, Any]:
+        """Resume transfers on all nodes of the site, and return the new
+        traffic state.
 
-        :param asked: ``kind`` and ``name`` of what was stopped; empty: all
+        :param request: the ``kind`` and ``name`` of one pause; empty to resume
+            all
         """
-        if asked:
-            self.pauses.resume(asked['kind'], asked['name'])
+        if request:
+            self.pauses.resume(request['kind'], request['name'])
         else:
             self.pauses.resume_all()
-        self.resumed()
-        self._tell()
+        self.on_resumed()
+        self._notify_nodes()
         return self.state({})
 
-    def state(self, asked: Mapping[str, Any]) -> dict[str, Any]:
-        """Return what is stopped, and what moves."""
+    def state(self, request: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the paused transfers, and the limits and counters of each
+        direction.
+
+        :param request: ignored; present because this is an RPC handler
+        """
         return {
             'paused': self.pauses.state(),
-            'received': self.fetched.state(),
-            'sent': self.given.state(),
+            'received': self.incoming.state(),
+            'sent': self.outgoing.state(),
         }

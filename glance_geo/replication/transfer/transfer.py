@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An image's data on its way to this node: who waits for it, who is asked.
+"""The state of one image's download: its waiters, providers and schedule.
 
-There is one transfer however many readers there are, and a pull beside them.
+All readers of an image and its background download share one transfer. The
+transfer converts between chunk names, which callers use, and manifest
+positions, which the schedule uses.
 """
 
 import functools
@@ -23,365 +25,446 @@ from glance_geo.core.transfer.requests import (
     SwarmInfo,
 )
 from glance_geo.core.transfer.schedule import Schedule
-from glance_geo.replication.transfer.delta_bases import Bases
-from glance_geo.replication.transfer.failure_causes import unavailable
-from glance_geo.replication.transfer.manifest_index import Tables
+from glance_geo.replication.transfer.delta_bases import DeltaBaseSelector
+from glance_geo.replication.transfer.failure_causes import unavailable_error
+from glance_geo.replication.transfer.manifest_index import ManifestIndex
 from glance_geo.replication.transfer.waiters import (
-    Place,
-    Places,
+    ChunkPosition,
+    ChunkPositions,
+    TransferKey,
     Waiter,
-    Wanted,
 )
 
-# Of those who may have an image, so many are asked at first, and so many more
-# when they have not all.
-_ASKED = 4
-_KNOWN_SECONDS = 5.0
-_STORED = 4096
-# Nobody says that a reader has gone: who is forgotten is looked at again.
-_READERS = 256
-# Nodes that have some of it, and are not known here: who fetches from one that
-# names more is given all by it.
-_STRANGERS = 256
+# Candidates are added to the schedule in groups of this size. The next group
+# is added if the current providers lack some chunks.
+_CANDIDATE_GROUP_SIZE = 4
+_REFRESH_SECONDS = 5.0
+_MAX_RECENTLY_STORED = 4096
+# Readers do not sign off, so their positions are cleared at this limit. That
+# only costs each remaining reader another scan.
+_MAX_READERS = 256
+# Limit on swarm members that are not known candidates. Beyond it, referrals
+# are switched off, and providers send all chunks themselves.
+_MAX_UNKNOWN_NODES = 256
 
 
 class Transfer:
-    """One image's data. All but ``look``, ``finds_others`` and ``asked`` is
-    for one thread at a time.
+    """Coordinates the download of one image for all callers that need its
+    chunks.
 
-    :param find: returns who may have the image, best first
-    :param chance: another one at each node
-    :param clock: in seconds
-    :param bases: images that are here and like this one; None: none is
-    :ivar opening: held while the manifest itself is fetched: the first one
-        for readers, who do not wait for what is planned
-    :ivar used: when somebody wanted something last
+    Only ``refresh_candidates``, ``has_new_candidates`` and ``build_request``
+    may be called concurrently.
+
+    :param find: returns the possible sources of the image, best first
+    :param rng: random generator, seeded differently on each node
+    :param clock: returns the current time in seconds
+    :param bases: similar local images for delta compression, or None
+    :ivar manifest_locks: held while the manifest is downloaded. Readers use
+        the first lock and background work the second, so that readers never
+        wait for background work.
+    :ivar used: the last time that chunks were requested
     """
 
     def __init__(
         self,
-        wanted: Wanted,
-        tables: Tables,
+        key: TransferKey,
+        tables: ManifestIndex,
         find: Callable[[], Sequence[Candidate]],
-        chance: random.Random,
+        rng: random.Random,
         clock: Callable[[], float] = time.monotonic,
-        bases: Bases | None = None,
+        bases: DeltaBaseSelector | None = None,
     ):
-        self.wanted = wanted
+        self.key = key
         self.tables = tables
-        self.opening = threading.Lock(), threading.Lock()
+        self.manifest_locks = threading.Lock(), threading.Lock()
         self._clock = clock
         self.used = clock()
-        self.schedule = Schedule(chance)
+        self.schedule = Schedule(rng)
         self._find = find
-        self._looking = threading.Lock()
+        self._refresh_lock = threading.Lock()
         self._bases = bases
-        self._looked = float('-inf')
+        self._refreshed_at = float('-inf')
         self._candidates: dict[str, Candidate] = {}
-        self._met: set[str] = set()
-        self._strangers: set[str] = set()
-        # (who, part) → (to whom → what was referred to that one).
+        self._registered: set[str] = set()
+        self._unknown_nodes: set[str] = set()
+        # (provider, part) -> node that it referred to -> mask of the chunks
         self._referred: dict[tuple[str, int], dict[str, int]] = {}
         self._seen: dict[str, int] = {}
-        # Of what is wanted. A chunk may be at several places: one is enough.
-        self._places: dict[bytes, Place] = {}
-        # What came, and is not durable yet; and what is since a moment ago.
+        # Positions of the needed chunks. One position suffices for a repeated
+        # chunk.
+        self._positions: dict[bytes, ChunkPosition] = {}
+        # Chunks that are received but not yet durable, and those stored
+        # recently.
         self._storing: set[bytes] = set()
         self._stored: set[bytes] = set()
         self._waiters: dict[Waiter, None] = {}
-        # Reader -> before which place of the image nothing more is to be
-        # fetched ahead of it.
-        self._read: dict[str, float] = {}
+        # For each reader, the byte offset at which the next read-ahead scan is
+        # due.
+        self._next_scan_at: dict[str, float] = {}
         self._causes: dict[str, Exception | None] = {}
         self._failure: Exception | None = None
 
-    # -- who has it -------------------------------------------------------
-    def look(self) -> Collection[Candidate]:
-        """Find out, now and then, who may have the image; reads records."""
-        # Who comes while another one looks would find nobody yet.
-        with self._looking:
+    # -- providers --------------------------------------------------------
+    def refresh_candidates(self) -> Collection[Candidate]:
+        """Return the possible sources of the image, refreshing them every 5
+        seconds.
+
+        A refresh reads from the metadata backend.
+        """
+        # Without the lock, a concurrent caller could see an empty list.
+        with self._refresh_lock:
             now = self._clock()
-            if now - self._looked > _KNOWN_SECONDS:
-                self._looked = now
-                # Who may have it no more is found out when it is asked.
+            if now - self._refreshed_at > _REFRESH_SECONDS:
+                self._refreshed_at = now
+                # Keep old candidates: a request will show if they lack the
+                # image.
                 self._candidates = {
                     **self._candidates,
-                    **{each.node: each for each in self._find()},
+                    **{
+                        candidate.node: candidate for candidate in self._find()
+                    },
                 }
             return self._candidates.values()
 
-    def finds_others(self, since: float) -> bool:
-        """Say whether somebody may have the image of whom nothing was known
-        when it was looked last, if that was before some time."""
-        if self._looked >= since:
+    def has_new_candidates(self, since: float) -> bool:
+        """Refresh the possible sources of the image; return True if there are
+        new ones.
+
+        :param since: if the last refresh was at or after this time, return
+            False without a refresh
+        """
+        if self._refreshed_at >= since:
             return False
-        before = set(self._candidates)
-        self._looked = float('-inf')
-        return any(each.node not in before for each in self.look())
+        previous = set(self._candidates)
+        self._refreshed_at = float('-inf')
+        return any(
+            candidate.node not in previous
+            for candidate in self.refresh_candidates()
+        )
 
-    def _meet(self) -> bool:
-        """Ask some more of those who may have the image, if there are any."""
-        more = [
-            each
-            for each in self._candidates.values()
-            if each.node not in self._met
+    def _register_candidates(self) -> bool:
+        """Add the next group of candidates to the schedule; False if none is
+        left.
+        """
+        unused = [
+            candidate
+            for candidate in self._candidates.values()
+            if candidate.node not in self._registered
         ]
-        # Of whom nothing is known is asked when nobody else is left.
-        likely = [each for each in more if each.rank is not None]
-        for each in (likely or more)[:_ASKED]:
-            self._met.add(each.node)
+        # Candidates with no reported replica are the last resort.
+        likely = [
+            candidate for candidate in unused if candidate.rank is not None
+        ]
+        for candidate in (likely or unused)[:_CANDIDATE_GROUP_SIZE]:
+            self._registered.add(candidate.node)
             self.schedule.providers.register(
-                each.node, each.rank or SourceRank.COMPLETE
+                candidate.node, candidate.rank or SourceRank.COMPLETE
             )
-        return bool(more)
+        return bool(unused)
 
-    def opened(self, others: int) -> None:
-        """So many other nodes fetched the image as the first answer came."""
+    def record_swarm_size(self, others: int) -> None:
+        """Record how many other nodes fetch the image, according to the first
+        response.
+        """
         self.schedule.providers.is_alone = not others
 
-    def told(self, request: ChunkRequest, crowd: SwarmInfo) -> None:
-        """Somebody told what it gave to others."""
-        self._seen[request.provider] = crowd.seen
+    def apply_swarm_info(
+        self, request: ChunkRequest, swarm_info: SwarmInfo
+    ) -> None:
+        """Apply a provider's report of which other nodes have which chunks.
+
+        Known nodes in the report become providers of those chunks.
+
+        :param request: the request whose response carried the report
+        """
+        self._seen[request.provider] = swarm_info.seen
         now = self._clock()
-        for other, part, mask in crowd.sent:
+        for other, part, mask in swarm_info.sent:
             if not self.tables.may_have(part):
-                continue  # what is noted is bounded by the manifest
+                # Keeps memory use bounded by the size of the manifest.
+                continue
             if other == request.provider:
-                # Some of it came there while it answered.
+                # The provider received these chunks while it was responding.
                 bitmaps.remove(request.skipped, part, mask)
                 self.schedule.providers.record_announced(other, part, mask)
                 continue
             if other in self._candidates:
                 self.schedule.providers.register(other, SourceRank.PARTIAL)
                 self.schedule.providers.record_incoming(other, part, mask, now)
-            elif len(self._strangers) <= _STRANGERS:
-                self._strangers.add(other)
+            elif len(self._unknown_nodes) <= _MAX_UNKNOWN_NODES:
+                self._unknown_nodes.add(other)
             else:
                 continue
-            # It has what it refers to another one, and gives it if it is asked
-            # without that one.
+            # The provider has the chunks that it referred elsewhere, and sends
+            # them if a later request excludes that node.
             if mask := mask & request.skipped.get(part, 0):
-                its = self._referred.setdefault((request.provider, part), {})
-                bitmaps.add(its, other, mask)
+                referrals = self._referred.setdefault(
+                    (request.provider, part), {}
+                )
+                bitmaps.add(referrals, other, mask)
                 if other not in request.excluded_nodes:
                     bitmaps.remove(request.skipped, part, mask)
 
-    # -- who waits for it -------------------------------------------------
-    def expect(self, waiter: Waiter) -> None:
-        """Tell somebody of what comes from now on."""
+    # -- waiters ----------------------------------------------------------
+    def add_waiter(self, waiter: Waiter) -> None:
+        """Register a waiter, which is then notified of stored chunks and of
+        failure.
+        """
         self.used = self._clock()
         self._waiters[waiter] = None
         if self._failure is not None:
             waiter.fail(self._failure)
 
-    def want(self, waiter: Waiter, places: Places) -> None:
-        """Have chunks brought for somebody who expects them.
+    def request_chunks(
+        self, waiter: Waiter, positions: ChunkPositions
+    ) -> None:
+        """Schedule the download of chunks for a registered waiter, at its
+        priority.
 
-        :param places: of the chunks, in order
+        :param positions: the manifest position of each chunk by name, in order
         """
-        wants = self._enter(places, self._storing)
+        needed = self._enter(positions, self._storing)
         if waiter.is_reader:
             self.schedule.demand.set_reader_window(
-                str(id(waiter)), wants, waiter.purpose
+                str(id(waiter)), needed, waiter.purpose
             )
         else:
-            self.schedule.demand.plan(wants, waiter.purpose)
-        if not self._met:
-            self._meet()
+            self.schedule.demand.plan(needed, waiter.purpose)
+        if not self._registered:
+            self._register_candidates()
         if self.schedule.unobtainable_chunks(self._clock()):
-            # Whoever failed, or lacked it, may have it now.
+            # Providers that failed or lacked the chunks may have them by now.
             self.schedule.providers.reset_failures()
             self._causes.clear()
 
-    def lacks_ahead(self, reader: str, start: int) -> int:
-        """Return how many chunks from where a reader is should be on their way
-        to it; 0: enough of them are.
+    def read_ahead_due(self, reader: str, start: int) -> int:
+        """Return how many chunks to scan ahead of a reader; 0 if no scan is
+        due.
 
-        :param start: where in the image it is
+        :param start: the reader's current byte offset in the image
         """
-        if start < self._read.get(reader, 0):
+        if start < self._next_scan_at.get(reader, 0):
             return 0
         ahead = self.schedule.read_ahead_size()
-        wanted = self.schedule.demand.count(reader)
-        return 0 if 2 * wanted > ahead else ahead
+        pending = self.schedule.demand.count(reader)
+        return 0 if 2 * pending > ahead else ahead
 
-    def read(
+    def set_read_ahead(
         self,
         reader: str,
-        places: Places,
+        positions: ChunkPositions,
         purpose: Priority = Priority.READ,
         until: float = 0,
     ) -> None:
-        """Have brought what a reader needs next, in order.
+        """Replace the chunks that are scheduled for download ahead of a
+        reader.
 
-        :param until: it needs no more before it is at this place of the image
+        :param positions: the manifest position of each chunk by name, in order
+        :param until: byte offset that the reader must reach before the next
+            scan
         """
         self.used = self._clock()
         if until:
-            if len(self._read) >= _READERS:
-                self._read.clear()
-            self._read[reader] = until
-        # What came while its places were looked for is here.
+            if len(self._next_scan_at) >= _MAX_READERS:
+                self._next_scan_at.clear()
+            self._next_scan_at[reader] = until
+        # Skip the chunks that arrived during the scan.
         self.schedule.demand.set_reader_window(
-            reader, self._enter(places, self._storing | self._stored), purpose
+            reader,
+            self._enter(positions, self._storing | self._stored),
+            purpose,
         )
 
-    def _enter(self, places: Places, here: Collection[bytes]) -> ChunkBitmaps:
-        wants: ChunkBitmaps = {}
-        for name, place in places.items():
-            if name not in here:
-                bitmaps.add(wants, *self._places.setdefault(name, place))
-        return wants
+    def _enter(
+        self, positions: ChunkPositions, present: Collection[bytes]
+    ) -> ChunkBitmaps:
+        needed: ChunkBitmaps = {}
+        for name, position in positions.items():
+            if name not in present:
+                bitmaps.add(
+                    needed, *self._positions.setdefault(name, position)
+                )
+        return needed
 
-    def brings(self, name: bytes) -> bool:
-        """Say whether a chunk is on its way, or will be."""
-        place = self._places.get(name)
+    def is_pending(self, name: bytes) -> bool:
+        """Return True if the named chunk is scheduled, in flight or being
+        stored.
+        """
+        position = self._positions.get(name)
         return name in self._storing or (
-            place is not None and self.schedule.demand.has(*place)
+            position is not None and self.schedule.demand.has(*position)
         )
 
-    def leave(self, waiter: Waiter) -> None:
-        """Somebody waits no more."""
+    def remove_waiter(self, waiter: Waiter) -> None:
+        """Unregister a waiter, and cancel the chunks that no other waiter
+        needs.
+        """
         self._waiters.pop(waiter, None)
         self.schedule.demand.set_reader_window(str(id(waiter)), {})
-        for name in waiter.left:
-            place = self._places.get(name)
-            if place is None or any(
-                name in each.left for each in self._waiters
+        for name in waiter.remaining:
+            position = self._positions.get(name)
+            if position is None or any(
+                name in other.remaining for other in self._waiters
             ):
                 continue
-            self.schedule.demand.cancel(*place)
-            if not self.brings(name):
-                del self._places[name]
+            self.schedule.demand.cancel(*position)
+            if not self.is_pending(name):
+                del self._positions[name]
 
-    def storing(self, name: bytes) -> None:
-        """A chunk came, and is here soon."""
+    def mark_received(self, name: bytes) -> None:
+        """Record that a chunk was received and is about to be written to the
+        store.
+        """
         self._storing.add(name)
 
-    def came(self, names: Collection[bytes]) -> ChunkBitmaps:
-        """Some chunks are here, whoever brought them.
+    def mark_stored(self, names: Collection[bytes]) -> ChunkBitmaps:
+        """Record that chunks are durable, whichever transfer fetched them;
+        notify waiters.
 
-        :returns: the places of those that were wanted
+        :returns: the manifest positions of those chunks that this transfer
+            needed
         """
         self._storing.difference_update(names)
-        if len(self._stored) > _STORED:
+        if len(self._stored) > _MAX_RECENTLY_STORED:
             self._stored.clear()
         self._stored.update(names)
-        found: ChunkBitmaps = {}
+        positions: ChunkBitmaps = {}
         for name in names:
-            if name in self._places:
-                bitmaps.add(found, *self._places.pop(name))
-        self._settle(found)
+            if name in self._positions:
+                bitmaps.add(positions, *self._positions.pop(name))
+        self._discard(positions)
         for waiter in self._waiters:
-            waiter.came(names)
-        return found
+            waiter.mark_stored(names)
+        return positions
 
     def fail(self, error: Exception) -> None:
-        """End: the disk, say, is full. Whoever wants more begins anew."""
+        """Abort the transfer, for example on a full disk, and fail all its
+        waiters.
+
+        Later callers have to create a new transfer.
+        """
         self._failure = error
         for waiter in self._waiters:
             waiter.fail(error)
-        self._settle(self.schedule.demand.all())
+        self._discard(self.schedule.demand.all())
 
-    def _settle(self, places: ChunkBitmaps) -> None:
-        for place in places.items():
-            self.schedule.demand.discard(*place)
+    def _discard(self, positions: ChunkBitmaps) -> None:
+        for position in positions.items():
+            self.schedule.demand.discard(*position)
 
     @property
     def is_idle(self) -> bool:
-        """Whether nobody wants anything of it."""
+        """True if the transfer has no waiters and no chunks left to download."""
         return not self._waiters and not self.schedule.demand
 
-    # -- asking -----------------------------------------------------------
-    def next(
-        self, node: str, pace: ConcurrencyControl, now: float
+    # -- requests ---------------------------------------------------------
+    def next_request(
+        self, node: str, concurrency: ConcurrencyControl, now: float
     ) -> tuple[Candidate, ChunkRequest] | None:
-        """Return what to ask somebody for; None: nothing, for now."""
+        """Return the provider on ``node`` and the next chunk request to send
+        to it.
+
+        :param concurrency: determines the size of the request
+        :returns: None if there is nothing to request from that node now
+        """
         candidate = self._candidates.get(node)
         if candidate is None:
             return None
-        most = pace.request_size(self.schedule.providers.is_sole(node))
-        request = self.schedule.next_request(node, most, now)
+        limit = concurrency.request_size(self.schedule.providers.is_sole(node))
+        request = self.schedule.next_request(node, limit, now)
         if request is None:
             return None
-        # Those to whom it was referred did not give it, or it would be here.
+        # Exclude the nodes of earlier referrals: they did not deliver the
+        # chunks.
         for part, mask in request.positions.items():
-            its = self._referred.get((node, part), {})
+            referrals = self._referred.get((node, part), {})
             request.excluded_nodes |= {
-                each for each in its if its[each] & mask
+                other for other in referrals if referrals[other] & mask
             }
         return candidate, request
 
-    def asked(
-        self, request: ChunkRequest, told: Callable[[SwarmInfo], None]
+    def build_request(
+        self, request: ChunkRequest, on_swarm_info: Callable[[SwarmInfo], None]
     ) -> PositionedNames:
-        """Return what a request says; reads tables.
+        """Convert a scheduled request to the chunk names and options for the
+        provider.
 
-        :param told: called with what the provider tells
+        This may read manifest segments from the chunk store.
+
+        :param on_swarm_info: called with the provider's report about other
+            nodes that are fetching the image
         """
         seen: int | None = None
-        if len(self._strangers) <= _STRANGERS:
+        if len(self._unknown_nodes) <= _MAX_UNKNOWN_NODES:
             seen = self._seen.get(request.provider, 0)
-        standing = self.schedule.providers[request.provider].standing
-        request.excluded_nodes |= self._strangers
-        # What an image is like is known by its segments; they are like none.
+        rank = self.schedule.providers[request.provider].standing
+        request.excluded_nodes |= self._unknown_nodes
+        # Segments get no delta bases: they are needed to find similar images.
         is_of_segments = not any(map(bitmaps.table_of, request.positions))
         return PositionedNames(
             self.tables.names(request.positions),
             request.positions,
             request.limit,
             request.excluded_nodes,
-            standing is SourceRank.COMPLETE and seen is not None,
+            rank is SourceRank.COMPLETE and seen is not None,
             seen,
-            told,
-            functools.partial(self._bases.at, request.provider)
+            on_swarm_info,
+            functools.partial(self._bases.for_node, request.provider)
             if self._bases and not is_of_segments
             else tuple,
             request.mark_throttled,
         )
 
-    def lost_base(self, request: ChunkRequest) -> None:
-        """What others were told by is not here any more: ask without it. What
-        a request has not brought is no word of its provider's."""
+    def disable_deltas(self, request: ChunkRequest) -> None:
+        """Disable delta compression after a local base image turned out to be
+        missing.
+
+        The chunks that ``request`` did not deliver are not counted against its
+        provider.
+        """
         if self._bases:
-            self._bases.give_up()
+            self._bases.disable()
         request.skipped.clear()
 
-    def ended(
+    def finish_request(
         self, request: ChunkRequest, now: float, cause: Exception | None
     ) -> None:
-        """Somebody gave what it did.
+        """Record the end of a request, and fail the waiters whose chunks have
+        no source.
 
-        :param cause: why it broke off
+        Further candidates are tried before a waiter fails.
+
+        :param cause: the error that interrupted the request, or None
         """
         self.schedule.finish_request(request, now, cause is not None)
         if cause is None and not request.skipped:
             return
         self._causes[request.provider] = cause
-        lost = self.schedule.unobtainable_chunks(now)
-        while lost and self._meet():
-            lost = self.schedule.unobtainable_chunks(now)
-        if lost:
-            self._give_up(lost)
+        unobtainable = self.schedule.unobtainable_chunks(now)
+        while unobtainable and self._register_candidates():
+            unobtainable = self.schedule.unobtainable_chunks(now)
+        if unobtainable:
+            self._fail_waiters(unobtainable)
 
-    def _give_up(self, lost: ChunkBitmaps) -> None:
-        """Tell those who wait for what nobody gives."""
-        self._read.clear()
+    def _fail_waiters(self, unobtainable: ChunkBitmaps) -> None:
+        """Fail the waiters that need chunks that no provider delivers."""
+        self._next_scan_at.clear()
         for waiter in list(self._waiters):
-            places = map(self._places.get, waiter.left)
+            positions = map(self._positions.get, waiter.remaining)
             count = sum(
-                its is not None and lost.get(its[0], 0) & its[1] != 0
-                for its in places
+                position is not None
+                and unobtainable.get(position[0], 0) & position[1] != 0
+                for position in positions
             )
             if count:
                 del self._waiters[waiter]
                 waiter.fail(self._unavailable(count))
-        self._settle(lost)
+        self._discard(unobtainable)
 
     def _unavailable(self, count: int) -> errors.ImageDataUnavailable:
-        asked = [
-            (each.provider.label, self._causes[each.node])
-            for each in self._candidates.values()
-            if each.node in self._causes
+        attempts = [
+            (candidate.provider.label, self._causes[candidate.node])
+            for candidate in self._candidates.values()
+            if candidate.node in self._causes
         ]
-        return unavailable(self.wanted.image, count, asked)
+        return unavailable_error(self.key.image, count, attempts)

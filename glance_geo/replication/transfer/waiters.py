@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who waits for chunks of an image, and for which."""
+"""Types that identify a download and the callers that wait for its chunks."""
 
 import threading
 from collections.abc import Iterable, Mapping
@@ -7,13 +7,16 @@ from typing import NamedTuple
 
 from glance_geo.core.transfer.priority import Priority
 
-Place = tuple[int, int]
-Places = Mapping[bytes, Place]
-"""Name → its place in the manifest."""
+ChunkPosition = tuple[int, int]
+ChunkPositions = Mapping[bytes, ChunkPosition]
+'Maps chunk names to their (part, bit) positions in the manifest.'
 
 
-class Wanted(NamedTuple):
-    """Whose data it is, and the project among whose chunks it is stored."""
+class TransferKey(NamedTuple):
+    """Identifies a download by image ID, manifest hash and project.
+
+    :ivar project: the project under which the chunks are stored
+    """
 
     image: str
     manifest: bytes
@@ -21,39 +24,47 @@ class Wanted(NamedTuple):
 
 
 class Waiter:
-    """Somebody who waits for some chunks.
+    """Tracks the chunks for which one caller is waiting.
 
-    :param places: theirs; None: it is not brought by the schedule
-    :ivar purpose: what he wants them for
-    :ivar left: those that are not here yet
-    :ivar elsewhere: those of them that another image's transfer brings
-    :ivar error: why they do not come
-    :ivar over: set when all are here, or do not come
+    :param positions: the manifest position of each chunk by name; None for a
+        chunk that is downloaded outside the schedule, such as the manifest
+        root
+    :ivar remaining: the chunks that are not stored yet
+    :ivar elsewhere: remaining chunks that another image's transfer is
+        downloading
+    :ivar error: the reason why the download failed, or None
+    :ivar done: set when all chunks are stored, or the download has failed
     """
 
     def __init__(
         self,
-        places: Mapping[bytes, Place | None],
+        positions: Mapping[bytes, ChunkPosition | None],
         purpose: Priority = Priority.READ,
     ):
         self.purpose = purpose
-        self.left = dict(places)
+        self.remaining = dict(positions)
         self.elsewhere: set[bytes] = set()
         self.error: Exception | None = None
-        self.over = threading.Event()
-        self.came(())
+        self.done = threading.Event()
+        self.mark_stored(())
 
     @property
     def is_reader(self) -> bool:
-        """Whether it comes before what is planned."""
+        """True if a client is waiting for the chunks, so they precede
+        background work.
+        """
         return self.purpose <= Priority.READ
 
-    def came(self, names: Iterable[bytes]) -> None:
+    def mark_stored(self, names: Iterable[bytes]) -> None:
+        """Stop waiting for the named chunks, and set ``done`` if none remain."""
         for name in names:
-            self.left.pop(name, None)
-        if not self.left:
-            self.over.set()
+            self.remaining.pop(name, None)
+        if not self.remaining:
+            self.done.set()
 
     def fail(self, error: Exception) -> None:
+        """Record that the chunks cannot be downloaded, and wake the waiting
+        caller.
+        """
         self.error = error
-        self.over.set()
+        self.done.set()

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Storing what comes: a chunk counts once it is durable.
+"""Write received chunks to the store in batches (group commit).
 
-One thread writes, and takes with each sync of the disk whatever has come in
-the meantime, over however many connections.
+A chunk counts as present only when it is durable. A single thread writes the
+chunks from all connections, so each disk sync covers many chunks.
 """
 
 import dataclasses
@@ -14,17 +14,19 @@ from typing import Any
 
 from glance_geo.core.interfaces.chunks import ChunkSession, ChunkWriter
 
-# Chunks that are made durable at a time, and bytes that may wait for that.
+# The maximum chunks per disk sync, and the maximum bytes in the write queue.
 BATCH = 512
 _WAITING_MAXIMUM = 8 * 1024 * 1024
 _IDLE_SECONDS = 5.0
 _SESSION_SECONDS = 60.0
 
 
-class Arrival:
-    """A chunk that came, and was verified.
+class ReceivedChunk:
+    """A verified and compressed chunk that is queued for writing.
 
-    :ivar owner: what brought it, for whoever is told
+    :param packed: (codec, compressed data)
+    :param raw: uncompressed size in bytes
+    :ivar owner: an opaque value that identifies the transfer for the callbacks
     """
 
     __slots__ = ('name', 'project', 'owner', 'codec', 'stored', 'raw')
@@ -45,127 +47,143 @@ class Arrival:
 
 
 @dataclasses.dataclass
-class _Open:
-    """A writer that several transfers of one project share."""
+class _OpenSession:
+    """A write session that all transfers of one project share."""
 
     session: ChunkSession
-    began: float
+    started_at: float
     used: float = 0.0
 
 
-class Arrivals:
-    """Stores chunks. Safe for several threads.
+class ChunkBatchWriter:
+    """Stores received chunks durably in batches, in a background thread.
+    Thread-safe.
 
-    :param kept: told of chunks of one project that are durable
-    :param failed: told of chunks that are not stored, and why
+    :param on_stored: called with chunks of one project once they are durable
+    :param on_failed: called with chunks that could not be stored, and the
+        error
     """
 
     def __init__(
         self,
         store: ChunkWriter,
-        kept: Callable[[Sequence[Arrival]], None],
-        failed: Callable[[Sequence[Arrival], Exception], None],
+        on_stored: Callable[[Sequence[ReceivedChunk]], None],
+        on_failed: Callable[[Sequence[ReceivedChunk], Exception], None],
     ):
         self._store = store
-        self._kept = kept
-        self._failed = failed
+        self._on_stored = on_stored
+        self._failed = on_failed
         self._changed = threading.Condition()
-        self._waiting: list[Arrival] = []
+        self._waiting: list[ReceivedChunk] = []
         self._size = 0
         self._is_writing = False
         self._writing = threading.Lock()
-        self._sessions: dict[str, _Open] = {}
+        self._sessions: dict[str, _OpenSession] = {}
 
     def put(self, name: bytes, data: bytes, project: str, owner: Any) -> None:
-        """Have a verified chunk stored; waits while too many do."""
-        arrival = Arrival(
+        """Compress a verified chunk and queue it for writing; block if the
+        queue is full.
+
+        :param owner: an opaque value that is passed to the callbacks with the
+            chunk
+        """
+        chunk = ReceivedChunk(
             name, project, owner, self._store.compress(data), len(data)
         )
         with self._changed:
             while self._size > _WAITING_MAXIMUM:
                 self._changed.wait()
-            self._waiting.append(arrival)
-            self._size += len(arrival.stored)
-            begins, self._is_writing = not self._is_writing, True
-        if begins:
+            self._waiting.append(chunk)
+            self._size += len(chunk.stored)
+            should_start, self._is_writing = not self._is_writing, True
+        if should_start:
             threading.Thread(
                 target=self._write, name='arrivals', daemon=True
             ).start()
 
-    def _take(self) -> list[Arrival]:
+    def _take(self) -> list[ReceivedChunk]:
         with self._changed:
             batch = self._waiting[:BATCH]
             del self._waiting[:BATCH]
-            self._size -= sum(len(each.stored) for each in batch)
+            self._size -= sum(len(chunk.stored) for chunk in batch)
             self._is_writing = bool(batch)
             self._changed.notify_all()
             return batch
 
     def _write(self) -> None:
         while batch := self._take():
-            batch.sort(key=lambda each: each.project)
-            for project, its in itertools.groupby(
-                batch, lambda each: each.project
+            batch.sort(key=lambda chunk: chunk.project)
+            for project, group in itertools.groupby(
+                batch, lambda chunk: chunk.project
             ):
-                arrivals = list(its)
+                chunks = list(group)
                 try:
-                    self._keep(project, arrivals)
-                    self._kept(arrivals)
+                    self._store_batch(project, chunks)
+                    self._on_stored(chunks)
                 except Exception as error:
-                    self._failed(arrivals, error)
+                    self._failed(chunks, error)
 
-    def _keep(self, project: str, arrivals: Iterable[Arrival]) -> None:
-        """Store chunks durably."""
-        found = {each.name: each for each in arrivals}
+    def _store_batch(
+        self, project: str, chunks: Iterable[ReceivedChunk]
+    ) -> None:
+        """Write chunks of one project, and sync them to disk."""
+        by_name = {chunk.name: chunk for chunk in chunks}
         with self._writing:
             session = self._session(project)
             try:
-                for name in session.unknown(list(found)):
-                    its = found[name]
-                    session.put(name, its.codec, its.stored, its.raw)
+                for name in session.unknown(list(by_name)):
+                    queued = by_name[name]
+                    session.put(name, queued.codec, queued.stored, queued.raw)
                 session.flush()
             except BaseException:
-                # What earlier batches stored was promised to be here, and
-                # their references keep it: only this batch is given up.
+                # Earlier batches were reported as stored, and their references
+                # keep them. Only this batch is lost.
                 del self._sessions[project]
                 session.abort()
                 raise
 
     def unknown(self, project: str, names: Sequence[bytes]) -> list[bytes]:
-        """Take what a project has here already; return the others.
+        """Return the chunk names that a project does not store yet.
 
-        :raises StoreFull, StoreUnusable: nothing can be stored
+        The other chunks are reused, which protects them from garbage
+        collection.
+
+        :raises StoreFull, StoreUnusable: the store cannot be written
         """
         with self._writing:
             return self._session(project).unknown(names)
 
     def _session(self, project: str) -> ChunkSession:
-        found = self._sessions.get(project)
-        if found is None:
-            found = self._sessions[project] = _Open(
+        entry = self._sessions.get(project)
+        if entry is None:
+            entry = self._sessions[project] = _OpenSession(
                 self._store.session(project, True), time.monotonic()
             )
-        found.used = time.monotonic()
-        return found.session
+        entry.used = time.monotonic()
+        return entry.session
 
     def close_idle_sessions(self, force: bool = False) -> None:
-        """Close the packs in use once nothing came for a while.
+        """Commit the write sessions that are idle for 5 seconds or older than
+        a minute.
 
-        Or once they are old: what was written since a session began is
-        collected only after it.
+        The age is limited because garbage collection skips data that was
+        written after the start of an open session.
+
+        :param force: commit all sessions
         """
         now = time.monotonic()
         with self._writing:
-            for project, found in list(self._sessions.items()):
+            for project, entry in list(self._sessions.items()):
                 if (
                     force
-                    or now - found.used > _IDLE_SECONDS
-                    or now - found.began > _SESSION_SECONDS
+                    or now - entry.used > _IDLE_SECONDS
+                    or now - entry.started_at > _SESSION_SECONDS
                 ):
                     del self._sessions[project]
                     try:
-                        found.session.commit()
+                        entry.session.commit()
                     except BaseException:
-                        # On a full disk, say: what is kept was flushed.
-                        found.session.abort()
+                        # For example, the disk is full. Stored chunks are
+                        # already flushed.
+                        entry.session.abort()
                         raise
