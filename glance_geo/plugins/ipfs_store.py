@@ -161,7 +161,7 @@ class Store(SignedStore):
         if parsed is None:
             return
         try:
-            self._refs.request_removal(
+            self._refs.request_unpin(
                 PinReference(parsed.image, parsed.cid, parsed.nonce)
             )
         except (

@@ -109,11 +109,11 @@ class ChunkStore(StoreState):
         :param image: id of the image to list; None lists all images
         """
         refs = self.refs.all(image)
-        own = {(r.image, r.manifest) for r in refs if r.nonce != COPY}
+        uploaded = {(r.image, r.manifest) for r in refs if r.nonce != COPY}
         return [
             r
             for r in refs
-            if r.nonce == COPY and (r.image, r.manifest) not in own
+            if r.nonce == COPY and (r.image, r.manifest) not in uploaded
         ]
 
     def shareable(self, project: str, limit: int) -> list[Reference]:

@@ -358,7 +358,7 @@ class References:
         def gone(
             query: Callable[..., Iterable[Any]],
         ) -> list[tuple[bytes, str]]:
-            kept, asked = (
+            references, requested = (
                 list(
                     map(
                         tuple,
@@ -371,16 +371,18 @@ class References:
                 )
                 for table in ('refs', 'checks')
             )
-            return unwanted_references(kept, listed, set(asked), deleted)
+            return unwanted_references(
+                references, listed, set(requested), deleted
+            )
 
         if not gone(self._index.query):
             return 0
         with self._index.transaction() as connection:
             # Check again inside the transaction that removes them.
-            found = gone(connection.execute)
-            for pair in found:
+            obsolete = gone(connection.execute)
+            for pair in obsolete:
                 self._drop(connection, image, *pair)
-        return len(found)
+        return len(obsolete)
 
     def take_unchecked(self, limit: int) -> list[str]:
         """Dequeue up to ``limit`` ids of images to compare with the metadata.
@@ -426,12 +428,12 @@ class References:
         :returns: (chunks present, total chunks, stored bytes); None if there
             is no count, or a chunk was quarantined or restored since
         """
-        found = self._index.query(
+        rows = self._index.query(
             'SELECT chunks, stored FROM counts, meta WHERE image = ? AND '
             "manifest = ? AND key = 'damage' AND damage = value",
             (image, manifest),
         )
-        return (found[0][0], *found[0]) if found else None
+        return (rows[0][0], *rows[0]) if rows else None
 
     def mark_complete(
         self,

@@ -249,15 +249,15 @@ class LocalChunkView:
         :returns: (chunks present, total chunks, stored bytes present); the
             total is 0 if part of the manifest is missing
         """
-        here = total = stored = 0
+        present = total = stored = 0
         has_manifest = True
         for names, is_readable in self.walk(keeps):
             locations = self.locate(names)
-            here += len(locations)
+            present += len(locations)
             total += len(names)
             stored += sum(location.stored for location in locations.values())
             has_manifest &= is_readable
-        return here, total if has_manifest else 0, stored
+        return present, total if has_manifest else 0, stored
 
     def coverage(self) -> Coverage:
         """Return how many bytes of the image are stored locally and how many

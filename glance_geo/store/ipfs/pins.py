@@ -148,7 +148,7 @@ class PinReferences:
             # Another process released the same file concurrently.
             self._node.pin(cid, self._pin)
 
-    def request_removal(self, ref: PinReference) -> None:
+    def request_unpin(self, ref: PinReference) -> None:
         """Request the removal of a reference, which happens once the metadata
         confirms it.
         """
