@@ -99,7 +99,7 @@ class Lacking:
         view = self._store.view(bits.names, manifest)
         stored, is_whole = 0, True
         for names, has_all in view.walk():
-            present = view.places(names)
+            present = view.locate(names)
             is_whole &= has_all and len(present) == len(names)
             for name, place in present.items():
                 its[name] = place.stored

@@ -95,7 +95,7 @@ def write(
             project = store.index.project(domain)
             view = store.view([image], manifest)
             for names, _ in view.walk():
-                present = view.places(names)
+                present = view.locate(names)
                 count += len(present)
                 yield framing.pack([project, b''.join(present)])
 

@@ -84,7 +84,7 @@ def test_p9_what_is_damaged_where_a_bundle_is_made_is_named(
     data = rng.randbytes(400_000)
     create(paris, IMAGE, data, geo_policy='everywhere')
     create(paris, OTHER, b'x', geo_policy='everywhere')
-    flip_data(paris.store.folder.packs, data, 200_000)
+    flip_data(paris.store.directory.packs, data, 200_000)
     done = make(paris, rennes, tmp_path / 'usb')
     assert (done.images, done.not_here) == (2, [IMAGE])
     assert take(rennes, tmp_path / 'usb', 'paris').incomplete == [IMAGE]
@@ -184,7 +184,7 @@ def test_p3_a_full_store_keeps_no_deletion_out(sites, tmp_path):
     make(paris, rennes, tmp_path / 'next')
     rennes.store.limit = 500_000
     done = take(rennes, tmp_path / 'next', 'paris')
-    assert 'kept for uploads' in done.full or 'is reached' in done.full
+    assert 'reserved for uploads' in done.full or 'is reached' in done.full
     assert done.incomplete == [OTHER] and not is_listed(rennes, IMAGE)
     rennes.store.release_obsolete(IMAGE, frozenset(), deleted=True)
     rennes.store.collect()

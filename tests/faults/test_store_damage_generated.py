@@ -191,7 +191,7 @@ class Made:
         session = store.session('blue')
         session.put(name, *compression.compress(data), len(data))
         session.commit()
-        (store.folder.sessions / ('0' * 32)).write_bytes(b'')
+        (store.directory.sessions / ('0' * 32)).write_bytes(b'')
         (live / 'index.db.20260101T000000').write_bytes(b'kept aside')
         # As a crash leaves it: with its log.
         shutil.copytree(live, self.now)

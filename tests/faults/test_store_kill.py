@@ -115,7 +115,7 @@ def nothing_left(store):
     store.collect()
     assert store.index.totals()[0] == 0
     assert store.pack_files() == []
-    assert not list(store.folder.sessions.iterdir())
+    assert not list(store.directory.sessions.iterdir())
     for table in ('sessions', 'packs', 'damaged', 'refs', 'chunks'):
         assert store.index.query(f'SELECT * FROM {table}') == []  # noqa: S608
 

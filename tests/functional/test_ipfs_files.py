@@ -168,7 +168,7 @@ def test_p2_an_upload_of_which_a_block_is_lost_is_not_acknowledged(lossy):
 
     node = Losing(f'{lossy.site["ipfs_api"]}/http', lossy.secret, timeout=2)
     image = str(uuid.uuid4())
-    with pytest.raises(errors.IPFSFailed, match='other bytes'):
+    with pytest.raises(errors.IPFSFailed, match='different data'):
         store(node, data, image=image)
     assert image not in {
         ref.image for ref in PinReferences(node, 'swarm').all()
@@ -245,6 +245,6 @@ def test_p7_a_node_that_sends_without_end_is_cut_off(here):
 
     with (
         Proxy(here, change).running() as proxy,
-        pytest.raises(errors.ImageDataUnavailable, match='too much'),
+        pytest.raises(errors.ImageDataUnavailable, match='maximum block size'),
     ):
         read(here.node(address=proxy.address), cid)

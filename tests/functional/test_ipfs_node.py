@@ -81,7 +81,7 @@ def test_a_secret_of_another_form_is_refused_without_being_shown(here):
 
 def test_a_node_that_is_down(tmp_path):
     node = IPFSNode('/ip4/127.0.0.1/tcp/9/http', timeout=1)
-    with pytest.raises(errors.Unreachable, match='can not be reached'):
+    with pytest.raises(errors.Unreachable, match='is unreachable'):
         store(node, b'x')
 
 
@@ -91,9 +91,9 @@ def test_a_node_that_hangs_and_comes_back(here):
     cid = store(node, data).cid
     here.process.send_signal(signal.SIGSTOP)
     try:
-        with pytest.raises(errors.Unreachable, match='did not answer'):
+        with pytest.raises(errors.Unreachable, match='did not respond'):
             read(here.node(timeout=1.0), cid)
-        with pytest.raises(errors.Unreachable, match='did not answer'):
+        with pytest.raises(errors.Unreachable, match='did not respond'):
             store(here.node(timeout=1.0), data)
     finally:
         here.process.send_signal(signal.SIGCONT)

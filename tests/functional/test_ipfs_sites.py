@@ -177,7 +177,7 @@ def test_a_node_that_is_down_is_one_clear_error(lab, paris, rennes, mended):
         assert '/tcp/' not in answer.text
     # A connection that was kept may break off first.
     assert re.search(
-        '/tcp/.*(can not be reached|broke off): .',
+        '/tcp/.*(is unreachable|was interrupted): .',
         (lab.folder / 'paris' / 'log' / 'glance-api.log').read_text(),
     )
     state = wait(

@@ -511,7 +511,7 @@ def test_p1_commands_back_up_a_running_node_and_restore_it(paris, tmp_path):
 def test_p1_a_pack_that_is_damaged_at_the_node_is_not_reported_as_saved(paris):
     data = data_of(900_000, holes=False)
     paris.create(IMAGE, data)
-    flip_data(paris.store.folder.packs, data, 400_000)
+    flip_data(paris.store.directory.packs, data, 400_000)
     done = paris.save()
     assert done.damaged_images == done.not_covered == [IMAGE]
 
@@ -523,7 +523,7 @@ def test_p1_node_and_backup_are_damaged_in_different_chunks(paris, attempt):
     paris.create(IMAGE, data)
     paris.save()
     flip_data(backups.packs_folder(paris.backup), data, 100_000)
-    flip_data(paris.store.folder.packs, data, 800_000)
+    flip_data(paris.store.directory.packs, data, 800_000)
     for _ in range(2):
         done = paris.save()
         assert (done.damaged_images, done.not_covered) == ([IMAGE], [])

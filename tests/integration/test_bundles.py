@@ -190,7 +190,7 @@ def parts_of(site, image):
     bits = read_image_info(site.records.get('image', image))
     view = site.store.view([image], bits.manifests[0])
     return bits.owner or '', {
-        name for names, _ in view.walk() for name in view.places(names)
+        name for names, _ in view.walk() for name in view.locate(names)
     }
 
 

@@ -166,7 +166,7 @@ def everything_often(node, manifest):
     yield (
         'set aside',
         lambda: store.damaged.quarantine(
-            *next(iter(view.places([manifest]).items())), 'a test'
+            *next(iter(view.locate([manifest]).items())), 'a test'
         ),
     )
     yield (
@@ -512,7 +512,7 @@ def test_what_packs_take_is_known_without_a_look_at_them(
             known = store.used_bytes()
             store.check_space()
             assert not store.has_disk_pressure()
-        assert known == sum(sizes(store.folder).values())
+        assert known == sum(sizes(store.directory).values())
     sessions = busy.sessions
     while sessions:
         sessions.pop().abort()
@@ -524,7 +524,7 @@ def test_what_packs_take_is_known_without_a_look_at_them(
             )
         store.collect(always=False)
         assert store.damage_count() > 0
-        assert store.used_bytes() == sum(sizes(store.folder).values())
+        assert store.used_bytes() == sum(sizes(store.directory).values())
     store.close()
 
 
@@ -550,7 +550,7 @@ def test_p7_strangers_have_no_manifest_read_again_and_again(
     assert len(reads) == 1
     # Of a part, more may have come.
     inside, members = view.segment(ref)[0].name, ManifestMembers()
-    ((name, place),) = view.places([ref.name]).items()
+    ((name, place),) = view.locate([ref.name]).items()
     node.store.damaged.quarantine(name, place, 'x')
     assert members.find_unlisted(view, manifest, [inside]) == [inside]
     node.store.damaged.restore(name, place)
@@ -639,7 +639,7 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
         *next(
             iter(
                 node.store.view([image_id(1)], manifest)
-                .places([manifest])
+                .locate([manifest])
                 .items()
             )
         ),

@@ -100,7 +100,7 @@ def test_p8_copies_leave_room_for_uploads(sites, rng):
     rennes.store.limit = 12 * MB
     manifest = create(paris, BIG, rng.randbytes(9 * MB))
     wait(lambda: rennes.records.get('image', BIG))
-    with pytest.raises(errors.StoreFull, match='kept for uploads'):
+    with pytest.raises(errors.StoreFull, match='reserved for uploads'):
         fetch(rennes, BIG, manifest)
     assert 4 * MB < rennes.store.used_bytes() < 9 * MB
     create(rennes, OTHER, rng.randbytes(4 * MB))
@@ -122,7 +122,7 @@ def test_p8_copies_leave_even_a_small_reserve(tmp_path, rng, writers, before):
         put(session)
         session.flush()
     store.limit = 2 * MB
-    with pytest.raises(errors.StoreFull, match='kept for uploads'):
+    with pytest.raises(errors.StoreFull, match='reserved for uploads'):
         for session in sessions * 200:
             put(session)
     for session in sessions:
@@ -156,9 +156,9 @@ def test_p8_the_end_of_the_disk_is_a_limit(sites, rng, monkeypatch):
     paris, rennes, _ = sites
     size = 10 * MB
     monkeypatch.setattr(
-        rennes.store.folder,
+        rennes.store.directory,
         'free_bytes',
-        lambda: size - sum(rennes.store.folder.pack_sizes().values()),
+        lambda: size - sum(rennes.store.directory.pack_sizes().values()),
     )
     copy = create(paris, SMALL, rng.randbytes(6 * MB))
     fetch(rennes, SMALL, copy)
@@ -199,9 +199,9 @@ def test_a_collection_says_what_is_in_its_way(sites, rng, monkeypatch):
     # A manifest that can't be read.
     view = paris.store.view([SMALL], copy)
     name = view.manifest().segments[0].name
-    place = view.places([name])[name]
+    place = view.locate([name])[name]
     flip(
-        paris.store.folder.packs
+        paris.store.directory.packs
         / f'{paris.store.index.pack_file(place.pack)}.pack',
         place.offset + place.stored // 2,
     )

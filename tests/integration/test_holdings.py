@@ -118,7 +118,7 @@ def test_p9_status_names_what_only_this_site_had(sites):
     with paris.store.index.transaction() as connection:
         connection.execute('DELETE FROM packs')
         connection.execute('DELETE FROM chunks')
-    (paris.store.folder.packs / 'x.pack').write_bytes(b'GGPACK2\n')
+    (paris.store.directory.packs / 'x.pack').write_bytes(b'GGPACK2\n')
     paris.create(data_of(1_000))
     with paris.store.index.transaction() as connection:
         connection.execute('DELETE FROM packs')
@@ -134,10 +134,10 @@ def test_p8_no_promise_is_given_on_rows(sites, part):
     view = paris.store.view([IMAGE], manifest)
     names = [name for names, _ in view.walk() for name in names]
     name = names[1 if part == 'segment' else 9]
-    place = view.places([name])[name]
+    place = view.locate([name])[name]
     file = paris.store.index.pack_file(place.pack)
     flip(
-        paris.store.folder.packs / f'{file}.pack',
+        paris.store.directory.packs / f'{file}.pack',
         place.offset + place.stored // 2,
     )
     if part == 'chunk':
@@ -179,9 +179,9 @@ def test_p8_a_damaged_copy_ends_rather_than_stop_collection(sites):
     manifest = copied(sites)
     view = rennes.store.view([IMAGE], manifest)
     name = view.manifest().segments[0].name
-    place = view.places([name])[name]
+    place = view.locate([name])[name]
     flip(
-        rennes.store.folder.packs
+        rennes.store.directory.packs
         / f'{rennes.store.index.pack_file(place.pack)}.pack',
         place.offset + place.stored // 2,
     )

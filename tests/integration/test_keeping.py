@@ -123,7 +123,7 @@ def test_p2_what_a_disk_damaged_is_found_and_comes_again(start):
     for site in sites:
         if whole(site, manifest):
             site.agent.chunks.collector.collect()
-            flip_data(site.store.folder.packs, DATA, 200_000)
+            flip_data(site.store.directory.packs, DATA, 200_000)
             assert site.store.scrub(1 << 30).damaged == 1
             assert not whole(site, manifest)
             # As ``Scrubber`` has it done.

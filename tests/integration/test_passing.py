@@ -32,7 +32,7 @@ def _at_its_limit(site, monkeypatch):
 
 
 def _disk_full(site, monkeypatch):
-    monkeypatch.setattr(site.store.folder, 'free_bytes', lambda: -1)
+    monkeypatch.setattr(site.store.directory, 'free_bytes', lambda: -1)
 
 
 def _disk_fills_up(site, monkeypatch):
@@ -203,7 +203,7 @@ def test_nobody_has_it(pair, monkeypatch):
     paris.serving = None
     with pytest.raises(
         errors.ImageDataUnavailable,
-        match='site paris.*not kept here: .*MiB free',
+        match='site paris.*not kept here: .*MiB are free',
     ):
         read(rennes, manifest)
 

@@ -31,7 +31,7 @@ CONF = {
 def rebuild(store):
     """Make the index anew; return what is kept, after a collection."""
     store.close()
-    store.folder.index.unlink()
+    store.directory.index.unlink()
     stores.rebuild_index(str(store.path), '', image_data.known(CONF, 'geo'))
     again = ChunkStore(store.path)
     again.collect()

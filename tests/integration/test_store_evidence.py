@@ -43,9 +43,9 @@ def part_at(store, image, stored, number=0):
     """Return (pack file, place) of a segment of an image's manifest."""
     view = store.view([image], stored.manifest)
     name = view.manifest().segments[number].name
-    place = view.places([name])[name]
+    place = view.locate([name])[name]
     return (
-        store.folder.packs / f'{store.index.pack_file(place.pack)}.pack',
+        store.directory.packs / f'{store.index.pack_file(place.pack)}.pack',
         place,
     )
 
@@ -124,9 +124,9 @@ def test_p1_a_writer_that_was_forgotten_acknowledges_nothing(store):
     session = store.session()
     name = session.put_blob(b'something')
     session.flush()
-    (store.folder.sessions / session.id).unlink()
+    (store.directory.sessions / session.id).unlink()
     store.collect()
-    with pytest.raises(errors.StoreUnusable, match='write it again'):
+    with pytest.raises(errors.StoreUnusable, match='Repeat the upload'):
         session.commit((IMAGE, name, 'x'))
     session.abort()
     assert not store.refs.all()
@@ -147,10 +147,11 @@ def test_p8_damage_to_a_manifest_destroys_nothing_that_it_names(
     name = (
         stored.manifest if part == 'root' else view.manifest().segments[0].name
     )
-    place = view.places([name])[name]
+    place = view.locate([name])[name]
     if damage == 'bit':
         flip(
-            store.folder.packs / f'{store.index.pack_file(place.pack)}.pack',
+            store.directory.packs
+            / f'{store.index.pack_file(place.pack)}.pack',
             place.offset + place.stored // 2,
         )
     elif damage == 'row':
@@ -162,8 +163,8 @@ def test_p8_damage_to_a_manifest_destroys_nothing_that_it_names(
         done = store.collect()
         assert done.blocked == [IMAGE] and not done.chunks
         store.compact()
-    assert set(view.places(names)) == set(names) - {name}
-    assert gone and IMAGE in {p.what for p in check.check(store)}
+    assert set(view.locate(names)) == set(names) - {name}
+    assert gone and IMAGE in {p.subject for p in check.check(store)}
     # Fetched again, or deleted: then it goes on.
     store.release_obsolete(IMAGE, frozenset(), deleted=True)
     store.collect()
@@ -204,18 +205,18 @@ def test_p2_what_was_set_aside_keeps_its_bytes_and_is_taken_back(store):
     data = data_of(900_000, holes=False)
     stored = put(store, data)
     hidden = store.path / 'hidden'
-    store.folder.packs.rename(hidden)
-    store.folder.packs.mkdir()
+    store.directory.packs.rename(hidden)
+    store.directory.packs.mkdir()
     with pytest.raises(errors.ImageDataUnavailable):
         get(store, stored)
     tidy(store)
-    store.folder.packs.rmdir()
-    hidden.rename(store.folder.packs)
+    store.directory.packs.rmdir()
+    hidden.rename(store.directory.packs)
     assert store.check_consistency()
     assert get(store, stored) == data
     tidy(store)
     assert get(store, stored) == data
-    assert not problems(store, share=1.0)
+    assert not problems(store, sample_fraction=1.0)
 
 
 # -- an index that was lost, or is an older one ------------------------------
@@ -277,7 +278,7 @@ def test_p1_packs_that_the_index_does_not_know_are_never_removed(
     rebuild.rebuild(path, '', [])
     store = ChunkStore(path)
     store.collect()
-    assert not problems(store, share=1.0)
+    assert not problems(store, sample_fraction=1.0)
     (ref,) = store.refs.all(IMAGE)
     assert get(store, ref) == data
     store.close()
@@ -324,10 +325,10 @@ def test_p1_the_end_of_a_pack_that_the_index_lost_is_asked(store):
 
 
 def test_p1_a_torn_pack_of_a_killed_writer_is_reclaimed(store):
-    writer = packs.PackWriter(store.folder.packs, store.index.register)
+    writer = packs.PackWriter(store.directory.packs, store.index.register)
     writer.append(name_of(b'x'), packs.DATA, compression.RAW, b'x', 1)
     writer.close()
-    (store.folder.packs / f'{"0" * 32}.pack').write_bytes(packs.MAGIC[:5])
+    (store.directory.packs / f'{"0" * 32}.pack').write_bytes(packs.MAGIC[:5])
     assert not consistency.unknown_packs(store)
     store.collect()
     assert not store.pack_files()
@@ -357,7 +358,7 @@ def test_p9_check_names_what_metadata_says_is_here(store):
         )
     ]
     found = list(check.check(store, expected=expected))
-    assert [(p.kind, p.what) for p in found] == [
+    assert [(p.kind, p.subject) for p in found] == [
         ('image', OTHER),
         ('image', THIRD),
     ]
@@ -422,7 +423,7 @@ def test_p3_what_is_here_is_read_with_nothing_writable(
 
         reader = ImageReader(each, IMAGE, ref.manifest, Away())
         assert b''.join(reader.read()[0]) == data_of(400_000)
-        assert not problems(each, share=1.0)
+        assert not problems(each, sample_fraction=1.0)
         each.close()
 
 
@@ -439,4 +440,6 @@ def test_p3_a_corrupt_chunk_that_can_not_be_set_aside_is_no_other_error(
     monkeypatch.setattr(store.damaged, 'quarantine', refuse)
     with pytest.raises(errors.ImageDataUnavailable):
         get(store, stored)
-    assert any(kind == 'image' for kind, _ in problems(store, share=1.0))
+    assert any(
+        kind == 'image' for kind, _ in problems(store, sample_fraction=1.0)
+    )

@@ -29,7 +29,7 @@ def test_p8_a_writer_that_can_not_end_leaves_nothing_behind(
         with pytest.raises(errors.StoreFull):
             arrivals.close_idle_sessions(force=True)
     assert kept._lock.closed
-    assert not list(store.folder.sessions.iterdir())
+    assert not list(store.directory.sessions.iterdir())
 
 
 def test_p2_storing_goes_on_if_nobody_could_be_told_of_a_chunk(store):

@@ -178,5 +178,5 @@ class Node:
 def test_copies_leave_room_at_a_node_and_garbage_goes_first():
     PinReferences(Node(500, 0), 'swarm').check_space(400)
     PinReferences(Node(900, 500), 'swarm').check_space(400)
-    with pytest.raises(errors.StoreFull, match='kept for uploads'):
+    with pytest.raises(errors.StoreFull, match='reserved for uploads'):
         PinReferences(Node(500, 0), 'swarm').check_space(470)

@@ -37,9 +37,9 @@ def test_p2_check_finds_every_flipped_bit_of_the_data(store, rng):
     stored = put(store, data_of(1_000_000, holes=False))
     path, entry = entry_at(store, rng.randrange(10))
     flip(path, entry.offset + rng.randrange(entry.stored))
-    found = problems(store, share=1.0)
+    found = problems(store, sample_fraction=1.0)
     assert [kind for kind, _ in found] == ['chunk', 'image']
-    assert 'set aside' in found[0][1] and '1 of' in found[1][1]
+    assert 'was quarantined' in found[0][1] and '1 of' in found[1][1]
     with pytest.raises(errors.ImageDataUnavailable):
         get(store, stored)
 
@@ -50,7 +50,7 @@ def test_p2_check_finds_missing_and_truncated_packs(store):
     with open(path, 'r+b') as file:
         file.truncate(200_000)
     found = problems(store)
-    assert found[0][0] == 'pack' and 'cut short' in found[0][1]
+    assert found[0][0] == 'pack' and 'is truncated' in found[0][1]
     put(store, data_of(100_000, 2, holes=False), OTHER)
     for each in store.pack_files():
         each.unlink()
@@ -81,7 +81,7 @@ def test_p1_a_number_of_the_index_that_no_pack_has_costs_its_chunk_only(
         store.collect()
         store.compact()
     assert get(store, whole, image=OTHER) == data_of(300_000, 2, holes=False)
-    assert problems(store, share=1.0)
+    assert problems(store, sample_fraction=1.0)
     store.collect()
 
 
@@ -91,7 +91,7 @@ def test_check_tells_a_torn_end_from_damage(store):
     path, entry = entry_at(store, 3)
     with open(path, 'ab') as file:
         file.write(bytes(5000))
-    assert problems(store, share=1.0) == []
+    assert problems(store, sample_fraction=1.0) == []
     flip(path, entry.offset - 10)
     assert [kind for kind, _ in problems(store)] == ['pack']
 
@@ -119,11 +119,11 @@ def test_p1_the_index_is_made_anew_from_the_packs(store, lost, tmp_path, rng):
     copied(other, store, copy.manifest)
     store.close()
     if lost == 'index':
-        store.folder.index.unlink()
+        store.directory.index.unlink()
     else:
         for path in store.path.glob('index.db-*'):
             path.unlink()
-        store.folder.index.write_bytes(rng.randbytes(50_000))
+        store.directory.index.write_bytes(rng.randbytes(50_000))
         with pytest.raises(errors.StoreUnusable, match='rebuild-index'):
             ChunkStore(store.path)
     done = rebuild.rebuild(
@@ -146,7 +146,7 @@ def test_p1_the_index_is_made_anew_from_the_packs(store, lost, tmp_path, rng):
         (THIRD, 'red', '0' * 16),
     }
     again.collect()
-    assert not problems(again, share=1.0)
+    assert not problems(again, sample_fraction=1.0)
     for image in (IMAGE, OTHER):
         assert get(again, first, image=image) == data
     assert get(again, public, image=THIRD) == data[:300_000]
@@ -238,7 +238,7 @@ def test_p8_no_rebuild_gives_up_what_metadata_can_not_say(
             replica_index.is_page(each.id) for each in records.list('holding')
         )
     store.close()
-    store.folder.index.unlink()
+    store.directory.index.unlink()
     for image in (IMAGE, OTHER):
         LOST[what](records, f'image/{image}')
     rebuild.rebuild(
@@ -273,7 +273,7 @@ def test_p8_a_rebuild_gives_up_what_metadata_has_deleted(store, records):
     path, entry = entry_at(store, 5)
     flip(path, entry.offset - packs.HEADER_BYTES + 39)
     store.close()
-    store.folder.index.unlink()
+    store.directory.index.unlink()
     for end in ('a tombstone', 'a marker'):
         rebuild.rebuild(
             store.path,
@@ -284,7 +284,7 @@ def test_p8_a_rebuild_gives_up_what_metadata_has_deleted(store, records):
         again = ChunkStore(store.path)
         assert again.refs.all() == [], end
         again.close()
-        store.folder.index.unlink()
+        store.directory.index.unlink()
         records.compact_tombstone(
             records.get('image', IMAGE) or Record('image', IMAGE),
             records.engine.get(f'image/{IMAGE}').token,
@@ -304,7 +304,7 @@ def test_a_rebuild_goes_past_damaged_headers(store):
     path, entry = entry_at(store, 5)
     flip(path, entry.offset - packs.HEADER_BYTES + 39)  # the stored length
     store.close()
-    store.folder.index.unlink()
+    store.directory.index.unlink()
     assert (
         rebuild.rebuild(
             store.path,
@@ -327,7 +327,7 @@ def test_p7_a_reference_among_image_bytes_is_none(store):
     forged = references.blob(OTHER, bytes(32), '0' * 16, 'red')
     put(store, forged)
     store.close()
-    store.folder.index.unlink()
+    store.directory.index.unlink()
     rebuild.rebuild(store.path, '', [])
     assert [r.image for r in ChunkStore(store.path).refs.all()] == [IMAGE]
 
@@ -403,7 +403,7 @@ def test_p4_what_is_given_up_after_a_rebuild_stays_so(store):
     """Its entry in a pack does not pass for one that the index has lost."""
     put(store, data_of(250_000))
     store.close()
-    store.folder.index.unlink()
+    store.directory.index.unlink()
     rebuild.rebuild(store.path, '', [])
     again = ChunkStore(store.path)
     assert again.release_obsolete(IMAGE, frozenset(), deleted=True)

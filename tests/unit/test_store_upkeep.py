@@ -41,7 +41,7 @@ def test_an_index_that_is_lost_is_not_begun_anew(store):
     """A collection would take all packs for leftovers."""
     put(store, data_of(200_000))
     store.close()
-    store.folder.index.unlink()
+    store.directory.index.unlink()
     with pytest.raises(errors.StoreUnusable, match='rebuild-index'):
         ChunkStore(store.path)
 
@@ -92,13 +92,13 @@ def test_p7_projects_share_only_what_is_public(store):
 def test_p8_a_collection_between_sharing_and_its_reference(store, monkeypatch):
     data = data_of(700_000, holes=False)
     stored = upload_as(store, data, IMAGE, 'red')
-    enter = store.index.enter
+    enter = store.index.copy_to_domain
 
     def collect_then(*arguments):
         enter(*arguments)
         store.collect()
 
-    monkeypatch.setattr(store.index, 'enter', collect_then)
+    monkeypatch.setattr(store.index, 'copy_to_domain', collect_then)
     store.share(IMAGE, '')
     monkeypatch.undo()
     store.collect()
@@ -142,7 +142,7 @@ def test_p8_compaction_frees_what_is_dead_and_keeps_the_rest(store, rng):
         manifest = root
 
     assert get(store, Stored) == b''.join(live)
-    assert not problems(store, share=1.0)
+    assert not problems(store, sample_fraction=1.0)
     assert store.compact().packs == 0
 
 
@@ -179,7 +179,7 @@ def test_p8_compaction_beside_uploads_reads_and_collections(store, rng):
     tidier.join()
     assert not failures
     store.collect()
-    assert not problems(store, share=1.0)
+    assert not problems(store, sample_fraction=1.0)
 
 
 def test_p8_a_damaged_header_keeps_compaction_from_losing_a_chunk(store, rng):
@@ -195,7 +195,7 @@ def test_p8_a_damaged_header_keeps_compaction_from_losing_a_chunk(store, rng):
     store.collect()
     assert store.compact().packs == 9 and extra
     assert get(store, stored) == data
-    assert not problems(store, share=1.0)
+    assert not problems(store, sample_fraction=1.0)
 
 
 def test_p8_nothing_is_collected_while_a_manifest_cannot_be_read(store):
@@ -276,7 +276,7 @@ def test_what_filled_the_disk_is_told_though_nothing_can_be_removed(
     store.refs.drop(OTHER, store.refs.all(OTHER)[0].manifest, '0' * 16)
     store.collect()
     assert not store.pack_files()
-    assert not list(store.folder.sessions.iterdir())
+    assert not list(store.directory.sessions.iterdir())
 
 
 @pytest.mark.parametrize('work', ['collect', 'compact'])

@@ -241,7 +241,7 @@ def _stored(stores, inputs, folder, progress):
         'geo': stores.chunks.used_bytes(),
         'file': sum(path.stat().st_size for path in inputs.all),
     }
-    index = stores.chunks.folder.index.stat().st_size
+    index = stores.chunks.directory.index.stat().st_size
     chunks = stores.chunks.index.totals()[0]
     for kind in storerivals.RIVALS:
         if kind.installed():

@@ -207,7 +207,7 @@ def _packs(node, count, found):
     for number in range(count):
         file = f'{number:032x}'
         node.store.index.register(file)
-        (node.store.folder.packs / f'{file}.pack').write_bytes(b'')
+        (node.store.directory.packs / f'{file}.pack').write_bytes(b'')
     found['tight'] = (
         _timed(lambda: [node.store.has_disk_pressure() for _ in range(100)])[0]
         / 100

@@ -134,7 +134,7 @@ class _Node:
             for start, length in ranges
             for _, _, name in tables.window(start, start + length)
         }
-        return sum(place.stored for place in view.places(names).values())
+        return sum(place.stored for place in view.locate(names).values())
 
     def read(
         self,

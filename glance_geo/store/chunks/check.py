@@ -298,7 +298,7 @@ def _check_expected(
             yield StoreProblem(
                 'image',
                 name,
-                f'metadata says that it is whole '
-                f'here; {present} of {total or "its"} chunks are',
+                f'the metadata lists a complete replica on this node, but '
+                f'only {present} of {total or "its"} chunks are present',
                 replica.manifest,
             )

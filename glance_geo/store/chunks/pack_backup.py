@@ -298,11 +298,11 @@ def restore_packs(
         if not _is_restored(directory.packs, backup_file)
     ]
     total = sum(backup_file.size for backup_file in missing)
-    if total > directory.free():
+    if total > directory.free_bytes():
         raise errors.StoreFull(
             f'cannot restore the packs into {directory.path}: they need '
             f'{units.size(total)}, but only '
-            f'{units.size(max(0, directory.free()))} are free'
+            f'{units.size(max(0, directory.free_bytes()))} are free'
         )
     done = 0
     for backup_file in missing:

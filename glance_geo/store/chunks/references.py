@@ -355,7 +355,7 @@ class References:
         :returns: number of references removed
         """
 
-        def gone(
+        def find_obsolete(
             query: Callable[..., Iterable[Any]],
         ) -> list[tuple[bytes, str]]:
             references, requested = (
@@ -375,11 +375,11 @@ class References:
                 references, listed, set(requested), deleted
             )
 
-        if not gone(self._index.query):
+        if not find_obsolete(self._index.query):
             return 0
         with self._index.transaction() as connection:
             # Check again inside the transaction that removes them.
-            obsolete = gone(connection.execute)
+            obsolete = find_obsolete(connection.execute)
             for pair in obsolete:
                 self._drop(connection, image, *pair)
         return len(obsolete)
