@@ -359,14 +359,14 @@ class ChunkMaintenance(Protocol):
             without losing data
         """
 
-    def scrub(self, most: int) -> Any:
+    def scrub(self, max_bytes: int) -> Any:
         """Verify the next stored chunks against their hashes, and quarantine
         damaged ones.
 
         Each call resumes where the previous call ended, even after a restart.
         Only one thread may call this method.
 
-        :param most: approximate number of bytes to read
+        :param max_bytes: approximate number of bytes to read
         :returns: cumulative statistics of the current pass over the store
         """
 

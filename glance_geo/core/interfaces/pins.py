@@ -52,13 +52,13 @@ class FilePins(Protocol):
         self,
         ref: PinReference,
         stopped: Callable[[], bool] = ...,
-        came: Callable[[int], None] = ...,
+        on_progress: Callable[[int], None] = ...,
     ) -> None:
         """Add a reference and pin its file, blocking until the IPFS node has
         all of the file.
 
         :param stopped: polled during the download; True aborts it
-        :param came: called during the download with the number of bytes
+        :param on_progress: called during the download with the number of bytes
             present so far
         :raises ChunkMissing: part of the file could not be found
         """

@@ -294,7 +294,7 @@ class ChunkStore(StoreState):
         """
         return compact.compact(self, rate, stopped)
 
-    def scrub(self, most: int) -> ScrubProgress:
+    def scrub(self, max_bytes: int) -> ScrubProgress:
         """Verify about the given number of further bytes of stored chunks.
 
         Each call continues where the previous one ended, and quarantines
@@ -304,7 +304,7 @@ class ChunkStore(StoreState):
         """
         if self._scrub is None:
             self._scrub = Scrubber(self)
-        return self._scrub.step(most)
+        return self._scrub.step(max_bytes)
 
     # -- writing ----------------------------------------------------------
     @staticmethod

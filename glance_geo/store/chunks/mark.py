@@ -60,14 +60,14 @@ class UnreadableManifests(Exception):
 class _ManifestUsage:
     """The images and deduplication domains that use one manifest.
 
-    :ivar kept: domains in which the chunks are required
-    :ivar spare: domains in which evictable replicas use the chunks
+    :ivar required: domains in which the chunks are required
+    :ivar evictable: domains in which evictable replicas use the chunks
     """
 
     images: set[str]
     uploaded: bool
-    kept: set[int]
-    spare: set[int]
+    required: set[int]
+    evictable: set[int]
 
 
 def _summarize_usage(
@@ -79,9 +79,9 @@ def _summarize_usage(
         usage.images.add(ref.image)
         usage.uploaded |= not ref.is_copy
         (
-            usage.spare
+            usage.evictable
             if (ref.image, ref.manifest) in evictable
-            else usage.kept
+            else usage.required
         ).add(ref.domain)
     return usage
 
@@ -124,14 +124,17 @@ def mark(
     for manifest, group in group_by_manifest(refs):
         usage = _summarize_usage(group, evictable)
         view = SnapshotView(
-            store, usage.images, manifest, sorted(usage.kept | usage.spare)
+            store,
+            usage.images,
+            manifest,
+            sorted(usage.required | usage.evictable),
         )
         for names, is_readable in view.walk(
             _combine_filters(manifest, usage.images, partial)
         ):
-            for domain in usage.kept:
+            for domain in usage.required:
                 required.add(domain, names)
-            for domain in usage.spare:
+            for domain in usage.evictable:
                 evictable_marks.add(domain, names)
             # A replica's manifest part may not have been downloaded yet. That
             # is not damage, and the chunks that the part lists cannot be here

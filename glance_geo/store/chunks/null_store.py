@@ -171,7 +171,7 @@ class NullChunkStore:
     def mark_partial(self, image: str, manifest: bytes) -> None:
         """Do nothing, because this store has no images."""
 
-    def scrub(self, most: int) -> ScrubProgress:
+    def scrub(self, max_bytes: int) -> ScrubProgress:
         return ScrubProgress()
 
     def compact(

@@ -128,7 +128,7 @@ class PinReferences:
         self,
         ref: PinReference,
         stopped: Callable[[], bool] = lambda: False,
-        came: Callable[[int], None] = lambda count: None,
+        on_progress: Callable[[int], None] = lambda count: None,
     ) -> None:
         """Download and pin a file in the IPFS node, and add an image's
         reference to it.
@@ -142,7 +142,7 @@ class PinReferences:
         cid = cids.parse(ref.cid)
         if not self._node.is_pinned(cid):
             self._node.reconnect()
-            self._node.pin(cid, self._pin, stopped, came)
+            self._node.pin(cid, self._pin, stopped, on_progress)
         self._node.link(cid, f'{self._references_dir}/{self._name(ref)}')
         if not self._node.is_pinned(cid):
             # Another process released the same file concurrently.
