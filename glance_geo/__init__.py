@@ -1,13 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Geo-distributed image service behind an unmodified OpenStack Glance.
+"""A geo-distributed image service that runs behind an unmodified OpenStack
+Glance.
 
-- ``plugins``: what Glance loads; ``cmd``: what operators call; ``assembly``
-  puts the parts together, as ``conf`` says
-- ``operations``: what may be asked of a site; ``rest``: the same by HTTP
-- ``db``: image metadata; ``store``: image bits; ``replication``: the agent
-- ``core``: what is pure; ``disk``: what all do on disks
-- ``logs``, ``forks``, ``green``: what our log says, what each process makes
-  anew, and what eventlet needs
+- ``plugins``: the entry points that Glance loads
+- ``cmd``: the command-line tools for operators
+- ``conf``: the configuration options
+- ``assembly``: builds the components from the configuration
+- ``operations``: the operations that users and operators can request at a site
+- ``rest``: the HTTP API for those operations
+- ``db``: storage of image metadata
+- ``store``: storage of image data
+- ``replication``: the agent, which replicates metadata and image data
+- ``core``: algorithms, data types and interfaces, without I/O
+- ``disk``: file system and SQLite utilities
+- ``logs``: log sanitizing and suppression of repeated failures
+- ``forks``: per-process state that is safe across forks
+- ``green``: compatibility with eventlet
 """
 
 from glance_geo import green, logs

@@ -113,7 +113,7 @@ def _known_images(
         )
 
     for bits in map(read_image_info, candidates()):
-        yield bits, Placement(known, bits, staged=False)
+        yield bits, Placement(known, bits, include_prefetch=False)
 
 
 def check_placement(conf: cfg.ConfigOpts, image: str, cid: str) -> None:
@@ -125,7 +125,7 @@ def check_placement(conf: cfg.ConfigOpts, image: str, cid: str) -> None:
     for bits, placement in _known_images(conf, image):
         decision = placement.at(site)
         if not decision.allowed and any(its.cid == cid for its in bits.files):
-            raise user_messages.not_readable(image, site, decision.why)
+            raise user_messages.read_forbidden_error(image, site, decision.why)
 
 
 def check_read_zone(conf: cfg.ConfigOpts, image: str, manifest: bytes) -> None:
@@ -139,7 +139,7 @@ def check_read_zone(conf: cfg.ConfigOpts, image: str, manifest: bytes) -> None:
         if bits.ready and manifest in bits.manifests:
             if placement.is_in_zones(site):
                 return
-            raise user_messages.not_readable(
+            raise user_messages.read_forbidden_error(
                 image, site, placement.at(site).why
             )
 

@@ -35,7 +35,7 @@ class Status(output.ShowOne):
         status = dict(zip(column_names, data, strict=True))
         warnings = references.unmatched(self._conf, agents.site_zones(status))
         problems = [
-            *health.findings(status),
+            *health.find_problems(status),
             *(health.Finding(health.Level.WARNING, text) for text in warnings),
         ]
         self.app.stdout.write(status_summary.format_summary(status, problems))

@@ -207,7 +207,7 @@ def advertised(
     if text == _UNTOLD:
         return None
     if text:
-        found = topology.address(text)
+        found = topology.parse_address(text)
         if found is None:
             raise errors.ConfigurationInvalid(
                 f'[{GROUP}] advertise_address = {text!r} is neither '

@@ -1,22 +1,28 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records, merging, manifests, placement: pure functions and words.
+"""Algorithms, data types and interfaces that are free of I/O.
 
-Nothing here reads a clock, a network, a file or an option.
+No module in this package reads a clock, the network, a file or a configuration
+option.
 
-- ``records``: metadata documents that every site may write, and merging them
-- ``images``: what an image is made of, and where its bits are
-- ``placement``: at which sites bits should be, and the room for them
-- ``transfer``: how chunks come from node to node
-- ``ipfs``: how IPFS names and keeps bytes
-- ``interfaces``: where the layers meet
-- ``backups``: what a backup of a node consists of
-- ``copies``: who holds an image, as the nodes told; ``decisions``: who should,
-  and may
-- ``topology``: names of sites and nodes; ``overlay``: with which others a site
-  exchanges; ``coordinates``: how far the rest are; ``silence``: when one of
-  them counts as away
-- ``errors`` as facts, and ``telling`` users of them; ``health``: what an
-  agent's status means; ``units``: sizes and times for people
-- ``headway``: how far long work has come
-- ``sql_events``: the troubles with a database that are counted
+- ``records``: metadata documents that every site can write, and how they merge
+- ``images``: chunking, manifests, locations and replica reports
+- ``placement``: which sites should store an image's data, within their
+  capacity
+- ``transfer``: scheduling of chunk transfers between nodes
+- ``ipfs``: the identifiers and data formats of IPFS
+- ``interfaces``: the interfaces between the layers
+- ``backups``: the manifest of a node's backup
+- ``replicas``: where an image is stored, according to replica reports
+- ``decisions``: where an image is required or allowed, according to the
+  records
+- ``topology``: names and addresses of sites and nodes
+- ``overlay``: selection of gossip peers
+- ``coordinates``: estimates of round-trip times between sites
+- ``failure_detector``: when an unresponsive site is considered down
+- ``errors``: the package's exceptions
+- ``user_messages``: error messages that are safe to show to API users
+- ``health``: health checks of an agent's status
+- ``units``: formatting of sizes and times
+- ``progress_context``: progress reports from deeply nested calls
+- ``sql_events``: the SQL database problems that are counted in metrics
 """

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a backup consists of, as its manifest says.
+"""The manifest of a node's backup, which lists the backup's files and their
+digests.
 
-The manifest is the file that is written last: without one that is whole there
-is no backup, whatever else is in the folder.
+The manifest is written last. A directory without a valid manifest therefore
+contains no usable backup, regardless of its other files.
 """
 
 import dataclasses
@@ -29,9 +30,10 @@ _PACK = re.compile(r'(?P<file>[0-9a-f]{32})-(?P<size>[0-9]{1,15})\.pack')
 
 @dataclasses.dataclass(frozen=True, order=True)
 class BackupFile:
-    """A file of a backup.
+    """A file in a backup.
 
-    :ivar digest: BLAKE3 of its bytes, in hex
+    :ivar size: in bytes
+    :ivar digest: BLAKE3 hash of the content, in hexadecimal
     """
 
     name: str
@@ -41,16 +43,18 @@ class BackupFile:
 
 @dataclasses.dataclass(frozen=True)
 class Backup:
-    """A backup of a node.
+    """Describes a backup of one node's metadata and image data.
 
-    :ivar node: its name among all sites' nodes
-    :ivar made: when it was begun, in ISO 8601
-    :ivar metadata: the file of the site's records; None: they are not in it
-    :ivar records: how many there are
-    :ivar vector: up to where all writes are in these records
-    :ivar packs: of the chunk store; None: they are not in it
-    :ivar store: names the chunk store as long as it is not lost; '' without
-        packs
+    :ivar node: the node's cluster-wide name
+    :ivar made: start time of the backup, in ISO 8601 format
+    :ivar metadata: the file with the site's records, or None if metadata is
+        not included
+    :ivar records: number of records in that file
+    :ivar vector: version vector of the writes that the records contain
+    :ivar packs: the chunk store's pack files, or None if image data is not
+        included
+    :ivar store: identifier of the chunk store, which changes if the store is
+        lost; '' if image data is not included
     """
 
     site: str
@@ -64,20 +68,23 @@ class Backup:
 
     @property
     def pack_bytes(self) -> int:
-        """What its packs take."""
-        return sum(each.size for each in self.packs or ())
+        """The total size of the backup's pack files, in bytes."""
+        return sum(pack.size for pack in self.packs or ())
 
 
 def pack_name(file: str, size: int) -> str:
-    """Return how the first bytes of a pack are called in a backup.
+    """Return the name under which the first ``size`` bytes of a pack file are
+    stored in a backup.
 
-    Packs only grow, so that equal names have equal contents.
+    Pack files are append-only, so equal names imply equal contents.
     """
     return f'{file}-{size}.pack'
 
 
-def pack_of(name: str) -> str:
-    """Return the name that a saved pack has in the chunk store."""
+def original_pack_name(name: str) -> str:
+    """Return the chunk store's name for a pack file, given its name in a
+    backup.
+    """
     match = _PACK.fullmatch(name)
     assert match is not None, name
     return match['file']
@@ -89,43 +96,55 @@ def is_pack(name: str) -> bool:
 
 
 def has_lost_metadata(before: Backup, vector: Context) -> bool:
-    """Say whether a site lacks writes of its own that an earlier backup has.
+    """Return True if a site lacks some of its own writes that an earlier
+    backup contains.
 
-    :param vector: up to where all writes are at the site now
+    :param vector: the site's current version vector
     """
-    own = [
+    incarnations = [
         name
         for name in before.vector
         if incarnation_site(name) == before.site and incarnation_order(name)
     ]
-    last = max(own, key=lambda name: incarnation_order(name) or 0, default='')
+    last = max(
+        incarnations, key=lambda name: incarnation_order(name) or 0, default=''
+    )
     return before.vector.get(last, 0) > Vector(vector).get(last, 0)
 
 
 def has_lost_packs(
     before: Backup, packs: Collection[BackupFile], store: str
 ) -> bool:
-    """Say whether a chunk store is another one than an earlier backup's.
+    """Return True if the chunk store has been replaced since an earlier
+    backup.
 
-    An index that was made anew has another name, and the same packs.
+    Rebuilding the index changes the store's identifier but keeps its pack
+    files, and does not count as a replacement.
+
+    :param packs: the store's current pack files
+    :param store: the store's current identifier
     """
-    files = {pack_of(each.name) for each in before.packs or ()}
+    files = {original_pack_name(pack.name) for pack in before.packs or ()}
     return (
         bool(files)
         and before.store != store
-        and files.isdisjoint(pack_of(each.name) for each in packs)
+        and files.isdisjoint(original_pack_name(pack.name) for pack in packs)
     )
 
 
-def stale(found: Collection[str], backup: Backup) -> list[str]:
-    """Return those of the names in a backup's folders that are files of
-    earlier backups, or of one that was cut off."""
-    used = {each.name for each in backup.packs or ()}
+def stale_files(names: Collection[str], backup: Backup) -> list[str]:
+    """Return the file names that are left over from earlier or interrupted
+    backups.
+
+    :param names: names of the files in the backup's directories
+    :param backup: the current backup, whose files are excluded
+    """
+    used = {pack.name for pack in backup.packs or ()}
     if backup.metadata is not None:
         used.add(backup.metadata.name)
     return sorted(
         name
-        for name in found
+        for name in names
         if name not in used
         and (
             _METADATA.fullmatch(re.sub(r'\.part$', '', name))
@@ -134,26 +153,29 @@ def stale(found: Collection[str], backup: Backup) -> list[str]:
     )
 
 
-# -- the manifest ---------------------------------------------------------
+# -- manifest encoding ----------------------------------------------------
 def encode(backup: Backup) -> bytes:
-    """Return a backup's manifest: JSON, with a digest of its own."""
+    """Encode a backup's manifest as JSON that includes a digest of its
+    content.
+    """
     body = {'format': FORMAT, **dataclasses.asdict(backup)}
     return json.dumps({**body, _DIGEST: _digest(body)}, indent=1).encode()
 
 
 def decode(data: bytes) -> Backup:
-    """Return the backup that a manifest describes.
+    """Parse and verify a backup's manifest.
 
-    :raises BackupInvalid: it is none, damaged, or of another release
+    :raises BackupInvalid: the manifest is malformed or corrupt, or has an
+        unsupported format version
     """
     try:
         body = json.loads(data)
-        found = body.pop(_DIGEST)
-        if found != _digest(body):
-            raise ValueError('its digest is wrong')
+        digest = body.pop(_DIGEST)
+        if digest != _digest(body):
+            raise ValueError('its digest does not match its content')
         if body.pop('format') != FORMAT:
-            raise ValueError('another release made it')
-        return _backup(body)
+            raise ValueError('its format version is not supported')
+        return _parse_backup(body)
     except (
         AttributeError,
         KeyError,
@@ -163,8 +185,8 @@ def decode(data: bytes) -> Backup:
         errors.PeerMisbehaved,
     ) as error:
         raise errors.BackupInvalid(
-            f'{MANIFEST} is damaged, or no manifest that this release reads: '
-            f'{error}'
+            f'the backup manifest {MANIFEST} is corrupt or cannot be read by '
+            f'this release: {error}'
         ) from error
 
 
@@ -173,20 +195,30 @@ def _digest(body: Mapping[str, Any]) -> str:
     return blake3.blake3(text.encode()).hexdigest()
 
 
-def _backup(body: dict[str, Any]) -> Backup:
+def _parse_backup(body: dict[str, Any]) -> Backup:
     metadata, packs = body.pop('metadata'), body.pop('packs')
     return Backup(
-        metadata=None if metadata is None else _file(metadata, _METADATA),
+        metadata=None
+        if metadata is None
+        else _parse_file(metadata, _METADATA),
         packs=(
-            None if packs is None else tuple(_file(p, _PACK) for p in packs)
+            None
+            if packs is None
+            else tuple(_parse_file(p, _PACK) for p in packs)
         ),
         vector=validation.vector(body.pop('vector')),
         **body,
     )
 
 
-def _file(found: Mapping[str, Any], names: re.Pattern[str]) -> BackupFile:
-    # A name becomes a path.
-    if not names.fullmatch(found['name']):
-        raise ValueError(f'there is no file {found["name"]!r} in a backup')
-    return BackupFile(found['name'], int(found['size']), str(found['digest']))
+def _parse_file(
+    fields: Mapping[str, Any], name_pattern: re.Pattern[str]
+) -> BackupFile:
+    # The name is used as a path, so it must be validated.
+    if not name_pattern.fullmatch(fields['name']):
+        raise ValueError(
+            f'{fields["name"]!r} is not a valid name for a backup file'
+        )
+    return BackupFile(
+        fields['name'], int(fields['size']), str(fields['digest'])
+    )

@@ -1,17 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How far two sites are that never measured it: pure functions.
+"""Estimates the round-trip time between sites that have not measured it.
 
-Each site has a position on a plane, and a height above it. The way from one to
-the other, down, across and up, is as long as a packet takes there and back:
+Each site has a position on a plane and a height above the plane. The estimate
+for two sites is their distance on the plane plus both heights. These are
 Vivaldi coordinates with height vectors (Dabek, Cox, Kaashoek, Morris:
 "Vivaldi: A Decentralized Network Coordinate System", SIGCOMM 2004). The plane
-stands for the core of the network, and the height for the link that all
-packets of a site pass, such as a satellite's.
+models the network core. The height models the access link that all of a site's
+packets cross, such as a satellite link.
 
-Vivaldi moves a site a little with each packet, and tells all others where it
-is. Here a site finds its position at once, from all that it has measured, and
-tells it only where that is worth while. So what others tell stands still
-meanwhile, and the whole does not drift.
+Vivaldi adjusts and publishes a position after every packet. Here, a site
+computes its position from all of its measurements at once, and publishes it
+only if it is significantly better. The other sites' positions thus stay fixed
+during the computation, and the coordinate system does not drift.
 """
 
 import math
@@ -20,21 +20,21 @@ import statistics
 from collections.abc import Sequence
 from typing import NamedTuple
 
-# Positions are told in tenths of a millisecond. What is farther than the
-# farthest counts as that far.
+# Positions are published in tenths of a millisecond, and each coordinate is
+# clamped to _MAX_COORDINATE of these units.
 _UNIT = 1e-4
-_FARTHEST = 30_000
-# How often all that was measured is gone through, and which part of an error
-# is made good at first.
+_MAX_COORDINATE = 30_000
+# The number of passes over the samples, and the fraction of an error that the
+# first pass corrects.
 _PASSES = 30
 _STEP = 0.5
-# A new position is worth telling if its mean relative error is less by so
-# much.
+# A new position is published only if it reduces the mean relative error by at
+# least this much.
 _GAIN = 0.03
 
 
 class Position(NamedTuple):
-    """Where a site is, in seconds of a round trip."""
+    """A site's Vivaldi network coordinates, in seconds of round-trip time."""
 
     x: float
     y: float
@@ -42,108 +42,130 @@ class Position(NamedTuple):
 
 
 class RTTSample(NamedTuple):
-    """Another site.
+    """A round-trip time measurement to another site.
 
-    :ivar rtt: seconds of a round trip to it: more than 0
-    :ivar position: where it says that it is
+    :ivar rtt: round-trip time in seconds, greater than 0
+    :ivar position: the network coordinates that the other site publishes
     """
 
     rtt: float
     position: Position
 
 
-_MIDDLE = Position(0.0, 0.0, _UNIT)
+_ORIGIN = Position(0.0, 0.0, _UNIT)
 
 
-def document(position: Position) -> list[int]:
-    """Return a position as a record tells it."""
-    return [round(each / _UNIT) for each in position]
+def encode_position(position: Position) -> list[int]:
+    """Encode network coordinates for a site record, as integers in tenths of a
+    millisecond.
+    """
+    return [round(coordinate / _UNIT) for coordinate in position]
 
 
-def of_document(found: object) -> Position | None:
-    """Return the position that a record tells; None: it tells none, or one
-    that no site can have."""
+def decode_position(value: object) -> Position | None:
+    """Decode network coordinates from a site record, or return None if the
+    value is absent or invalid.
+    """
     if (
-        not isinstance(found, list | tuple)
-        or len(found) != len(_MIDDLE)
-        or any(type(each) is not int for each in found)
-        or any(abs(each) > _FARTHEST for each in found)
-        or found[-1] < 0
+        not isinstance(value, list | tuple)
+        or len(value) != len(_ORIGIN)
+        or any(type(coordinate) is not int for coordinate in value)
+        or any(abs(coordinate) > _MAX_COORDINATE for coordinate in value)
+        or value[-1] < 0
     ):
         return None
-    return Position(*(each * _UNIT for each in found))
+    return Position(*(coordinate * _UNIT for coordinate in value))
 
 
-def distance(one: Position, other: Position) -> float:
-    """Return the seconds that a round trip between two sites should take."""
+def distance(first: Position, second: Position) -> float:
+    """Return the estimated round-trip time in seconds between the sites at two
+    network coordinates.
+    """
     return (
-        math.hypot(one.x - other.x, one.y - other.y)
-        + one.height
-        + other.height
+        math.hypot(first.x - second.x, first.y - second.y)
+        + first.height
+        + second.height
     )
 
 
-def better(
-    present: Position | None, measured: Sequence[RTTSample], seed: str
+def improve_position(
+    current: Position | None, samples: Sequence[RTTSample], seed: str
 ) -> Position | None:
-    """Return the position that a site should tell; None: the present one does.
+    """Compute new network coordinates for a site from its round-trip time
+    measurements.
 
-    :param present: what it told last; None: nothing yet
-    :param measured: other sites; the first one of all has none
-    :param seed: another one for each site
+    :param current: the position that the site last published, or None
+    :param samples: measurements to other sites; empty for the first site
+    :param seed: random seed, which must differ between sites
+    :returns: the position to publish, or None if it is not significantly
+        better than ``current``
     """
-    if not measured:
-        return _MIDDLE if present is None else None
-    found = _found(present or _MIDDLE, measured, random.Random(seed))
-    if present is not None and (
-        _error(found, measured) > _error(present, measured) - _GAIN
+    if not samples:
+        return _ORIGIN if current is None else None
+    position = _fit_position(current or _ORIGIN, samples, random.Random(seed))
+    if current is not None and (
+        _error(position, samples) > _error(current, samples) - _GAIN
     ):
         return None
-    return found
+    return position
 
 
-def _error(here: Position, measured: Sequence[RTTSample]) -> float:
-    """Return the mean relative error of what a position says of others. None
-    counts for more than 1, or one that lies would count for all."""
+def _error(position: Position, samples: Sequence[RTTSample]) -> float:
+    """Return the mean relative error of a position's round-trip time
+    estimates.
+
+    Each error is capped at 1, so that one site with a false position cannot
+    dominate the result.
+    """
     return statistics.fmean(
-        min(1.0, abs(distance(here, its.position) / its.rtt - 1))
-        for its in measured
+        min(1.0, abs(distance(position, sample.position) / sample.rtt - 1))
+        for sample in samples
     )
 
 
-def _found(
-    here: Position, measured: Sequence[RTTSample], chance: random.Random
+def _fit_position(
+    position: Position, samples: Sequence[RTTSample], rng: random.Random
 ) -> Position:
-    order = list(measured)
+    order = list(samples)
     for left in range(_PASSES, 0, -1):
-        chance.shuffle(order)
-        for its in order:
-            here = _moved(here, its, left / _PASSES, chance)
-    most = _FARTHEST * _UNIT
-    return Position(*(max(-most, min(most, each)) for each in here))
-
-
-def _moved(
-    here: Position, its: RTTSample, ease: float, chance: random.Random
-) -> Position:
-    """Return a position that is less wrong about one other site.
-
-    :param ease: with which it moves, from 1 to 0
-    """
-    x, y = here.x - its.position.x, here.y - its.position.y
-    across = math.hypot(x, y)
-    if across < _UNIT:
-        # Two at one position have to part, no matter in which direction.
-        turn, across = chance.random() * math.tau, _UNIT
-        x, y = across * math.cos(turn), across * math.sin(turn)
-    heights = here.height + its.position.height
-    way = across + heights
-    # However wrong it is, it pulls no harder than others in the end: so one
-    # that lies, or is reached by a detour, is outvoted.
-    most = ease * its.rtt
-    part = _STEP * ease * max(-most, min(most, its.rtt - way)) / way
+        rng.shuffle(order)
+        for sample in order:
+            position = _adjust(position, sample, left / _PASSES, rng)
+    limit = _MAX_COORDINATE * _UNIT
     return Position(
-        here.x + part * x,
-        here.y + part * y,
-        max(_UNIT, here.height + part * heights),
+        *(max(-limit, min(limit, coordinate)) for coordinate in position)
+    )
+
+
+def _adjust(
+    position: Position, sample: RTTSample, damping: float, rng: random.Random
+) -> Position:
+    """Move a position so that its estimate for one sample improves.
+
+    :param damping: scales the step; decreases from 1 to 0 over the passes
+    """
+    x, y = position.x - sample.position.x, position.y - sample.position.y
+    plane_distance = math.hypot(x, y)
+    if plane_distance < _UNIT:
+        # Two sites at the same position are separated in a random direction.
+        angle, plane_distance = rng.random() * math.tau, _UNIT
+        x, y = (
+            plane_distance * math.cos(angle),
+            plane_distance * math.sin(angle),
+        )
+    heights = position.height + sample.position.height
+    estimate = plane_distance + heights
+    # Limit the pull of one sample, so that the other samples outweigh a site
+    # that has a false position or an indirect route.
+    limit = damping * sample.rtt
+    step = (
+        _STEP
+        * damping
+        * max(-limit, min(limit, sample.rtt - estimate))
+        / estimate
+    )
+    return Position(
+        position.x + step * x,
+        position.y + step * y,
+        max(_UNIT, position.height + step * heights),
     )

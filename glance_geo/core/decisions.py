@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where an image's bits should be, and may be, by all that the records say.
+"""Decides at which sites an image's data is required or allowed.
 
-The rules are in ``core.placement.policy``. Here they get what is not in the
-image's own record.
+The rules are in ``core.placement.policy``. This module supplies them with the
+inputs that are stored outside the image's record: the sites' zones, the
+selected replica set and prefetch requests.
 """
 
 from __future__ import annotations
@@ -33,25 +34,32 @@ from glance_geo.core.records.resolution import shown
 
 
 def zone_of(record: Record | None) -> str:
-    """Return the zone that a site says it is in; '': it says none."""
-    said = {} if record is None else shown(record).get('site') or {}
-    return said.get('zone') or ''
+    """Return the zone that a site record declares, or '' if it declares none."""
+    site_fields = {} if record is None else shown(record).get('site') or {}
+    return site_fields.get('zone') or ''
 
 
-def chosen_by(record: Record | None) -> ReplicaSet | None:
-    """Return the decision that a placement's record tells."""
+def replica_set_of(record: Record | None) -> ReplicaSet | None:
+    """Return the set of sites that a placement record selects for an image's
+    replicas, or None if there is no selection.
+    """
     return replica_set.from_document(
         None if record is None else shown(record).get(replica_set.FIELD)
     )
 
 
-def asked(values: Mapping[str, Any]) -> ReplicaDemand | None:
-    """Return what an image asks of other sites, by its record's shown values;
-    None: nothing, or nothing that is followed."""
+def replica_demand(values: Mapping[str, Any]) -> ReplicaDemand | None:
+    """Return the storage that an image's placement policy demands from other
+    sites, for quota accounting.
+
+    :param values: the resolved field values of the image's record
+    :returns: None if the image demands no replicas, is deleted, or has been
+        denied by a quota
+    """
     default = values.get(defaults.FIELD)
-    own = PROPERTIES.field('geo_policy') in values
-    if not (own or default):
-        return None  # so it is for nearly all images
+    has_policy = PROPERTIES.field('geo_policy') in values
+    if not (has_policy or default):
+        return None  # the common case
     if values.get(quota.FIELD) or (values.get('deletion') or {}).get('status'):
         return None
     return quota.replica_demand(
@@ -61,49 +69,55 @@ def asked(values: Mapping[str, Any]) -> ReplicaDemand | None:
     )
 
 
-def requests_in(record: Record | None) -> dict[str, PrefetchRequest]:
-    """Return site -> the request that it has an image early, which a
-    placement's record tells."""
+def prefetch_requests(record: Record | None) -> dict[str, PrefetchRequest]:
+    """Return the prefetch requests in an image's placement record, by site
+    name.
+    """
     values = {} if record is None else shown(record)
     return {
-        site: prefetch.from_document(its) for site, its in STAGED.of(values)
+        site: prefetch.from_document(request)
+        for site, request in STAGED.of(values)
     }
 
 
-def zones(found: Iterable[Record]) -> dict[str, str]:
-    """Return site -> zone of those that take part, of all sites' records."""
+def member_zones(site_records: Iterable[Record]) -> dict[str, str]:
+    """Return the zone of every site that is not retired, by site name."""
     return {
         record.id: zone_of(record)
-        for record in found
+        for record in site_records
         if not shown(record).get('retired')
     }
 
 
 class Placement:
-    """Says at which sites one image should be, and may be.
+    """Decides at which sites one image's data is required or allowed.
 
-    What it has read it does not read again: for one look at the image.
+    Records are cached after the first read, so create a new instance for each
+    evaluation.
 
-    :param staged: whether requests count that sites have the image for some
-        time. They change nothing about where it may be, and are one more
-        record to read.
+    :param include_prefetch: take prefetch requests into account. They never
+        change where the data is allowed, and cost one more record read.
     """
 
     def __init__(
-        self, log: RecordReader, bits: ImageInfo, staged: bool = True
+        self,
+        records: RecordReader,
+        image_info: ImageInfo,
+        include_prefetch: bool = True,
     ):
-        self._log = log
-        self._bits = bits
-        self._staged = staged
-        self._zones = policy.zone_patterns(bits.properties)
+        self._log = records
+        self._bits = image_info
+        self._include_prefetch = include_prefetch
+        self._zones = policy.zone_patterns(image_info.properties)
 
     def at(self, site: str, sites: Iterable[str] = ()) -> Decision:
-        """Return what holds for a site.
+        """Return whether the image's data is required and allowed at a site,
+        and why.
 
-        :param sites: all that are known, if the answer is to name those that
-            are not
+        :param sites: all known sites; if given, the reason mentions any
+            unknown sites that the policy names
         """
-        found = policy.decide(
+        decision = policy.decide(
             self._bits.properties,
             self._bits.home,
             site,
@@ -111,42 +125,50 @@ class Placement:
             self._zone(site),
             self.chosen,
         )
-        if self._bits.refused and found.allowed and site != self._bits.home:
-            found = Decision(
-                False, True, f'{self._bits.refused}; comes when it is read'
+        if self._bits.refused and decision.allowed and site != self._bits.home:
+            decision = Decision(
+                False, True, f'{self._bits.refused}; downloaded on demand'
             )
         if self._bits.by_default is not None:
-            found = dataclasses.replace(
-                found, why=f'{found.why} ({self._bits.by_default})'
+            decision = dataclasses.replace(
+                decision, why=f'{decision.why} ({self._bits.by_default})'
             )
-        if found.wanted and not found.share or not found.allowed:
-            return found
-        return prefetch.apply_request(found, self.requests.get(site))
+        if decision.wanted and not decision.share or not decision.allowed:
+            return decision
+        return prefetch.apply_request(decision, self.requests.get(site))
 
     @functools.cached_property
     def chosen(self) -> ReplicaSet | None:
-        """Which sites were chosen to hold the image; None: none have to be, or
-        it is not decided yet."""
-        return chosen_by(self._record) if self._bits.asks_for_copies else None
+        """The sites that were selected to store the image, or None if its
+        policy needs no selection or none has been made yet.
+        """
+        return (
+            replica_set_of(self._record)
+            if self._bits.asks_for_copies
+            else None
+        )
 
     @property
     def spread(self) -> ReplicaSet | None:
-        """Which sites keep a share of the image each; None: it is not
-        spread."""
-        found = self.chosen
+        """The sites that each store a shard of the image, or None if the image
+        does not use the spread policy.
+        """
+        selection = self.chosen
         if (
-            found is None
+            selection is None
             or self._bits.properties.get('geo_policy') != policy.SPREAD
-            # Not so by what a decision for another policy left.
-            or not 0 < found.each <= len(found.sites)
+            # Ignore a selection that was made for another policy.
+            or not 0 < selection.each <= len(selection.sites)
         ):
             return None
-        return found
+        return selection
 
     @functools.cached_property
     def requests(self) -> Mapping[str, PrefetchRequest]:
-        """The sites that are to have the image early, and until when."""
-        return requests_in(self._record) if self._staged else {}
+        """The requests to prefetch the image, by site name."""
+        return (
+            prefetch_requests(self._record) if self._include_prefetch else {}
+        )
 
     @functools.cached_property
     def _record(self) -> Record | None:
@@ -155,15 +177,17 @@ class Placement:
         except (errors.RecordCorrupt, errors.RecordTooNew):
             return None
 
-    def copies_beside(self, site: str, sites: Collection[str]) -> int:
-        """Return how many other sites must have the image before one may give
-        up a copy that is not wanted there.
+    def required_other_replicas(
+        self, site: str, sites: Collection[str]
+    ) -> int:
+        """Return how many other sites must have the image before ``site`` may
+        evict a replica that placement does not require there.
 
-        :param sites: all that take part
+        :param sites: all member sites
         """
         properties = self._bits.properties
         if not self._bits.asks_for_copies or not self.is_in_zones(site):
-            return 1  # it stands in for none of those that should be
+            return 1  # this replica does not substitute for a required one
         if self.chosen is None:
             return (
                 policy.parse_replica_count(properties.get('geo_replicas')) or 1
@@ -177,10 +201,11 @@ class Placement:
     def check_upload(self, site: str) -> None:
         """Check that a site may accept new data for the image.
 
-        :raises BitsElsewhere: the site is outside the image's ``geo_zones``
+        :raises PlacementForbidden: the site is outside the image's
+            ``geo_zones``
         """
         if not self.is_in_zones(site):
-            raise errors.PlacementForbidden.to_all(
+            raise errors.PlacementForbidden.public(
                 f'the data of image {self._bits.image} may not be stored at '
                 f'site {site}, which is outside geo_zones='
                 f'{",".join(self._zones)}. Use a site in those zones, or '
@@ -188,18 +213,21 @@ class Placement:
             )
 
     def _zone(self, site: str) -> str:
-        """Return a site's zone, if that matters."""
+        """Return a site's zone, or '' if the decision does not depend on it."""
         if policy.is_in_zones(self._zones, site):
             return ''
         try:
             return zone_of(self._log.get('site', site))
         except (errors.RecordCorrupt, errors.RecordTooNew):
-            return ''  # what nobody can tell gives nobody an image
+            return ''  # an unknown zone must not grant access
 
-    def wanted_at(self, sites: Collection[str]) -> set[str]:
-        """Return those of some sites that should hold the image's bits."""
+    def required_at(self, sites: Collection[str]) -> set[str]:
+        """Return those of ``sites`` at which placement requires the image's
+        data.
+        """
         properties = self._bits.properties
-        # No other policy wants it at a site that nobody named.
+        # Every other policy requires the data only at sites that are named
+        # explicitly.
         named = (
             sites
             if properties.get('geo_policy') == 'everywhere'
@@ -218,10 +246,15 @@ class Placement:
 
 
 def decide(
-    log: RecordReader, bits: ImageInfo, site: str, staged: bool = True
+    records: RecordReader,
+    image_info: ImageInfo,
+    site: str,
+    include_prefetch: bool = True,
 ) -> Decision:
-    """Say whether a site should, and may, hold an image's bits now.
+    """Return whether an image's data is currently required and allowed at a
+    site.
 
-    :param staged: see ``Placement``; who asks only whether it may needs none
+    :param include_prefetch: take prefetch requests into account; pass False to
+        save a read if only ``allowed`` matters
     """
-    return Placement(log, bits, staged).at(site)
+    return Placement(records, image_info, include_prefetch).at(site)

@@ -1,20 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Errors, named as facts.
+"""The exceptions of glance_geo.
 
-Callers at the edges (the data API, the store driver, the agent's handlers)
-translate them into what their own callers expect.
+Each exception is named for the condition that it reports. The outer layers
+(the database API, the store driver and the agent's request handlers) translate
+them into the errors that their callers expect.
 """
 
 from typing import Self
 
 
 class GeoError(Exception):
-    """Base of everything that glance_geo raises on purpose.
+    """Base class of all exceptions that glance_geo raises deliberately.
 
-    Its text is for operators: no user sees it (``core.user_messages``).
+    The message is for operators and is never shown to API users (see
+    ``core.user_messages``).
 
-    :ivar plain: the same in words that everybody may read: no path, address,
-        key, or text of a library; None: nothing but the kind of error is told
+    :ivar plain: a version of the message that any user may see, without paths,
+        addresses, keys or library messages; if None, users get a generic
+        message for the exception type
     """
 
     def __init__(self, text: str = '', plain: str | None = None):
@@ -23,186 +26,242 @@ class GeoError(Exception):
 
     @property
     def brief(self) -> str:
-        """The text in few words, which are the same for what comes to the
-        same."""
+        """A short form of the message, which is the same for errors with the
+        same cause.
+        """
         return self.plain or str(self)
 
     @classmethod
-    def to_all(cls, text: str) -> Self:
-        """Return an error whose text everybody may read."""
+    def public(cls, text: str) -> Self:
+        """Create an error whose message is safe to show to any API user."""
         return cls(text, text)
 
 
-def named(name: str, kind: type[GeoError] = GeoError) -> type[GeoError] | None:
-    """Return the kind of error that has a name; None: there is none here."""
-    if kind.__name__ == name:
-        return kind
-    found = (named(name, each) for each in kind.__subclasses__())
-    return next(filter(None, found), None)
+def class_by_name(
+    name: str, base: type[GeoError] = GeoError
+) -> type[GeoError] | None:
+    """Return the exception class with the given name among ``base`` and its
+    subclasses, or None if there is none.
+    """
+    if base.__name__ == name:
+        return base
+    matches = (
+        class_by_name(name, subclass) for subclass in base.__subclasses__()
+    )
+    return next(filter(None, matches), None)
 
 
 class ConfigurationInvalid(GeoError):
-    """An option is missing or wrong; the text says which and what to do."""
+    """A configuration option or argument is missing or invalid. The message
+    names it and says what to do.
+    """
 
 
 class StaleToken(GeoError):
-    """The record changed since it was read; read again and retry."""
+    """A record has changed since it was read. The caller should read it again
+    and retry.
+    """
 
 
 class BackendUnavailable(GeoError):
-    """The metadata engine does not answer."""
+    """The metadata backend (the database) does not respond."""
 
 
 class SiteStale(BackendUnavailable):
-    """The site's data is an older copy: it syncs in before it writes."""
+    """The site's metadata is out of date, for example after a restore. The
+    site rejects writes until it has caught up with other sites.
+    """
 
 
 class IdTaken(GeoError):
-    """An image or a task had this id once; it is not given again."""
+    """An image or task ID has been used before and cannot be reused."""
 
 
 class BackendRefused(GeoError):
-    """The metadata engine answered that it will not: rights, or a bug."""
+    """The metadata backend rejected a request, because of missing permissions
+    or a bug.
+    """
 
 
 class DiskFull(GeoError):
-    """A disk has so little left that a site needs it."""
+    """An operation was stopped because it would use the disk space that the
+    site needs to keep running.
+    """
 
 
 class MigrationIncomplete(GeoError):
-    """Both sides of a migration are not equal; the text says where."""
+    """The source and the target of a migration differ. The message lists the
+    differences.
+    """
 
 
 class RecordCorrupt(GeoError):
-    """A stored record can't be decoded; only that record is affected."""
+    """A stored metadata record cannot be decoded. Other records are not
+    affected.
+    """
 
 
 class RecordTooNew(GeoError):
-    """A record of a version that this release does not read."""
+    """A metadata record uses a newer format version than this release can
+    read.
+    """
 
 
 class RecordTooLarge(GeoError):
-    """A write would make a record larger than may be stored."""
+    """A write would make a metadata record exceed the size limit."""
 
 
 class MetadataQuotaExceeded(RecordTooLarge):
-    """A project would have more metadata than it may."""
+    """A write would make a project exceed its metadata quota."""
 
 
 class RecordInvalid(GeoError):
-    """A record that parses, and can't be meant: no site writes such."""
+    """A metadata record can be decoded but fails validation, so no correctly
+    working site could have written it.
+    """
 
 
 class BackupInvalid(GeoError):
-    """A folder holds no whole backup, or its files are not as they were."""
+    """A directory does not contain a complete backup, or the backup's files
+    are corrupt.
+    """
 
 
 class BundleInvalid(GeoError):
-    """A folder holds no whole bundle that this site may take, or its files are
-    not as they were made."""
+    """A bundle (an export for offline transfer between sites) is incomplete or
+    corrupt, or this site may not import it.
+    """
 
 
 class QuarantineEntryNotFound(GeoError):
-    """Nothing is kept for review under that id."""
+    """The quarantine has no entry with the given ID."""
 
 
 class ChunkMissing(GeoError):
-    """A chunk is not in this store."""
+    """A chunk of image data is not in the store."""
 
 
 class DeltaBaseMissing(GeoError):
-    """A chunk by which others are told is not here, or not any more."""
+    """A chunk cannot be delta-encoded or decoded, because its base chunk is
+    not in the local store.
+    """
 
 
 class ChunkCorrupt(GeoError):
-    """The bytes under a chunk's name do not hash to that name."""
+    """The content of a chunk does not match the hash that names it."""
 
 
 class ManifestInvalid(GeoError):
-    """A manifest does not parse, or claims what it does not hold."""
+    """A manifest (the list of an image's chunks) is malformed or inconsistent."""
 
 
 class CIDInvalid(GeoError):
-    """Not a CID of a block that this package writes, or not such a block."""
+    """An IPFS content identifier (CID) or block is malformed, or of an
+    unsupported type.
+    """
 
 
 class LocationInvalid(GeoError):
-    """A location does not parse or its signature is wrong."""
+    """An image location URI is malformed or has an invalid signature."""
 
 
 class StoreFull(GeoError):
-    """The disk under the chunk store has no room left."""
+    """The chunk store has no free space left."""
 
 
 class InsufficientSpace(StoreFull):
-    """An image has no room here, and nothing was fetched; the text has the
-    figures."""
+    """A download was not started because the image does not fit on this node.
+    The message contains the sizes.
+    """
 
 
 class StoreUnusable(GeoError):
-    """The chunk store's folder can't be used; the text says why."""
+    """The chunk store's directory cannot be used. The message gives the
+    reason.
+    """
 
 
 class Unreachable(GeoError):
-    """A node did not answer."""
+    """A node did not respond."""
 
 
 class PeerBusy(Unreachable):
-    """A node has too much to do; it may be asked later, or for less."""
+    """A node is overloaded. The caller can retry later or send a smaller
+    request.
+    """
 
 
 class AgentUnavailable(Unreachable):
-    """No agent answers at this node."""
+    """The agent on this node is not running or does not respond."""
 
 
 class TransferPaused(Unreachable):
-    """The operator has stopped a transfer; it goes on when he lets it."""
+    """An operator has paused the transfer. It continues when the operator
+    resumes it.
+    """
 
 
 class PeerRefused(GeoError):
-    """A node answered that it will not give this."""
+    """Another node received a request and rejected it."""
 
 
 class PeerMisbehaved(GeoError):
-    """A node's answer breaks the protocol; it is dropped whole."""
+    """Another node's message violates the protocol, and was discarded
+    entirely.
+    """
 
 
 class IPFSFailed(GeoError):
-    """A node of IPFS could not do what was asked; the text is its own."""
+    """An IPFS node reported an error. The message is the one that IPFS
+    returned.
+    """
 
 
 class UnknownToPeer(PeerRefused):
-    """A node does not know what it was asked for: a site, or, of another
-    release, the call itself."""
+    """Another node does not know the site that a request names, or runs a
+    release that does not support the request.
+    """
 
 
 class VectorNotCached(PeerRefused):
-    """A node does not remember the vector on which a request builds."""
+    """A request refers to an earlier version vector that the other node no
+    longer has in its cache.
+    """
 
 
 class SiteRetired(PeerRefused):
-    """The site was released; it must bootstrap before it takes part again."""
+    """The site was permanently removed from the cluster, and must be
+    bootstrapped again to rejoin.
+    """
 
 
 class PlacementForbidden(GeoError):
-    """Placement keeps an image's bits at sites that this is not."""
+    """An image's placement policy does not allow its data at this site."""
 
 
 class ReplicaRequired(GeoError):
-    """A copy of an image may not be evicted; the text says why."""
+    """A replica of an image cannot be evicted because it is still required.
+    The message gives the reason.
+    """
 
 
 class ImageDataUnavailable(GeoError):
-    """No reachable node has the bytes that a read needs."""
+    """No reachable node has the image data that a read needs."""
 
 
 class FetchedByOtherNode(ImageDataUnavailable):
-    """Another node of this site fetches the image first."""
+    """A download is postponed because another node of this site is already
+    downloading the image.
+    """
 
 
 class FetchDeferred(ImageDataUnavailable):
-    """Another image comes first, by the same link."""
+    """A download is postponed because another image has priority on the same
+    link.
+    """
 
 
 class HomeUnreachable(GeoError):
-    """An image's home site, which must agree to a write, is cut off."""
+    """A write needs the agreement of the image's home site, which cannot be
+    reached.
+    """

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The health of a site, judged by its agent's status, for monitoring."""
+"""Health checks for monitoring systems and load balancers.
+
+The functions examine the status document of a node's agent, and report each
+problem with a severity and a short message.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from enum import IntEnum, StrEnum
@@ -8,19 +12,24 @@ from typing import Any, NamedTuple
 from glance_geo.core import units
 from glance_geo.core.images.progress import State
 
-_LITTLE = 64 * 1024 * 1024
+_MIN_FREE_BYTES = 64 * 1024 * 1024
 
 EXPIRY_DAYS = 30
-"""A certificate that ends within so many days is reported."""
+'Certificates that expire within this many days are reported.'
 
 
 CLOCK_SECONDS = 60
-"""Clocks that differ by more are reported: certificates, revocations and the
-order of lists go by them."""
+(
+    'Clock differences above this many seconds are reported, because '
+    'certificate validity, revocations and the order of listings depend on '
+    'the clock.'
+)
 
 
 class Level(IntEnum):
-    """The exit codes that monitoring systems know."""
+    """The severity of a problem. The values are the exit codes of
+    Nagios-compatible checks.
+    """
 
     OK = 0
     WARNING = 1
@@ -28,19 +37,20 @@ class Level(IntEnum):
 
 
 class Readiness(StrEnum):
-    """Whether a node should get requests."""
+    """Whether a load balancer should send requests to a node."""
 
     READY = 'ready'
     DEGRADED = 'degraded'
-    """Something needs attention, and the node does its local work."""
+    'The node serves local requests, but a problem needs attention.'
     FAILING = 'failing'
 
 
 class Finding(NamedTuple):
-    """One thing that is not as it should be, in a few words.
+    """One problem that a health check has found.
 
-    :ivar disables: it keeps the node from its local work. No cut link does
-        (P3), and no damage to single images
+    :ivar text: a short description for operators
+    :ivar disables: the problem prevents the node from serving local requests;
+        this is never true for a failed link or for damage to individual images
     """
 
     level: Level
@@ -48,40 +58,47 @@ class Finding(NamedTuple):
     disables: bool = False
 
 
-def findings(status: Mapping[str, Any]) -> list[Finding]:
-    """Return the findings that an operator should know, the worst first.
+def find_problems(status: Mapping[str, Any]) -> list[Finding]:
+    """Return the problems that an agent's status shows, the most severe first.
 
-    :param status: what the agent's ``/status`` answers
+    :param status: the response of the agent's ``/status`` call
     """
-    found = [
-        *_metadata(status),
-        *_nodes(status),
-        *_links(status),
-        *_certificates(status),
-        *_copies(status),
-        *_bits(status),
+    problems = [
+        *_check_metadata(status),
+        *_check_nodes(status),
+        *_check_links(status),
+        *_check_certificates(status),
+        *_check_replicas(status),
+        *_check_image_data(status),
     ]
-    return sorted(found, key=lambda each: (-each.level, not each.disables))
+    return sorted(
+        problems, key=lambda problem: (-problem.level, not problem.disables)
+    )
 
 
-def readiness(found: Sequence[Finding]) -> Readiness:
-    """Return what a node's findings mean to a load balancer."""
-    if any(each.disables for each in found):
+def readiness(problems: Sequence[Finding]) -> Readiness:
+    """Return a node's readiness for a load balancer, given the problems that
+    the health checks found.
+    """
+    if any(problem.disables for problem in problems):
         return Readiness.FAILING
-    return Readiness.DEGRADED if found else Readiness.READY
+    return Readiness.DEGRADED if problems else Readiness.READY
 
 
 def summary(
     status: Mapping[str, Any], warnings: Sequence[str] = ()
 ) -> tuple[Level, str]:
-    """Return the worst level, and one line that says all.
+    """Return the highest severity and a one-line summary of a site's health.
 
-    :param warnings: findings that do not come from the agent's status
+    :param status: the response of the agent's ``/status`` call
+    :param warnings: additional warnings from other sources
     """
-    found = findings(status)
-    found += (Finding(Level.WARNING, text) for text in warnings)
-    if found:
-        return found[0].level, '; '.join(each.text for each in found)
+    problems = find_problems(status)
+    problems += (Finding(Level.WARNING, text) for text in warnings)
+    if problems:
+        return problems[0].level, '; '.join(
+            problem.text for problem in problems
+        )
     peers = [peer for peer in status['peers'] if not peer['retired']]
     synced = [
         peer['last_sync_seconds_ago']
@@ -94,18 +111,19 @@ def summary(
     )
 
 
-def _metadata(status: Mapping[str, Any]) -> Iterator[Finding]:
+def _check_metadata(status: Mapping[str, Any]) -> Iterator[Finding]:
     if status['stale_reason']:
         yield Finding(
             Level.CRITICAL,
-            f'this site does not write: {status["stale_reason"]}',
+            'this site is rejecting metadata writes: '
+            f'{status["stale_reason"]}',
             disables=True,
         )
-    left = status.get('metadata_free_bytes')
-    if left is not None and left < _LITTLE:
+    free_bytes = status.get('metadata_free_bytes')
+    if free_bytes is not None and free_bytes < _MIN_FREE_BYTES:
         yield Finding(
             Level.CRITICAL,
-            f'the disk of the metadata has {units.size(left)} left',
+            f'the metadata disk has only {units.size(free_bytes)} of free space',
             disables=True,
         )
     if status['site'] in status['retired']:
@@ -113,111 +131,129 @@ def _metadata(status: Mapping[str, Any]) -> Iterator[Finding]:
     if status['unreadable']:
         yield Finding(
             Level.CRITICAL,
-            f'{len(status["unreadable"])} records '
-            f'can not be read ("glance-geo quarantine list")',
+            f'{len(status["unreadable"])} metadata records cannot be read '
+            '(see "glance-geo quarantine list")',
         )
     if invalid := status.get('invalid_records'):
-        key, why = next(iter(invalid.items()))
+        key, reason = next(iter(invalid.items()))
         yield Finding(
             Level.WARNING,
-            f'other sites reject {len(invalid)} records of this site, such as '
-            f'{key} ({why}): correct or delete them',
+            f'other sites reject {len(invalid)} records of this site as '
+            f'invalid, such as {key} ({reason}): correct or delete them',
         )
     if status['quarantined']:
         yield Finding(
             Level.WARNING,
-            f'{len(status["quarantined"])} records '
-            f'were set aside ("glance-geo quarantine list")',
+            f'{len(status["quarantined"])} metadata records are quarantined '
+            '(see "glance-geo quarantine list")',
         )
 
 
-def _nodes(status: Mapping[str, Any]) -> Iterator[Finding]:
-    for node, its in status.get('nodes', {}).items():
-        if its['state'] == 'down':
+def _check_nodes(status: Mapping[str, Any]) -> Iterator[Finding]:
+    for node, node_status in status.get('nodes', {}).items():
+        if node_status['state'] == 'down':
             yield Finding(Level.WARNING, f'node {node} is down')
     for worker in status.get('workers', ()):
         if worker['name'] == 'nodes' and worker['error']:
-            # Another agent runs under the name of this one, or of its site.
+            # Another agent is running under this node's or this site's name.
             yield Finding(Level.CRITICAL, worker['error'], disables=True)
 
 
-def _links(status: Mapping[str, Any]) -> Iterator[Finding]:
+def _check_links(status: Mapping[str, Any]) -> Iterator[Finding]:
     peers = [peer for peer in status['peers'] if not peer['retired']]
-    away = [peer for peer in peers if peer['reachable'] is False]
-    for peer in away:
-        # Sites are made to work with some links cut, but not with all.
-        by = peer.get('reached_by')
+    unreachable = [peer for peer in peers if peer['reachable'] is False]
+    for peer in unreachable:
+        # A site is designed to tolerate some failed links, but not the failure
+        # of all.
+        relay_site = peer.get('reached_by')
         yield Finding(
-            Level.CRITICAL if len(away) == len(peers) > 1 else Level.WARNING,
+            Level.CRITICAL
+            if len(unreachable) == len(peers) > 1
+            else Level.WARNING,
             f'site {peer["site"]} is '
             + ('down' if peer.get('state') == 'down' else 'unreachable')
-            + (f' from here, and site {by} reaches it' if by else ''),
+            + (
+                f' from this site, but reachable from site {relay_site}'
+                if relay_site
+                else ''
+            ),
         )
     paused = status.get('transfers', {}).get('paused')
     if paused:
         yield Finding(
             Level.WARNING,
-            'transfers of images are paused ("glance-geo transfer list")',
+            'image transfers are paused (see "glance-geo transfer list")',
         )
     for peer in peers:
         ahead = peer.get('clock_ahead_seconds') or 0
         if abs(ahead) > CLOCK_SECONDS:
             yield Finding(
                 Level.WARNING,
-                f'the clocks here and at site {peer["site"]} differ by '
-                f'{abs(ahead)} s: it is {"ahead" if ahead > 0 else "behind"}',
+                f'the clock of site {peer["site"]} is {abs(ahead)} s '
+                f'{"ahead of" if ahead > 0 else "behind"} the local clock',
             )
-    # In a large cloud most sites are no partners, and may never be tried.
-    waiting = [
+    # In a large cluster, most sites are not gossip peers and may never be
+    # contacted.
+    uncontacted = [
         peer['site']
         for peer in peers
         if peer['reachable'] is None and peer.get('gossip_peer', True)
     ]
-    if waiting:
-        yield Finding(Level.WARNING, f'not tried yet: {", ".join(waiting)}')
+    if uncontacted:
+        yield Finding(
+            Level.WARNING, f'sites not contacted yet: {", ".join(uncontacted)}'
+        )
 
 
-def _certificates(status: Mapping[str, Any]) -> Iterator[Finding]:
-    own = status['certificate']
+def _check_certificates(status: Mapping[str, Any]) -> Iterator[Finding]:
+    certificate = status['certificate']
     days = {
-        status['site']: None if own is None else own['days_left'],
+        status['site']: None
+        if certificate is None
+        else certificate['days_left'],
         **{
             peer['site']: peer['certificate_days_left']
             for peer in status['peers']
             if not peer['retired']
         },
     }
-    for site, left in sorted(days.items()):
-        if left is not None and left <= EXPIRY_DAYS:
+    for site, days_left in sorted(days.items()):
+        if days_left is not None and days_left <= EXPIRY_DAYS:
             yield Finding(
-                Level.CRITICAL if left < 0 else Level.WARNING,
+                Level.CRITICAL if days_left < 0 else Level.WARNING,
                 f'the certificate of site {site} '
-                + ('has ended' if left < 0 else f'ends in {left} days')
-                + f' ("glance-geo keys renew {site}")',
+                + (
+                    'has expired'
+                    if days_left < 0
+                    else f'expires in {days_left} days'
+                )
+                + f' (run "glance-geo keys renew {site}")',
             )
 
 
-def _copies(status: Mapping[str, Any]) -> Iterator[Finding]:
-    """Yield what lacks copies for so long that they are not just coming."""
-    found = status.get('under_replicated', {})
-    if not found.get('overdue'):
+def _check_replicas(status: Mapping[str, Any]) -> Iterator[Finding]:
+    """Report images that have been under-replicated for longer than a normal
+    repair takes.
+    """
+    under_replicated = status.get('under_replicated', {})
+    if not under_replicated.get('overdue'):
         return
-    if found['unavailable']:
+    if under_replicated['unavailable']:
         yield Finding(
             Level.CRITICAL,
-            f'{found["unavailable"]} images have no good copy at a site that '
+            f'{under_replicated["unavailable"]} images have no good copy at a site that '
             f'answers ("glance-geo status -f json")',
         )
-    image, its = next(iter(found['oldest'].items()))
+    image, oldest = next(iter(under_replicated['oldest'].items()))
     yield Finding(
         Level.WARNING,
-        f'{found["overdue"]} images have fewer good copies than they should, '
-        f'as {image}: {its["healthy_replicas"]} of {its["required_replicas"]}, since '
-        f'{its["since"]} ({its["reason"]})',
+        f'{under_replicated["overdue"]} images are under-replicated, for example '
+        f'{image}: {oldest["healthy_replicas"]} of {oldest["required_replicas"]} '
+        f'replicas, since {oldest["since"]} ({oldest["reason"]})',
     )
 
 
-def _bits(status: Mapping[str, Any]) -> Iterator[Finding]:
+def _check_image_data(status: Mapping[str, Any]) -> Iterator[Finding]:
     if status['location_keys']['error']:
         yield Finding(Level.WARNING, status['location_keys']['error'])
     store = status['store']
@@ -226,17 +262,17 @@ def _bits(status: Mapping[str, Any]) -> Iterator[Finding]:
     if store['damaged']:
         yield Finding(
             Level.CRITICAL,
-            f'{len(store["damaged"])} images have '
-            f'damaged bits ("glance-geo store check --repair")',
+            f'{len(store["damaged"])} images have damaged data (run '
+            '"glance-geo store check --repair")',
         )
-    for node, found in (status['ipfs'].get('nodes') or {}).items():
-        if not found['reachable']:
+    for node, node_status in (status['ipfs'].get('nodes') or {}).items():
+        if not node_status['reachable']:
             yield Finding(Level.CRITICAL, f'IPFS node {node} is unreachable')
-    unfit = status.get('pulls', {}).get(State.DOES_NOT_FIT, 0)
-    if unfit:
+    too_large = status.get('pulls', {}).get(State.DOES_NOT_FIT, 0)
+    if too_large:
         yield Finding(
             Level.WARNING,
-            f'{unfit} images that are wanted here do '
+            f'{too_large} images that are wanted here do '
             f'not fit ("glance-geo status -f json")',
         )
     if status.get('pulls_failing'):
@@ -248,18 +284,18 @@ def _bits(status: Mapping[str, Any]) -> Iterator[Finding]:
     if status.get('prefetches_late'):
         yield Finding(
             Level.WARNING,
-            f'{status["prefetches_late"]} images will be here later than was asked for '
-            f'("glance-geo prefetch list")',
+            f'{status["prefetches_late"]} images will miss their prefetch '
+            'deadline (see "glance-geo prefetch list")',
         )
     if status['not_freed']:
         yield Finding(
             Level.WARNING,
-            f'{len(status["not_freed"])} deleted '
-            f'images could not be freed in their stores',
+            f'the data of {len(status["not_freed"])} deleted images could '
+            'not be removed from their stores',
         )
     if status.get('not_materialized'):
         yield Finding(
             Level.WARNING,
             f'{len(status["not_materialized"])} images could not be copied '
-            f"into this site's own stores",
+            "into this site's site-local stores",
         )

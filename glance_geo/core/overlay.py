@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""With which others a site exchanges records, where there are hundreds: pure
-functions.
+"""Selects the gossip peers with which a site exchanges records.
 
-Each exchanges with ⌈log₂ N⌉ + 2 others. The next one on a ring of all names
-keeps the whole connected, whoever dies; near ones make most exchanges cheap;
-random ones make every site reachable in few hops (as in Chord's fingers and
-HyParView's random views).
+With hundreds of sites, a full mesh is too expensive, so each of N sites uses
+ceil(log2 N) + 2 peers. Its successor on a hash ring of all site names keeps
+the network connected when sites fail. Nearby peers make most exchanges cheap.
+Random peers keep every site within a few hops, like Chord's fingers and
+HyParView's random views.
 """
 
 import functools
@@ -16,68 +16,76 @@ from collections.abc import Callable, Collection, Mapping
 
 
 def degree(sites: int) -> int:
-    """Return with how many others each of so many sites exchanges."""
+    """Return how many gossip peers each site uses in a cluster of ``sites``
+    sites.
+    """
     return math.ceil(math.log2(max(1, sites))) + 2
 
 
-def partners(
+def select_gossip_peers(
     site: str,
     distances: Mapping[str, float | None],
-    away: Collection[str],
+    unreachable: Collection[str],
     draw: int,
 ) -> frozenset[str]:
-    """Return the sites with which one exchanges.
+    """Select a site's gossip peers: its successor on the ring, its nearest
+    sites and random sites.
 
-    :param distances: seconds of a round trip to each other site; None: not
-        measured yet
-    :param away: those that did not answer of late: one of them is asked all
-        the same, since a link that was cut may be there again
-    :param draw: number of the present drawing of random ones
+    :param distances: round-trip time in seconds to each other site, or None if
+        it has not been measured
+    :param unreachable: sites that have recently failed to respond; one of them
+        is selected anyway, to detect that a link has recovered
+    :param draw: number of the current random selection; change it to select
+        other peers
     """
     count = degree(len(distances) + 1)
     if len(distances) <= count:
         return frozenset(distances)
-    chance = random.Random(f'{site} {draw}')
-    here = sorted(distances.keys() - away)
-    found = {chance.choice(sorted(away))} if away else set()
-    if here:
-        found.add(_next_on_ring(site, here))
-    # Not by their names: of sites that nobody has measured yet, all would
-    # choose the same. Nor by one shuffle of all: whenever one site goes or
-    # comes, all others would be drawn anew.
-    here.sort(key=lambda each: _drawn(f'{site} {draw} {each}'))
+    rng = random.Random(f'{site} {draw}')
+    reachable = sorted(distances.keys() - unreachable)
+    peers = {rng.choice(sorted(unreachable))} if unreachable else set()
+    if reachable:
+        peers.add(_next_on_ring(site, reachable))
+    # Sort by a per-site hash. If sorted by name, all sites would select the
+    # same unmeasured peers. With a shuffle, one site joining or leaving would
+    # change the entire selection.
+    reachable.sort(key=lambda other: _hash(f'{site} {draw} {other}'))
     near = sorted(
-        here,
-        key=lambda each: (
-            math.inf if (took := distances[each]) is None else took
+        reachable,
+        key=lambda other: (
+            math.inf if (rtt := distances[other]) is None else rtt
         ),
     )
-    found.update(near[: count // 2])
-    rest = [each for each in here if each not in found]
-    found.update(rest[: max(0, count - len(found))])
-    return frozenset(found)
+    peers.update(near[: count // 2])
+    remaining = [other for other in reachable if other not in peers]
+    peers.update(remaining[: max(0, count - len(peers))])
+    return frozenset(peers)
 
 
-def _drawn(text: str) -> bytes:
+def _hash(text: str) -> bytes:
     return hashlib.blake2b(text.encode(), digest_size=8).digest()
 
 
 @functools.lru_cache(8192)
-def _place(name: str) -> bytes:
-    return _drawn(name)
+def _ring_position(name: str) -> bytes:
+    return _hash(name)
 
 
 def _next_on_ring(site: str, others: Collection[str]) -> str:
-    """Return the first of some sites after another one."""
-    return min(others, key=_behind(site))
+    """Return the successor of ``site`` on the hash ring, among ``others``."""
+    return min(others, key=_ring_sort_key(site))
 
 
-def around(site: str, others: Collection[str]) -> list[str]:
-    """Return some sites in their order on the ring, the first one after
-    another site first."""
-    return sorted(others, key=_behind(site))
+def ring_order(site: str, others: Collection[str]) -> list[str]:
+    """Return ``others`` in their order on the hash ring of site names,
+    starting after ``site``.
+    """
+    return sorted(others, key=_ring_sort_key(site))
 
 
-def _behind(site: str) -> Callable[[str], tuple[bool, bytes]]:
-    after = _place(site)
-    return lambda each: (_place(each) <= after, _place(each))
+def _ring_sort_key(site: str) -> Callable[[str], tuple[bool, bytes]]:
+    after = _ring_position(site)
+    return lambda other: (
+        _ring_position(other) <= after,
+        _ring_position(other),
+    )

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How far long work has come, for whoever started it many calls above."""
+"""Passes progress reports from deeply nested calls to the code that started an
+operation.
+
+The callback is stored in a context variable, so the functions in between need
+no parameter for it.
+"""
 
 import contextlib
 import contextvars
@@ -7,15 +12,17 @@ from collections.abc import Callable, Collection, Iterator
 from typing import TypeVar
 
 Step = tuple[str, int, int]
-"""What is counted, how many are done, and of how many."""
+'A progress report: (kind of item, number done, total number).'
 _Item = TypeVar('_Item')
 _watcher: contextvars.ContextVar[Callable[[Step], object]]
 _watcher = contextvars.ContextVar('watcher', default=lambda step: None)
 
 
 @contextlib.contextmanager
-def watched(watcher: Callable[[Step], object]) -> Iterator[None]:
-    """Hear of the work that this thread does meanwhile."""
+def watch(watcher: Callable[[Step], object]) -> Iterator[None]:
+    """Send the progress reports of the current thread to ``watcher`` for the
+    duration of the ``with`` block.
+    """
     token = _watcher.set(watcher)
     try:
         yield
@@ -23,12 +30,21 @@ def watched(watcher: Callable[[Step], object]) -> Iterator[None]:
         _watcher.reset(token)
 
 
-def tell(what: str, done: int, total: int) -> None:
-    _watcher.get()((what, done, total))
+def report(label: str, done: int, total: int) -> None:
+    """Report to the current thread's watcher, if any, that ``done`` of
+    ``total`` items are finished.
+
+    :param label: the kind of item, such as "packs"
+    """
+    _watcher.get()((label, done, total))
 
 
-def counted(what: str, items: Collection[_Item]) -> Iterator[_Item]:
-    """Yield some items, and tell how many are done."""
+def track(label: str, items: Collection[_Item]) -> Iterator[_Item]:
+    """Yield the items of a collection, and report progress to the current
+    thread's watcher before each.
+
+    :param label: the kind of item, such as "packs"
+    """
     for done, item in enumerate(items):
-        tell(what, done, len(items))
+        report(label, done, len(items))
         yield item

@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who holds an image, and how much of it, as the nodes told.
+"""Determines which nodes store an image, and how much of it, from their
+replica reports.
 
-A node tells of an image singly, or in a page (``core.records.replica_index``).
-Who asks here need not know which.
+A node reports a replica either in an individual record or, after compaction,
+in a replica index page that covers many images (see
+``core.records.replica_index``). This module hides the difference.
 """
 
 from __future__ import annotations
@@ -28,79 +30,95 @@ from glance_geo.core.records.resolution import shown
 
 @dataclasses.dataclass(frozen=True)
 class TimedReport:
-    """What a node told of an image.
+    """A node's report about its replica of an image, with the time of the
+    report.
 
-    :ivar at: when, in microseconds since 1970
+    :ivar at: time in microseconds since the Unix epoch
     """
 
     holding: ReplicaReport
     at: int
 
 
-def of_image(
-    log: RecordReader, bits: ImageInfo, nodes: Iterable[str]
+def read_reports(
+    records: RecordReader, image_info: ImageInfo, nodes: Iterable[str]
 ) -> Iterator[TimedReport]:
-    """Yield what some nodes told of the bits that an image lists, also that
-    nothing is there any more. One read of the records.
+    """Yield the replica reports of some nodes for an image's current data,
+    using one read of the records.
 
-    :param nodes: by their names
+    Reports that a replica no longer exists are included.
+
+    :param nodes: names of the nodes
     """
-    endings = [
-        *([''] if bits.locations else []),
-        *([FILES] if bits.files else []),
+    suffixes = [
+        *([''] if image_info.locations else []),
+        *([FILES] if image_info.files else []),
     ]
-    owners = [f'{node}{ending}' for node in nodes for ending in endings]
-    for _, single, page in _read(log, bits.image, owners):
+    owners = [f'{node}{suffix}' for node in nodes for suffix in suffixes]
+    for _, single, page in _read(records, image_info.image, owners):
         if single is not None:
-            told = _singly(single)
-            if told is not None and bits.is_of(told.holding):
-                yield told
+            timed_report = _individual_report(single)
+            if timed_report is not None and image_info.is_of(
+                timed_report.holding
+            ):
+                yield timed_report
         elif page is not None:
-            yield from _in_page(bits, page)
+            yield from _reports_in_page(image_info, page)
 
 
-def have_parts(
-    log: RecordReader, bits: ImageInfo, held: Iterable[ReplicaReport]
+def has_enough_shards(
+    records: RecordReader,
+    image_info: ImageInfo,
+    reports: Iterable[ReplicaReport],
 ) -> bool:
-    """Say whether some nodes have all of an image that is spread, between
-    them: fewer sites lack their shares than keep each chunk.
+    """Return True if the reported shards of a spread image together contain
+    all of its data.
 
-    :param held: what they told
+    That is the case if fewer sites lack their shard than the number of sites
+    that store each chunk. Returns False for an image that is not spread.
     """
-    found = Placement(log, bits, staged=False).spread
-    if found is None or not bits.manifests:
+    selection = Placement(records, image_info, include_prefetch=False).spread
+    if selection is None or not image_info.manifests:
         return False
-    # What was told of another decision says nothing.
-    name, held = shards.layout_id(found.sites, found.each), list(held)
+    # Shards that were reported for another replica set do not count.
+    name, reports = (
+        shards.layout_id(selection.sites, selection.each),
+        list(reports),
+    )
     return all(
         len(
-            {*found.sites}
+            {*selection.sites}
             - {
-                its['site']
-                for its in held
-                if its['manifest'] == manifest.hex()
-                and (is_whole(its) or its.get('kept') == name)
+                report['site']
+                for report in reports
+                if report['manifest'] == manifest.hex()
+                and (is_whole(report) or report.get('kept') == name)
             }
         )
-        < found.each
-        for manifest in bits.manifests
+        < selection.each
+        for manifest in image_info.manifests
     )
 
 
 def is_complete(
-    log: RecordReader, bits: ImageInfo, reports: Iterable[ReplicaReport]
+    records: RecordReader,
+    image_info: ImageInfo,
+    reports: Iterable[ReplicaReport],
 ) -> bool:
     """Return True if replica reports show that all data of an image exists:
     as one complete replica, or as enough shards of a spread image."""
     reports = list(reports)
-    return any(map(is_whole, reports)) or have_parts(log, bits, reports)
+    return any(map(is_whole, reports)) or has_enough_shards(
+        records, image_info, reports
+    )
 
 
 def _read(
-    log: RecordReader, image: str, owners: Iterable[str]
+    records: RecordReader, image: str, owners: Iterable[str]
 ) -> Iterator[tuple[str, Record | None, IndexPage | None]]:
-    """Yield (owner, its single holding of an image if that counts, the page
-    that may tell of it)."""
+    """Yield, for each owner, (owner, its individual replica report unless that
+    has been compacted, the replica index page that may cover the image).
+    """
     keys = {
         owner: (
             f'holding/{holding_id(image, owner)}',
@@ -108,69 +126,91 @@ def _read(
         )
         for owner in owners
     }
-    found = {
+    records_by_key = {
         record.key: record
-        for record in log.states(
-            [key for one, pages in keys.values() for key in (one, *pages)]
+        for record in records.states(
+            [
+                key
+                for report_key, pages in keys.values()
+                for key in (report_key, *pages)
+            ]
         )
         if isinstance(record, Record) and not record.is_marker
     }
-    for owner, (one, pages) in keys.items():
-        single = found.get(one)
+    for owner, (report_key, pages) in keys.items():
+        single = records_by_key.get(report_key)
         page = replica_index.latest(
-            found[key] for key in pages if key in found
+            records_by_key[key] for key in pages if key in records_by_key
         )
         if single is not None and page is not None and page.has_taken(single):
             single = None
         yield owner, single, page
 
 
-def _singly(single: Record) -> TimedReport | None:
-    holding = shown(single).get('holding')
+def _individual_report(single: Record) -> TimedReport | None:
+    report = shown(single).get('holding')
     return (
         TimedReport(
-            holding,
+            report,
             1000
             * max(
                 clock.milliseconds(value.hlc)
                 for value in single.fields['holding'].values()
             ),
         )
-        if holding
+        if report
         else None
     )
 
 
-def _in_page(bits: ImageInfo, page: IndexPage) -> Iterator[TimedReport]:
-    for its in _files(bits) if page.owner.endswith(FILES) else _chunks(bits):
-        whole = page.find(bits.image, replica_index.bits_of(its))
-        if whole is not None:
+def _reports_in_page(
+    image_info: ImageInfo, page: IndexPage
+) -> Iterator[TimedReport]:
+    for content in (
+        _files(image_info)
+        if page.owner.endswith(FILES)
+        else _chunks(image_info)
+    ):
+        replica = page.find(image_info.image, replica_index.bits_of(content))
+        if replica is not None:
             yield TimedReport(
-                holding_of(page.owner, bits.image, whole, its),
-                whole.since * 1_000_000,
+                report_from_page(
+                    page.owner, image_info.image, replica, content
+                ),
+                replica.since * 1_000_000,
             )
 
 
-def _chunks(bits: ImageInfo) -> list[dict[str, str]]:
-    """Return what holdings say of the bits in geo stores that an image
-    lists."""
-    return [{'manifest': manifest.hex()} for manifest in bits.manifests]
+def _chunks(image_info: ImageInfo) -> list[dict[str, str]]:
+    """Return the report fields that identify each of an image's manifests in
+    geo stores.
+    """
+    return [{'manifest': manifest.hex()} for manifest in image_info.manifests]
 
 
-def _files(bits: ImageInfo) -> list[dict[str, str]]:
-    """Return the same for ipfs stores."""
+def _files(image_info: ImageInfo) -> list[dict[str, str]]:
+    """Return the report fields that identify each of an image's files in ipfs
+    stores.
+    """
     return [
-        {'manifest': '', 'cid': each.cid, 'store': each.store}
-        for each in sorted(bits.files, key=lambda its: its.uri)
+        {'manifest': '', 'cid': file.cid, 'store': file.store}
+        for file in sorted(image_info.files, key=lambda item: item.uri)
     ]
 
 
-def holding_of(
-    owner: str, image: str, whole: CompleteReplica, its: Mapping[str, str]
+def report_from_page(
+    owner: str,
+    image: str,
+    replica: CompleteReplica,
+    content: Mapping[str, str],
 ) -> dict[str, Any]:
-    """Return what a page tells of an image as a holding.
+    """Convert an entry of a replica index page into the form of an individual
+    replica report.
 
-    :param its: the names of the bits
+    :param owner: name of the reporting node, with the suffix ``FILES`` for its
+        ipfs store
+    :param content: the report fields that identify the data: its manifest, or
+        its CID and store
     """
     return {
         'image': image,
@@ -179,78 +219,89 @@ def holding_of(
         'manifest': '',
         'here': 1,
         'total': 1,
-        'stored': whole.stored,
+        'stored': replica.stored,
         'settled': True,
-        **its,
-        **({} if whole.source is None else {'source': whole.source}),
+        **content,
+        **({} if replica.source is None else {'source': replica.source}),
     }
 
 
-def page_of(log: RecordReader, image: str, owner: str) -> IndexPage | None:
-    """Return the page in which a node may tell of an image.
+def read_page(
+    records: RecordReader, image: str, owner: str
+) -> IndexPage | None:
+    """Return a node's replica index page that would cover an image, or None if
+    there is no such page.
 
-    :param owner: the node, with ``FILES`` for its ipfs store
+    :param owner: name of the node, with the suffix ``FILES`` for its ipfs
+        store
     """
     return replica_index.latest(
         record
-        for record in log.states(replica_index.keys(owner, image))
+        for record in records.states(replica_index.keys(owner, image))
         if isinstance(record, Record)
     )
 
 
-def by_owner(
-    log: RecordReader, image: str, owner: str
+def read_report_and_page(
+    records: RecordReader, image: str, owner: str
 ) -> tuple[ReplicaReport | None, IndexPage | None]:
-    """Return what a node told of an image singly, None if that does not count;
-    and the page that may tell of it.
+    """Return a node's individual replica report for an image, and its replica
+    index page that would cover the image.
 
-    :param owner: the node, with ``FILES`` for its ipfs store
+    The report is None if it does not exist or has been compacted into the
+    page.
+
+    :param owner: name of the node, with the suffix ``FILES`` for its ipfs
+        store
     """
-    ((_, single, page),) = _read(log, image, [owner])
+    ((_, single, page),) = _read(records, image, [owner])
     if single is None:
         return None, page
     return shown(single).get('holding') or {}, page
 
 
 class ReplicaMap:
-    """The sites that hold each of many images, by all that was told.
+    """Maps many images to the sites that store them, according to all replica
+    reports.
 
-    With hundreds of sites and 100,000 images that is a lot: an image takes a
-    bit for each node.
+    To scale to hundreds of sites and 100,000 images, each image uses one bit
+    per node.
 
-    :param images: those that are asked about
-    :param records: all holdings
-    :param counts: says whether a single holding is of what is asked about;
-        None: it must be of bits that its image lists
+    :param images: the images to include
+    :param report_records: all replica report records and replica index pages
+    :param counts: returns True if an individual report is to be included; by
+        default, reports about an image's current data are included
     """
 
     def __init__(
         self,
-        log: RecordReader,
+        records: RecordReader,
         images: Iterable[ImageInfo],
-        records: Iterable[Record],
+        report_records: Iterable[Record],
         counts: Callable[[ReplicaReport], bool] | None = None,
     ):
-        listed = {bits.image: bits for bits in images}
+        images_by_id = {image_info.image: image_info for image_info in images}
         self._counts = counts or (
-            lambda holding: (
-                holding['image'] in listed
-                and listed[holding['image']].is_of(holding)
+            lambda report: (
+                report['image'] in images_by_id
+                and images_by_id[report['image']].is_of(report)
             )
         )
-        self._log = log
-        # (site, owner of what was told) -> place of its bit.
-        self._places: dict[tuple[str, str], int] = {}
-        self._whole: dict[str, int] = {}
-        self._some: dict[str, int] = {}
-        self._named: dict[int, frozenset[str]] = {}
+        self._records = records
+        # Maps (site, reporting owner) to its bit position.
+        self._bit_positions: dict[tuple[str, str], int] = {}
+        self._complete: dict[str, int] = {}
+        self._present: dict[str, int] = {}
+        self._sites_by_mask: dict[int, frozenset[str]] = {}
         marks = {
-            replica_index.mark(bits.image, replica_index.bits_of(its)): image
-            for image, bits in listed.items()
-            for its in (*_chunks(bits), *_files(bits))
+            replica_index.mark(
+                image_info.image, replica_index.bits_of(content)
+            ): image
+            for image, image_info in images_by_id.items()
+            for content in (*_chunks(image_info), *_files(image_info))
         }
         singles, paged = list[Record](), set[str]()
-        for record in records:
+        for record in report_records:
             page = replica_index.of(record)
             if page is not None:
                 paged.add(page.owner)
@@ -262,7 +313,9 @@ class ReplicaMap:
 
     def _bit(self, owner: str, site: str | None = None) -> int:
         key = site or replica_index.site_of(owner), owner
-        return 1 << self._places.setdefault(key, len(self._places))
+        return 1 << self._bit_positions.setdefault(
+            key, len(self._bit_positions)
+        )
 
     def _add_page(self, page: IndexPage, marks: Mapping[bytes, str]) -> None:
         bit = self._bit(page.owner)
@@ -275,46 +328,57 @@ class ReplicaMap:
         owner = replica_index.owner_of(single.id)
         if owner in paged:
             image = replica_index.image_of(single.id)
-            told, _ = by_owner(self._log, image, owner)
-            if told is None:
-                return  # it is in a page
-            # What a page tells is older.
+            individual_report, _ = read_report_and_page(
+                self._records, image, owner
+            )
+            if individual_report is None:
+                return  # already compacted into a page
+            # The individual report supersedes the page's entry.
             self._set(image, self._bit(owner), False, False)
-        holding = shown(single).get('holding')
-        if holding and holding['total'] and self._counts(holding):
+        report = shown(single).get('holding')
+        if report and report['total'] and self._counts(report):
             self._set(
-                holding['image'],
-                self._bit(owner, holding['site']),
-                is_whole(holding),
+                report['image'],
+                self._bit(owner, report['site']),
+                is_whole(report),
                 True,
             )
 
-    def _set(self, image: str, bit: int, whole: bool, some: bool) -> None:
-        for found, has in ((self._whole, whole), (self._some, some)):
-            found[image] = found.get(image, 0) & ~bit | (bit if has else 0)
+    def _set(
+        self, image: str, bit: int, is_complete: bool, has_data: bool
+    ) -> None:
+        for masks, is_set in (
+            (self._complete, is_complete),
+            (self._present, has_data),
+        ):
+            masks[image] = masks.get(image, 0) & ~bit | (bit if is_set else 0)
 
-    def _sites(self, bits: int) -> frozenset[str]:
-        # Most images are at the same sites as many others.
-        if bits not in self._named:
-            self._named[bits] = frozenset(
+    def _sites(self, mask: int) -> frozenset[str]:
+        # Cached, because many images are stored at the same set of sites.
+        if mask not in self._sites_by_mask:
+            self._sites_by_mask[mask] = frozenset(
                 site
-                for (site, _), place in self._places.items()
-                if bits >> place & 1
+                for (site, _), position in self._bit_positions.items()
+                if mask >> position & 1
             )
-        return self._named[bits]
+        return self._sites_by_mask[mask]
 
     def whole(self) -> dict[str, frozenset[str]]:
-        """Return image -> the sites that hold all of it."""
+        """Return the sites that have a complete replica, by image ID. Images
+        without any are omitted.
+        """
         return {
-            image: self._sites(bits)
-            for image, bits in self._whole.items()
-            if bits
+            image: self._sites(mask)
+            for image, mask in self._complete.items()
+            if mask
         }
 
     def complete_at(self, image: str) -> frozenset[str]:
-        """Return the sites that hold all of an image."""
-        return self._sites(self._whole.get(image, 0))
+        """Return the sites that have a complete replica of an image."""
+        return self._sites(self._complete.get(image, 0))
 
-    def some_at(self, image: str) -> frozenset[str]:
-        """Return the sites that hold some of an image."""
-        return self._sites(self._some.get(image, 0))
+    def present_at(self, image: str) -> frozenset[str]:
+        """Return the sites that have a complete or partial replica of an
+        image.
+        """
+        return self._sites(self._present.get(image, 0))

@@ -1,21 +1,31 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Troubles with the SQL database, which a node's agent counts for all of the
-node's processes."""
+"""The SQL database problems that a node's agent counts on behalf of all
+processes on the node.
+"""
 
 from enum import StrEnum
 
 
 class SQLEvent(StrEnum):
-    """One trouble. Its value is the datagram that tells the agent of it, and
-    has at most 16 bytes."""
+    """A kind of SQL database problem that is counted in the metrics.
+
+    The value is the datagram that reports the event to the agent, and has at
+    most 16 bytes.
+    """
 
     RETRY = 'sql:retry'
-    """A transaction was repeated, after a conflict or a lost connection."""
+    'A transaction was retried after a conflict or a lost connection.'
     FAILURE = 'sql:failure'
-    """A call was given up."""
+    'A database call failed and was not retried any further.'
     COMMITTED = 'sql:committed'
-    """The answer to a commit was lost, and the commit had happened."""
+    ('The response to a commit was lost, and the transaction had committed.')
     ABORTED = 'sql:aborted'
-    """The answer was lost, and the commit had not happened."""
+    (
+        'The response to a commit was lost, and the transaction had not '
+        'committed.'
+    )
     UNKNOWN = 'sql:unknown'
-    """The answer was lost, and nobody could find out."""
+    (
+        'The response to a commit was lost, and the outcome could not be '
+        'determined.'
+    )

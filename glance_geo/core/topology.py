@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites and their nodes, by name: pure functions.
+"""Names and addresses of sites, nodes and incarnations.
 
-A site is one micro data centre, a node one of its hosts. Peers, leases and
-holdings are a node's; records, retirement and placement are a site's.
+A site is one small data centre, and a node is one of its hosts. Peers, leases
+and replicas belong to nodes. Records, retirement and placement apply to sites.
+An incarnation is the writer ID under which a site numbers its metadata writes.
 """
 
 import functools
@@ -11,56 +12,61 @@ import uuid
 from typing import NamedTuple, NewType
 
 NodeName = NewType('NodeName', str)
-"""``<site>/<node>``, unique among all sites."""
+('A node name of the form ``<site>/<node>``, which is unique in the cluster.')
 
 _ORDER = re.compile(r'[1-9][0-9]{0,12}', re.ASCII)
 
 
 def node_name(site: str, node: str | None = None) -> NodeName:
-    """Return the name of a node.
+    """Return the cluster-wide name of a node, ``<site>/<node>``.
 
-    :param node: its name within the site; None: the one of a site that has
-        one
+    :param node: the node's name within its site; None uses the site's name, as
+        single-node sites do
     """
     return NodeName(f'{site}/{node or site}')
 
 
 def site_of(node: str) -> str:
-    """Return the site of a node."""
+    """Return the site part of a node name of the form ``<site>/<node>``."""
     return node.partition('/')[0]
 
 
 def incarnation_site(incarnation: str) -> str:
-    """Return the site that writes under an incarnation: ``<site>.<id>``."""
+    """Return the site part of an incarnation, which is a writer ID of the form
+    ``<site>.<id>``.
+    """
     return incarnation.rpartition('.')[0]
 
 
 def next_incarnation(site: str, order: int) -> str:
-    """Return the name of another incarnation of a site.
+    """Return a new, unique incarnation (writer ID) for a site.
 
-    :param order: of those that it had, the highest
+    :param order: the highest sequence number among the site's earlier
+        incarnations
     """
     return f'{site}.{order + 1}-{uuid.uuid4().hex[:12]}'
 
 
 @functools.lru_cache(10_000)
 def incarnation_order(incarnation: str) -> int | None:
-    """Return the place of an incarnation among those of its site; None: its
-    name contains no sequence number."""
+    """Return the sequence number of an incarnation (writer ID) within its
+    site, or None if its name contains none.
+    """
     order, dash, _ = incarnation.rpartition('.')[2].partition('-')
     return int(order) if dash and _ORDER.fullmatch(order) else None
 
 
-def settled(site: str) -> str:
-    """Return the entry of vectors that stands for all incarnations of a site
-    up to one of them."""
+def pruned_key(site: str) -> str:
+    """Return the version vector key that stands for all of a site's pruned
+    incarnations (former writer IDs).
+    """
     return f'{site}.'
 
 
 class Address(NamedTuple):
-    """Where an agent is reached.
+    """The network address of an agent.
 
-    :ivar host: a name, or an IP address without brackets
+    :ivar host: a host name, or an IP address without brackets
     """
 
     host: str
@@ -71,15 +77,18 @@ class Address(NamedTuple):
         return f'{host}:{self.port}'
 
 
-# It may come from another site, and goes into URLs and logs.
+# The pattern is strict because an address can come from another site, and is
+# used in URLs and logs.
 _ADDRESS = re.compile(
     r'(?:\[([0-9a-fA-F:.]{2,45})\]|([A-Za-z0-9._-]{1,253})):([0-9]{1,5})',
     re.ASCII,
 )
 
 
-def address(text: object) -> Address | None:
-    """Return the address that ``host:port`` names; None: it names none."""
+def parse_address(text: object) -> Address | None:
+    """Parse ``host:port`` or ``[IPv6 address]:port``, or return None if the
+    value is not a valid address.
+    """
     match = _ADDRESS.fullmatch(text) if isinstance(text, str) else None
     if match is None or not 0 < int(match[3]) < 1 << 16:
         return None

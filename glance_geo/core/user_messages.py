@@ -1,89 +1,93 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Texts for users when something fails.
+"""Error messages that are safe to show to API users.
 
-An error's text is for operators: it names files, addresses, and what the
-libraries below us said. Users get none of it, only what is said here of
-errors of its kind, and what was written for them where it was raised
-(``GeoError.plain``). Whoever answers users logs the text.
+The message of an exception is for operators, and can contain paths, addresses
+and library messages. Users instead get the message that this module defines
+for the exception's type, and any public text that the exception carries
+(``GeoError.plain``). The code that responds to the user logs the operator's
+message.
 """
 
 from glance_geo.core import errors
 
-_AGAIN = 'Try again later.'
-# {image} and {site} are nouns, such as "image 1-2-3" and "site paris"; {why}
-# is what was written for users, in brackets.
+_TRY_AGAIN = 'Try again later.'
+# {image} and {site} are noun phrases, such as "image 1-2-3" and "site paris".
+# {why} is the exception's public text in parentheses.
 _TEXTS: dict[type[BaseException], str] = {
     errors.ImageDataUnavailable: (
-        f'The bits of {{image}} are not at {{site}}, and can not be had from '
-        f'other sites now{{why}}. {_AGAIN}'
+        f'The data of {{image}} is not stored '
+        f'at {{site}}, and cannot currently be downloaded from other '
+        f'sites{{why}}. {_TRY_AGAIN}'
     ),
     errors.PlacementForbidden: (
-        'The bits of {image} are kept at other sites than {site}. Read it '
-        'there.'
+        'The placement policy of {image} does '
+        'not allow its data at {site}. Download the image from a site that '
+        'stores it.'
     ),
     errors.Unreachable: (
-        f'The store that has, or is to have, the bits of {{image}} does not '
-        f'answer at {{site}}. {_AGAIN}'
+        f'The store for the data of {{image}} is not '
+        f'responding at {{site}}. {_TRY_AGAIN}'
     ),
     errors.StoreFull: (
-        'There is no room for {image} at {site}. Delete images that are not '
-        'needed, or use another site.'
+        'There is not enough free space for {image} at '
+        '{site}. Delete images that are not needed, or use another site.'
     ),
     errors.LocationInvalid: (
         'This location was not issued for {image} by a store of {site}. '
         'Upload or import the data instead.'
     ),
     errors.BackendUnavailable: (
-        f'Image metadata is unavailable at {{site}} now{{why}}. {_AGAIN}'
+        f'Image metadata is unavailable at {{site}} now{{why}}. {_TRY_AGAIN}'
     ),
     errors.SiteStale: (
-        f'Nothing can be changed at {{site}} until it has taken in what '
-        f'other sites have. {_AGAIN}'
+        f'Changes are not possible at {{site}} until it '
+        f'has caught up with the other sites. {_TRY_AGAIN}'
     ),
     errors.SiteRetired: (
-        'Nothing can be changed at {site} any more: it was retired. Use '
-        'another site.'
+        'Changes are no longer possible at {site}, '
+        'because it was retired. Use another site.'
     ),
     errors.RecordTooLarge: (
-        'This is more than can be stored as metadata. Use fewer or shorter '
-        'values.'
+        'The metadata exceeds the size limit. Use fewer or shorter values.'
     ),
     errors.DiskFull: (
-        'Nothing more can be stored at {site}: a disk is full. Use another '
-        'site, or tell the operator.'
+        'No more data can be stored at {site}, because a '
+        'disk is full. Use another site, or contact the operator.'
     ),
     errors.RecordCorrupt: (
-        'Metadata that this needs can not be read at {site}. Tell its '
-        'operator.'
+        'A metadata record that this request needs '
+        'cannot be read at {site}. Contact the operator.'
     ),
     errors.RecordTooNew: (
-        'Metadata that this needs is of a later release than {site} has. '
-        'Use another site.'
+        'A metadata record that this request needs was '
+        'written by a newer release than {site} runs. Use another site.'
     ),
 }
-# What to do, after a text for users that says only what is wrong.
+# Advice that is appended to a public text that only states the problem.
 _ADVICE: dict[type[BaseException], str] = {
     errors.RecordTooLarge: 'Use fewer or shorter values.',
     errors.MetadataQuotaExceeded: (
-        'Delete what is not needed, or ask the operator for a higher limit.'
+        'Delete images or metadata that you '
+        'no longer need, or ask the operator for a higher limit.'
     ),
 }
-_ANY = (
-    f'This can not be done at {{site}} now. {_AGAIN} If it stays so, tell '
-    f'the operator the id of this request.'
+_DEFAULT_TEXT = (
+    f'The request cannot be completed at {{site}} now. {_TRY_AGAIN} If the '
+    'problem persists, give the request ID to the operator.'
 )
 
 
-def told(
+def message_for(
     error: BaseException, site: str | None = None, image: str | None = None
 ) -> str:
-    """Return the text for users about an error.
+    """Return a message about an error that is safe to show to an API user.
 
-    :param site: the name of the site that answers, where it is known
-    :param image: the id of the image that they asked for, if it was one
+    :param site: name of the site that handles the request, if known
+    :param image: ID of the image that the request concerns, if any
     """
     text = next(
-        (_TEXTS[kind] for kind in type(error).__mro__ if kind in _TEXTS), _ANY
+        (_TEXTS[kind] for kind in type(error).__mro__ if kind in _TEXTS),
+        _DEFAULT_TEXT,
     )
     plain = getattr(error, 'plain', None)
     if plain and '{why}' not in text:
@@ -96,9 +100,14 @@ def told(
     )
 
 
-def not_readable(image: str, site: str, why: str) -> errors.PlacementForbidden:
-    """Return the error for a read at a site that placement refuses."""
-    return errors.PlacementForbidden.to_all(
-        f'image {image} can not be read at site {site}: {why}. Read it at a '
-        f'site that may have it, or ask its owner to change its placement'
+def read_forbidden_error(
+    image: str, site: str, reason: str
+) -> errors.PlacementForbidden:
+    """Create the error for an attempt to read an image at a site that its
+    placement policy excludes.
+    """
+    return errors.PlacementForbidden.public(
+        f'image {image} cannot be read at site {site}: {reason}. Read it at a '
+        'site that its placement allows, or ask its owner to change the '
+        'placement'
     )

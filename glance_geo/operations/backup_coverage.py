@@ -123,7 +123,7 @@ def _active(records: RecordReader | None, node: str) -> Iterator[_Replicas]:
     for bits in map(read_image_info, records.list('image')):
         if not bits.ready or not bits.manifests:
             continue
-        told = list(replicas.of_image(records, bits, {node, *nodes}))
+        told = list(replicas.read_reports(records, bits, {node, *nodes}))
         is_spread = Placement(records, bits).spread is not None
         for manifest in bits.manifests:
             reports = [
@@ -137,7 +137,7 @@ def _active(records: RecordReader | None, node: str) -> Iterator[_Replicas]:
                 manifest,
                 node in complete,
                 bool(complete - {node})
-                or replicas.have_parts(records, bits, reports),
+                or replicas.has_enough_shards(records, bits, reports),
                 is_spread,
             )
 

@@ -284,7 +284,7 @@ def _write_manifest(folder: Path, backup: Backup) -> None:
 
 
 def _remove_stale(folder: Path, backup: Backup) -> None:
-    for name in backups.stale(os.listdir(folder), backup):
+    for name in backups.stale_files(os.listdir(folder), backup):
         (folder / name).unlink()
 
 

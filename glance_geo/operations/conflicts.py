@@ -115,7 +115,7 @@ def resolve(
         change = {'accepted': True}  # it stays under its new id
     else:
         change = _change(
-            record, field, by, decisions.zones(records.list('site'))
+            record, field, by, decisions.member_zones(records.list('site'))
         )
     records.update(kind, id, lambda present: change)
 

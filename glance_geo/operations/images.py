@@ -257,7 +257,7 @@ class Summarizer:
         staged = {
             record.id
             for record in self._records.list('placement')
-            if decisions.requests_in(record)
+            if decisions.prefetch_requests(record)
         }
         for bits in map(read_image_info, self._records.list('image')):
             if _has_bits(bits):
@@ -270,7 +270,7 @@ class Summarizer:
         nodes = [node for its in self.sites.values() for node in its]
         return {
             told.holding['site']
-            for told in replicas.of_image(self._records, bits, nodes)
+            for told in replicas.read_reports(self._records, bits, nodes)
             if counts(told.holding)
         }
 

@@ -9,7 +9,7 @@ from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.records.resolution import shown
-from glance_geo.core.replicas import is_complete, of_image
+from glance_geo.core.replicas import is_complete, read_reports
 from glance_geo.db.records import node_registry
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership, retirement
@@ -101,7 +101,7 @@ def _only_there(
     for bits in map(read_image_info, read('image')):
         if not bits.ready or not (bits.locations or bits.files):
             continue
-        reports = [told.holding for told in of_image(records, bits, nodes)]
+        reports = [told.holding for told in read_reports(records, bits, nodes)]
         others = [report for report in reports if report['node'] != node]
         may_be_there = bits.home == records.site or any(
             report['node'] == node and report['total'] for report in reports

@@ -74,7 +74,7 @@ def find_sites(
     :param site: this one
     :raises ConfigurationInvalid: there is none, or this one was retired
     """
-    zones = decisions.zones(records.list('site'))
+    zones = decisions.member_zones(records.list('site'))
     if site not in zones and records.get('site', site) is not None:
         raise errors.ConfigurationInvalid(
             f'site {site} was retired: ask at one that takes part'
@@ -166,7 +166,7 @@ def _ask(
     request: PrefetchRequest,
 ) -> None:
     def change(present: Record | None) -> dict[str, Any] | None:
-        before = decisions.requests_in(present)
+        before = decisions.prefetch_requests(present)
         return {
             STAGED.field(site): prefetch.to_document(request)
             for site in sites
@@ -192,7 +192,7 @@ def cancel(
     def change(present: Record | None) -> dict[str, Any] | None:
         its = [
             site
-            for site in decisions.requests_in(present)
+            for site in decisions.prefetch_requests(present)
             if sites is None or site in sites
         ]
         return {STAGED.field(site): REMOVED for site in its} or None
@@ -219,6 +219,6 @@ def requested(
     )
     for record in found:
         if isinstance(record, Record):
-            requests = decisions.requests_in(record)
+            requests = decisions.prefetch_requests(record)
             if requests:
                 yield record.id, requests

@@ -109,7 +109,7 @@ def expected(
             continue
         told = [
             each.holding
-            for each in replicas.of_image(records, bits, {node, *nodes})
+            for each in replicas.read_reports(records, bits, {node, *nodes})
             if each.holding['manifest'] and each.holding['total']
         ]
         elsewhere = any(

@@ -159,7 +159,7 @@ def _holder(records: RecordStore, bits: ImageInfo) -> str | None:
     ]
     reports = [
         told.holding
-        for told in replicas.of_image(
+        for told in replicas.read_reports(
             records, bits, membership.nodes_at(sites)
         )
     ]
@@ -167,7 +167,9 @@ def _holder(records: RecordStore, bits: ImageInfo) -> str | None:
     if complete:
         return min(complete, key=lambda site: (site != records.site, site))
     return (
-        records.site if replicas.have_parts(records, bits, reports) else None
+        records.site
+        if replicas.has_enough_shards(records, bits, reports)
+        else None
     )
 
 

@@ -62,7 +62,7 @@ def _elsewhere_error(parsed: RemoteLocation) -> errors.PlacementForbidden:
         for place in parsed.places
     )
     site = parsed.places[0].partition('/')[0] if parsed.places else ''
-    return errors.PlacementForbidden.to_all(
+    return errors.PlacementForbidden.public(
         f'image {parsed.image} is in a store that other sites can not read, '
         f'at {places}. Read it there; or copy it into a store that all sites '
         f'share, at site {site}: "glance image-import {parsed.image} '
@@ -173,7 +173,7 @@ class SignedStore(driver.Store):
         try:
             yield
         except (errors.GeoError, OSError, *_UNFORESEEN) as error:
-            text = user_messages.told(
+            text = user_messages.message_for(
                 error, self.conf[options.GROUP].site_name, image
             )
             if text != str(error):

@@ -387,5 +387,5 @@ class Agent:
             },
             'workers': [worker.status() for worker in self.workers],
         }
-        state = health.readiness(health.findings(found))
+        state = health.readiness(health.find_problems(found))
         return {**found, 'health': state.value}

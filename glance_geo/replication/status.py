@@ -30,7 +30,7 @@ def of_records(log: SiteRecords) -> dict[str, Any]:
         'leaving': sorted(
             record.id for record in sites if membership.leaving(record)
         ),
-        'zones': decisions.zones(sites),
+        'zones': decisions.member_zones(sites),
         'releases': {
             record.id: said['release']
             for record in sites

@@ -70,7 +70,7 @@ def of_failure(error: Exception, site: str | None) -> Refused:
     status = next(
         its for kind, its in _STATUSES.items() if isinstance(error, kind)
     )
-    return Refused(status, user_messages.told(error, site))
+    return Refused(status, user_messages.message_for(error, site))
 
 
 @contextlib.contextmanager

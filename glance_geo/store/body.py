@@ -132,7 +132,7 @@ class ImageBody:
         for block in self._blocks():
             self.size += len(block)
             if self._declared_size and self.size > self._declared_size:
-                raise SizeMismatch.to_all(
+                raise SizeMismatch.public(
                     f'image {self._image}: the upload is longer than the '
                     f'declared size of {self._declared_size} bytes. Upload it '
                     'again with the correct size'
@@ -153,7 +153,7 @@ class ImageBody:
             for future in futures:
                 future.result()
         if self._declared_size and self.size != self._declared_size:
-            raise SizeMismatch.to_all(
+            raise SizeMismatch.public(
                 f'image {self._image}: the upload has {self.size} bytes, but '
                 f'the declared size is {self._declared_size} bytes. Check the '
                 'size and upload it again'

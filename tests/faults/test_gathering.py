@@ -74,7 +74,7 @@ class Node:
         """Return the images that it holds, by what it told."""
         found = set()
         for image in IMAGES:
-            single, page = replicas.by_owner(self.log, image, NODE)
+            single, page = replicas.read_report_and_page(self.log, image, NODE)
             if single or (single is None and page and page.find_any(image)):
                 found.add(image)
         return found

@@ -231,6 +231,6 @@ def test_p7_users_are_told_nothing_of_an_errors_own_text(
 def test_each_error_is_told_with_what_to_do():
     for error in (
         *poisoned(),
-        errors.MetadataQuotaExceeded.to_all('too much'),
+        errors.MetadataQuotaExceeded.public('too much'),
     ):
-        assert ADVICE.search(user_messages.told(error)), type(error)
+        assert ADVICE.search(user_messages.message_for(error)), type(error)

@@ -210,7 +210,7 @@ def look(data_api):
 
 def upkeep(agent):
     """Do what an agent does by itself with the records, and tell its state."""
-    log = agent._log
+    log = agent._records
     agent.storage.follower.once()
     tombstone_gc.collect(
         log, agent.syncs.members(), 0, agent.exchange.tombstones

@@ -24,7 +24,7 @@ def test_a_command_has_a_bar_while_the_agent_works(
     folder, seen, tell = (
         tmp_path_factory.mktemp('s'),
         threading.Event(),
-        progress_context.tell,
+        progress_context.report,
     )
 
     def tell_and_wait(*step):
@@ -32,7 +32,7 @@ def test_a_command_has_a_bar_while_the_agent_works(
         if sites[0].agent.actions.act('/headway'):
             seen.wait()
 
-    monkeypatch.setattr(progress_context, 'tell', tell_and_wait)
+    monkeypatch.setattr(progress_context, 'report', tell_and_wait)
     sites[0].create(agents.data_of(600_000))
     conf = folder / 'glance-api.conf'
     conf.write_text(f'[glance_geo]\nagent_socket = {folder}/agent.sock\n')

@@ -154,7 +154,9 @@ def test_p9_what_lacks_copies_is_told_everywhere(start, monkeypatch):
     assert not missing(paris)['overdue']
     monkeypatch.setattr(placement_health, '_LONG_SECONDS', 0)
     status = paris.agent.status()
-    (found,) = (each for each in health.findings(status) if IMAGE in each.text)
+    (found,) = (
+        each for each in health.find_problems(status) if IMAGE in each.text
+    )
     assert found.level is health.Level.WARNING
     assert '1 of 2, since' in found.text
     told = {

@@ -326,7 +326,7 @@ def test_what_placement_wants_here_is_copied_once_it_is_whole(sites_of_agents):
     wait(lambda: asked)
     (there,) = [
         told
-        for told in replicas.of_image(
+        for told in replicas.read_reports(
             rennes.records,
             read_image_info(rennes.records.get('image', agents.IMAGE)),
             ['rennes/rennes'],

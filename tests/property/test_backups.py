@@ -75,12 +75,12 @@ def test_only_files_of_other_backups_are_stale(one, other):
         return {file.name for file in files}
 
     found = {*names(one), *names(other), 'backup.json', 'lock', 'mine.geo'}
-    assert set(backups.stale(found, one)) == names(other) - names(one)
+    assert set(backups.stale_files(found, one)) == names(other) - names(one)
 
 
 def test_what_a_backup_left_when_it_was_cut_off_is_stale():
     made = Backup('a', 'a/a', '', None, 0, {}, ())
     file = backups.pack_name('0' * 32, 5)
     left = [f'{file}.new', f'metadata-{"0" * 32}.geo.part']
-    assert backups.stale([*left, 'backup.json.part'], made) == left
+    assert backups.stale_files([*left, 'backup.json.part'], made) == left
     assert dataclasses.replace(made, packs=None).pack_bytes == 0

@@ -94,7 +94,7 @@ class Cloud:
                 for draw in range(2**look, 2 ** (look + 1)):
                     self.measured[site] |= self._partners(site, draw)
                 if site in self.liars:
-                    self.told[site] = coordinates.of_document(
+                    self.told[site] = coordinates.decode_position(
                         [chance.randrange(30_000) for _ in range(3)]
                     )
                 else:
@@ -102,10 +102,12 @@ class Cloud:
 
     def _partners(self, site, draw):
         others = {f'{n}': self.rtt[site, n] for n in range(SITES) if n != site}
-        return set(map(int, overlay.partners(f'{site}', others, (), draw)))
+        return set(
+            map(int, overlay.select_gossip_peers(f'{site}', others, (), draw))
+        )
 
     def _look(self, site):
-        found = coordinates.better(
+        found = coordinates.improve_position(
             self.told.get(site),
             [
                 RTTSample(self.rtt[site, other], self.told[other])
@@ -115,8 +117,8 @@ class Cloud:
         )
         if found is not None:
             self.writes += 1
-            self.told[site] = coordinates.of_document(
-                coordinates.document(found)
+            self.told[site] = coordinates.decode_position(
+                coordinates.encode_position(found)
             )
 
     def error(self):
@@ -160,13 +162,14 @@ POSITIONS = st.lists(
 )
 def test_p7_no_position_breaks_that_of_another_site(present, others):
     """However they are, this one's can be told, and read again."""
-    present = coordinates.of_document(present)
+    present = coordinates.decode_position(present)
     measured = [
-        RTTSample(rtt, coordinates.of_document(found)) for rtt, found in others
+        RTTSample(rtt, coordinates.decode_position(found))
+        for rtt, found in others
     ]
-    found = coordinates.better(present, measured, 'paris')
+    found = coordinates.improve_position(present, measured, 'paris')
     if found is not None:
-        told = coordinates.of_document(coordinates.document(found))
+        told = coordinates.decode_position(coordinates.encode_position(found))
         assert math.dist(told, found) < 1e-3
 
 
@@ -177,12 +180,12 @@ def test_p7_no_position_breaks_that_of_another_site(present, others):
     )
 )
 def test_p7_what_is_no_position_is_none(said):
-    found = coordinates.of_document(said)
+    found = coordinates.decode_position(said)
     assert found is None or (
         isinstance(found, Position) and all(abs(each) <= 3.1 for each in found)
     )
-    assert coordinates.of_document([1, 2, math.nan]) is None
-    assert coordinates.of_document([1, 2, -1]) is None
+    assert coordinates.decode_position([1, 2, math.nan]) is None
+    assert coordinates.decode_position([1, 2, -1]) is None
 
 
 def test_the_way_between_two_is_down_across_and_up():

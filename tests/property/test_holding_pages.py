@@ -201,7 +201,7 @@ class Site:
                 )
                 for its in (
                     each.holding
-                    for each in replicas.of_image(self.log, bits, [NODE])
+                    for each in replicas.read_reports(self.log, bits, [NODE])
                 )
                 if not is_empty(its)
             }

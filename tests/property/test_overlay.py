@@ -42,7 +42,7 @@ def test_p4_news_reaches_all_that_live(count, dead, rng):
     distances = cloud(count, rng)
     away = set(rng.sample(sorted(distances), int(count * dead)))
     chosen = {
-        site: overlay.partners(site, found, away - {site}, 7)
+        site: overlay.select_gossip_peers(site, found, away - {site}, 7)
         for site, found in distances.items()
         if site not in away
     }
@@ -58,7 +58,10 @@ def test_p4_news_reaches_all_that_live(count, dead, rng):
 def test_p4_in_a_small_cloud_all_exchange(count, draw):
     sites = {f's{n}': None for n in range(count)}
     if count <= overlay.degree(count + 1):
-        assert overlay.partners('me', sites, {'s0'}, draw) == sites.keys()
+        assert (
+            overlay.select_gossip_peers('me', sites, {'s0'}, draw)
+            == sites.keys()
+        )
 
 
 def test_p4_a_site_that_is_away_is_tried_now_and_then():
@@ -66,10 +69,12 @@ def test_p4_a_site_that_is_away_is_tried_now_and_then():
     away = {f's{n}' for n in range(3)}
     tried = set()
     for draw in range(50):
-        tried |= overlay.partners('me', sites, away, draw) & away
+        tried |= overlay.select_gossip_peers('me', sites, away, draw) & away
     assert tried == away
 
 
 def test_p4_all_others_away_leaves_somebody_to_ask(rng):
     sites = {f's{n}': None for n in range(100)}
-    assert overlay.partners('me', sites, frozenset(sites), rng.random())
+    assert overlay.select_gossip_peers(
+        'me', sites, frozenset(sites), rng.random()
+    )

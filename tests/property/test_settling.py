@@ -11,7 +11,7 @@ from glance_geo.core.topology import (
     incarnation_order,
     incarnation_site,
     next_incarnation,
-    settled,
+    pruned_key,
 )
 from glance_geo.replication.sync.anti_entropy import audit
 from tests.property.sync import Peer
@@ -107,7 +107,7 @@ def run_random_history(made, rng, restores):
             leak(made, site, other, f'image/i{rng.randint(0, 4)}')
         if act == 'put back' and rng.random() < 0.3:
             last_settled[site] = max(
-                last_settled[site], store.vector().get(settled(site), 0)
+                last_settled[site], store.vector().get(pruned_key(site), 0)
             )
             put_back(made, site, kept[site])
             store = made[site]

@@ -44,7 +44,7 @@ def starting(folder, authority, monkeypatch, prepare):
 
 def chosen(site, image=IMAGE):
     """Return what was decided, as a site knows it."""
-    return decisions.chosen_by(site.records.get('placement', image))
+    return decisions.replica_set_of(site.records.get('placement', image))
 
 
 def holders(sites, manifest):

@@ -142,7 +142,7 @@ def test_p8_what_gets_no_copies_lacks_none_and_need_not_stay_elsewhere(cloud):
     bits = read_image_info(records.get('image', image))
     assert bits.refused and bits.properties['geo_replicas'] == '3'
     placement = decisions.Placement(records, bits)
-    assert placement.copies_beside('lyon', SITES) == 1
+    assert placement.required_other_replicas('lyon', SITES) == 1
     nodes = {site: [f'{site}/{site}'] for site in SITES}
     found = missing(records, bits, nodes, {}, 1)
     assert found is not None and (found.copies, found.wanted) == (0, 1)

@@ -80,7 +80,7 @@ class World:
         return sum(decider.once() for decider in deciders)
 
     def chosen(self, image):
-        return decisions.chosen_by(self.log.get('placement', image))
+        return decisions.replica_set_of(self.log.get('placement', image))
 
 
 def test_p9_room_for_images_that_are_gone_is_there_again():

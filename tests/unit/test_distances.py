@@ -36,7 +36,10 @@ def log():
     log.update('site', 'paris', lambda _: {'site': {'name': 'paris'}})
     for name, place in PLACES.items():
         log.merge(
-            says(name, coordinates.document(Position(place / 1000, 0, 0.001)))
+            says(
+                name,
+                coordinates.encode_position(Position(place / 1000, 0, 0.001)),
+            )
         )
     return log
 

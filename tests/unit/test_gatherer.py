@@ -321,7 +321,7 @@ def test_pages_are_united_and_tell_the_same_if_that_is_cut_off(
         assert {
             number
             for number in range(40)
-            if replicas.page_of(node.log, image(number), NODE).find_any(
+            if replicas.read_page(node.log, image(number), NODE).find_any(
                 image(number)
             )
         } == {*range(20, 40)}
@@ -339,7 +339,7 @@ def test_what_was_told_under_former_names_goes_into_pages_too(node):
         node.telling.tell(holding(number))
     node.follow()
     order = topology.incarnation_order(node.log.incarnation)
-    node.gatherer.gather(Vector({topology.settled('paris'): order}))
+    node.gatherer.gather(Vector({topology.pruned_key('paris'): order}))
     node.follow()
     (page,) = node.pages
     assert len(page) == 20 and not node.singles

@@ -140,16 +140,20 @@ def test_p8_a_spread_image_is_lost_with_a_site_only_if_others_lack_parts():
 
     now, before = layout_id(orders.AFTER, 1), layout_id(TWO, 1)
     paris = told('paris', now)
-    assert replicas.have_parts(log, bits, [paris, told('nantes', now)])
-    assert replicas.have_parts(log, bits, [paris, told('nantes', None, 3)])
-    assert not replicas.have_parts(log, bits, [paris, told('nantes', before)])
-    assert not replicas.have_parts(log, bits, [paris])
+    assert replicas.has_enough_shards(log, bits, [paris, told('nantes', now)])
+    assert replicas.has_enough_shards(
+        log, bits, [paris, told('nantes', None, 3)]
+    )
+    assert not replicas.has_enough_shards(
+        log, bits, [paris, told('nantes', before)]
+    )
+    assert not replicas.has_enough_shards(log, bits, [paris])
     # One more site keeps each part than can be away.
     (log,) = orders.decided(2, orders.SITES)
     now = layout_id(orders.SITES, 2)
     held = [told('paris', now), told('nantes', now)]
-    assert replicas.have_parts(log, bits, held)
-    assert not replicas.have_parts(log, bits, held[:1])
+    assert replicas.has_enough_shards(log, bits, held)
+    assert not replicas.has_enough_shards(log, bits, held[:1])
 
 
 def test_who_keeps_a_share_gets_all_of_it_where_that_is_asked_for():
@@ -167,5 +171,5 @@ def test_who_keeps_a_share_gets_all_of_it_where_that_is_asked_for():
     )
     its = decisions.decide(log, bits, 'nantes')
     assert its.wanted and its.share is None
-    assert decisions.decide(log, bits, 'nantes', staged=False).share
+    assert decisions.decide(log, bits, 'nantes', include_prefetch=False).share
     assert decisions.decide(log, bits, 'rennes').share

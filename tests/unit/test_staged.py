@@ -52,7 +52,7 @@ def ask(log, *sites, request=LATER, image=ID):
 
 
 def asked(log, image=ID):
-    return decisions.requests_in(log.get('placement', image))
+    return decisions.prefetch_requests(log.get('placement', image))
 
 
 def wanted(log, site):
@@ -69,12 +69,12 @@ def test_an_image_is_wanted_where_it_was_asked_for_until_that_ends():
     assert found.wanted and found.why.startswith('staged: asked for, and kept')
     assert not wanted(log, 'nantes').wanted
     placement = Placement(log, read_image_info(log.get('image', ID)))
-    assert placement.wanted_at(SITES) == {'paris', 'rennes'}
+    assert placement.required_at(SITES) == {'paris', 'rennes'}
     # Who leaves hands nothing on to a site that has it for some days alone.
     lasting = Placement(
-        log, read_image_info(log.get('image', ID)), staged=False
+        log, read_image_info(log.get('image', ID)), include_prefetch=False
     )
-    assert lasting.wanted_at(SITES) == {'paris'}
+    assert lasting.required_at(SITES) == {'paris'}
     assert operations.cancel(log, [ID]) == [(ID, 'rennes')]
     assert not operations.cancel(log, [ID])
     assert not wanted(log, 'rennes').wanted and wanted(log, 'rennes').allowed
@@ -171,7 +171,7 @@ def test_decisions_and_requests_do_not_touch_each_other():
         lambda _: {replica_set.FIELD: replica_set.to_document(found)},
     )
     ask(log, 'rennes')
-    assert decisions.chosen_by(log.get('placement', ID)) == found
+    assert decisions.replica_set_of(log.get('placement', ID)) == found
     assert wanted(log, 'rennes').wanted and wanted(log, 'nantes').wanted
     log.update('placement', ID, lambda _: {replica_set.FIELD: None})
     assert asked(log) == {'rennes': LATER}

@@ -54,8 +54,8 @@ def test_a_decision_on_no_image_ends_and_is_forgotten(sites, make):
     assert end(sites) == 1
     for name in deletions.SITES:
         record = sites[name].get('placement', ID)
-        assert decisions.chosen_by(record) is None
-        assert not decisions.requests_in(record)
+        assert decisions.replica_set_of(record) is None
+        assert not decisions.prefetch_requests(record)
     sites.forget()
     sites.compare()
     sites.check_equal()

@@ -53,11 +53,11 @@ class SimulatedRecords(RecordStore):
         return self._once('beyond', None, super()._beyond)
 
     def join_round(
-        self, theirs: Round | None, teller: str = '', begin: bool = False
+        self, peer_round: Round | None, peer: str = '', begin: bool = False
     ) -> Round | None:
         meet = super().join_round
         return self._once(
-            'round', (theirs, begin), lambda: meet(theirs, teller, begin)
+            'round', (peer_round, begin), lambda: meet(peer_round, peer, begin)
         )
 
     def _members(self) -> list[str]:

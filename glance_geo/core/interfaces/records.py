@@ -335,11 +335,11 @@ class RecordGC(Protocol):
         """
 
     def drop(self, key: str) -> bool:
-        """Remove a local record that other sites have already
-        garbage-collected.
+        """Remove the record under a key if ``is_dead`` shows that it is
+        obsolete.
 
         If the record is not deleted locally, and is not a replica report, it
-        is quarantined for an operator to inspect.
+        is first quarantined for an operator to inspect.
 
         :returns: True if the record was removed
         """

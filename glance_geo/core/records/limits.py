@@ -98,7 +98,7 @@ def check_values(
             continue
         size = _size(name, data)
         if size > limit and size > _size(name, shows.get(name)):
-            raise errors.RecordTooLarge.to_all(
+            raise errors.RecordTooLarge.public(
                 f'{what}: {called(name)} would take {size} bytes; one value '
                 f'may have at most {limit} with its name'
             )

@@ -20,7 +20,7 @@ from glance_geo.core import errors
 from glance_geo.core.records import fields, validation, vectors
 from glance_geo.core.records.record import Context, join
 from glance_geo.core.records.vectors import Vector
-from glance_geo.core.topology import incarnation_site, settled
+from glance_geo.core.topology import incarnation_site, pruned_key
 
 _NUMBER_END = 1 << 40
 # No cloud has had more rounds than there were seconds since 1970, by clocks
@@ -245,7 +245,7 @@ def passed(
         vectors.gapless(number) > vectors.gapless(mine.get(name, 0))
         for name, number in done.wrote.items()
         # That something is settled is news, and no write that is to come.
-        if name != settled(incarnation_site(name))
+        if name != pruned_key(incarnation_site(name))
     ):
         return None
     return done.least

@@ -109,7 +109,7 @@ def write(after: Record, changes: Mapping[str, Any]) -> None:
         the user
     """
     if not is_key(after.key):
-        raise errors.RecordInvalid.to_all(f'no {after.kind} can have this id')
+        raise errors.RecordInvalid.public(f'no {after.kind} can have this id')
     for name, value in changes.items():
         if value is REMOVED or isinstance(value, ValueRemoval):
             continue
@@ -117,7 +117,7 @@ def write(after: Record, changes: Mapping[str, Any]) -> None:
             fields.is_field(after.kind, name)
             and fields.is_value(after.kind, name, value)
         ):
-            raise errors.RecordInvalid.to_all(
+            raise errors.RecordInvalid.public(
                 f'{after.kind} {after.id}: the value of {called(name)} has '
                 f'the wrong type, is out of range, or is nested too deeply'
             )

@@ -21,7 +21,7 @@ from glance_geo.core.records.record import Context, join
 from glance_geo.core.topology import (
     incarnation_order,
     incarnation_site,
-    settled,
+    pruned_key,
 )
 
 CLOSED = 1 << 62
@@ -44,7 +44,7 @@ class Vector(Context):
         """Say whether an incarnation is among those that are settled."""
         order = incarnation_order(name)
         return order is not None and order <= super().get(
-            settled(incarnation_site(name)), 0
+            pruned_key(incarnation_site(name)), 0
         )
 
     def compact(self) -> 'Vector':
@@ -84,7 +84,7 @@ def lead(vector: Mapping[str, int], other: Mapping[str, int]) -> int:
     return sum(
         max(0, gapless(number) - gapless(theirs.get(name, 0)))
         for name, number in vector.items() - theirs.items()
-        if name != settled(incarnation_site(name))
+        if name != pruned_key(incarnation_site(name))
     )
 
 

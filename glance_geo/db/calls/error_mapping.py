@@ -42,7 +42,7 @@ def to_http_error(
     :param name: name of the data API function that failed
     :param site: name of the local site, for use in the message
     """
-    text = user_messages.told(error, site)
+    text = user_messages.message_for(error, site)
     if not (str(error) and text.startswith(str(error))):
         INCIDENTS.failed(
             _METADATA

@@ -69,7 +69,7 @@ def check(
                 'Rejected a new location for image %s: %s', image_id, error
             )
             raise exception.BadStoreUri(
-                message=user_messages.told(error, image=image_id)
+                message=user_messages.message_for(error, image=image_id)
             ) from error
 
 

@@ -176,7 +176,7 @@ class ImagePlacement:
         """Return the zone of each member site, by site name."""
         return {
             self._records.site: '',
-            **decisions.zones(self._records.list('site')),
+            **decisions.member_zones(self._records.list('site')),
         }
 
     def _default_changes(
@@ -223,9 +223,11 @@ class ImagePlacement:
         after = {**current, **changes, quota.FIELD: None}
         owner = after.get('owner')
         old_demand = (
-            decisions.asked(current) if current.get('owner') == owner else None
+            decisions.replica_demand(current)
+            if current.get('owner') == owner
+            else None
         )
-        new_demand = decisions.asked(after)
+        new_demand = decisions.replica_demand(after)
         limit = self._settings.quotas.of(owner)
         if owner and limit and new_demand != old_demand:
             counter = DemandCounter(self._site_zones())
@@ -236,7 +238,7 @@ class ImagePlacement:
                 else None
             )
             if used is not None:
-                earlier_demand = decisions.asked(
+                earlier_demand = decisions.replica_demand(
                     {**current, quota.FIELD: None}
                 )
                 raise _ReplicaQuotaExceeded(

@@ -12,7 +12,7 @@ from glance_geo.core.records.digests import RecordDigest
 from glance_geo.core.records.pages import RecordPage
 from glance_geo.core.records.record import Context, Record, Unreadable, join
 from glance_geo.core.records.vectors import Vector
-from glance_geo.core.topology import incarnation_site, settled
+from glance_geo.core.topology import incarnation_site, pruned_key
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.change_feed import Followed
 from glance_geo.db.records.stability_rounds import Rounds
@@ -246,6 +246,6 @@ def _through(than: Context, mine: Context, newer: Context) -> Context:
     singly = {
         name: number
         for name, number in mine.items()
-        if name != settled(incarnation_site(name))
+        if name != pruned_key(incarnation_site(name))
     }
     return Vector({**join(than, singly), **newer}).compact()

@@ -337,9 +337,9 @@ class RecordEntries:
     # -- set aside --------------------------------------------------------
     def add_to_quarantine(
         self,
-        what: str,
+        kind: str,
         key: str,
-        why: str,
+        reason: str,
         value: bytes,
         peer: str | None = None,
     ) -> bool:
@@ -347,11 +347,11 @@ class RecordEntries:
 
         :returns: whether replication should still wait for the record
         """
-        return self._aside.keep(what, key, why, value, peer)
+        return self._aside.keep(kind, key, reason, value, peer)
 
-    def quarantine_pruned(self, key: str, why: str, value: bytes) -> None:
+    def quarantine_pruned(self, key: str, reason: str, value: bytes) -> None:
         """Keep what made a record too large. Of very many the oldest go."""
-        self._aside.quarantine_pruned(key, why, value)
+        self._aside.quarantine_pruned(key, reason, value)
 
     def pass_over(self, found: QuarantineEntry) -> None:
         """Let go of something that was set aside."""

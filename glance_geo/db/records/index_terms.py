@@ -282,7 +282,7 @@ def _image(record: Record) -> Iterator[Term]:
         if field_gc.leaves_markers(record):
             yield Term(REMOVED, record.id.encode())
         yield from _listed(record.id, values, members)
-        asked = decisions.asked(shows) if values['owner'] else None
+        asked = decisions.replica_demand(shows) if values['owner'] else None
         if asked is not None:
             yield Term(
                 copies_index(values['owner']), quota.to_term(asked, record.id)

@@ -103,7 +103,7 @@ class Bounds:
         size = len(codec.encode(after))
         before = max(map(len, entry.values)) if entry is not None else 0
         if size > max(self._limits.record, before):
-            raise errors.RecordTooLarge.to_all(
+            raise errors.RecordTooLarge.public(
                 f'{what} would take {size} bytes with all that it holds; at '
                 f'most {self._limits.record} can be stored. What was removed '
                 f'counts until every site has heard of it'
@@ -142,7 +142,7 @@ class Bounds:
             return
         used = self._projects.add(owner, more, self._limits.project)
         if used is not None:
-            raise errors.MetadataQuotaExceeded.to_all(
+            raise errors.MetadataQuotaExceeded.public(
                 f'project {owner} has {used} bytes of metadata here; at most '
                 f'{self._limits.project} can be stored. What was deleted '
                 f'counts until it is forgotten'

@@ -190,7 +190,7 @@ class Roster:
             self._leads_until = float('-inf')
         self._known = {
             NodeName(name): Node(
-                topology.address(its.get('address')),
+                topology.parse_address(its.get('address')),
                 self._runs(name, its),
                 self.is_leader
                 if name == self._node

@@ -15,7 +15,7 @@ from glance_geo.core.records.vectors import Vector
 from glance_geo.core.topology import (
     incarnation_order,
     incarnation_site,
-    settled,
+    pruned_key,
 )
 from glance_geo.db.records import writers
 from glance_geo.db.records.vectors import RecordVectors
@@ -35,7 +35,7 @@ _PASSED_ON = ''
 
 def _why(seen: Mapping[str, int], mine: Context, name: str) -> str:
     """Say what another site knows of this one that is not here."""
-    if name not in seen or name == settled(incarnation_site(name)):
+    if name not in seen or name == pruned_key(incarnation_site(name)):
         return 'knows that it began anew since'
     return (
         f'has seen its write {vectors.gapless(seen[name])}, and '
@@ -153,7 +153,7 @@ class Restores(RecordVectors):
     ) -> int:
         """Return the highest order that an incarnation of this site has."""
         return max(
-            seen.get(settled(self.site), 0),
+            seen.get(pruned_key(self.site), 0),
             *(
                 incarnation_order(name) or 0
                 for name in names
@@ -176,7 +176,7 @@ class Restores(RecordVectors):
         return True
 
     def detect_rollback(
-        self, seen: Mapping[str, int], teller: str, relayed: bool = False
+        self, seen: Mapping[str, int], peer: str, relayed: bool = False
     ) -> bool:
         """Compare what another site has seen of this one with what is here.
 
@@ -212,10 +212,10 @@ class Restores(RecordVectors):
         # site was asked. Of a former one it can't be asked: others pass on
         # what they were told, and must not be refused for it.
         is_own_word = known.incarnation in more and not relayed
-        is_heeded = self._is_heeded(teller if is_own_word else _PASSED_ON)
+        is_heeded = self._is_heeded(peer if is_own_word else _PASSED_ON)
         if is_own_word and not is_heeded:
             raise errors.PeerMisbehaved(
-                f'site {teller} says again and again that it knows writes of '
+                f'site {peer} says again and again that it knows writes of '
                 f'site {self.site} which are not here'
             )
         # What was here when the site left a name is no news afterwards.
@@ -232,10 +232,10 @@ class Restores(RecordVectors):
             return False
         name = max(more, key=lambda name: (name == known.incarnation, name))
         why = _why(seen, mine, name)
-        LOG.warning('Restored data? Site %s %s (%s)', teller, why, name)
+        LOG.warning('Restored data? Site %s %s (%s)', peer, why, name)
         above = self.replicated_position()[1]
         self._writer.renew(
-            f'site {teller} {why}', self._last_order((*seen, *mine), seen)
+            f'site {peer} {why}', self._last_order((*seen, *mine), seen)
         )
         if known.incarnation in more:
             self._writer.renumber(known.incarnation, above)

@@ -44,12 +44,12 @@ class Rounds(Restores):
     """Takes part in rounds."""
 
     def join_round(
-        self, theirs: Round | None, teller: str = '', begin: bool = False
+        self, peer_round: Round | None, peer: str = '', begin: bool = False
     ) -> Round | None:
         """Unite what is known here of the present round with what another
         site knows, and enter it.
 
-        :param theirs: None: the other site knows of none
+        :param peer_round: None: the other site knows of none
         :param begin: begin one if there is none, and something was written
             since the last
         :returns: the round as it is known now; None: there is none
@@ -57,9 +57,9 @@ class Rounds(Restores):
         """
         if not self.numbered or self.replicates:
             return None
-        if theirs is not None:
-            stability_rounds.check_number(theirs, wall_ms() / 1000)
-            self.detect_rollback(theirs.wrote, teller, relayed=True)
+        if peer_round is not None:
+            stability_rounds.check_number(peer_round, wall_ms() / 1000)
+            self.detect_rollback(peer_round.wrote, peer, relayed=True)
         mine, beyond = self.vector(), self._beyond()
         entry = RoundEntry(
             self.site,
@@ -77,7 +77,7 @@ class Rounds(Restores):
             before = _kept(present)
             begins = begin and (before.said != now or bool(ended))
             after = stability_rounds.advanced(
-                before, theirs, entry, sites, begins
+                before, peer_round, entry, sites, begins
             )
             return present if after == before else _note(after)
 
@@ -172,7 +172,7 @@ class Rounds(Restores):
             name for name in beyond if not vectors.is_closed(mine.get(name, 0))
         ]
         return {
-            topology.settled(site): vectors.digest(
+            topology.pruned_key(site): vectors.digest(
                 {name: last.get(name, 0) for name in its}
             )[:8]
             for site, its in ended.items()
@@ -188,7 +188,7 @@ class Rounds(Restores):
         names = {
             name
             for name in entry.beyond.keys() - {self.incarnation}
-            if name != topology.settled(incarnation_site(name))
+            if name != topology.pruned_key(incarnation_site(name))
             and not vectors.is_closed(entry.vector.get(name, 0))
         }
         if not names:
@@ -232,7 +232,7 @@ class Rounds(Restores):
                 ', '.join(closed),
             )
             self.advance(closed)
-        own = topology.settled(self.site)
+        own = topology.pruned_key(self.site)
         if own in entry.beyond and done.beyond.get(own) == entry.beyond[own]:
             present = incarnation_order(self.incarnation)
             # The round says nothing about an incarnation that ended after the

@@ -72,7 +72,9 @@ def name(log: SiteRecords, own: str, *sites: str) -> None:
 def address_of(record: Record) -> Address | None:
     """Return where a site says that it is reached; None: it advertises no
     address."""
-    return topology.address((shown(record).get('site') or {}).get('address'))
+    return topology.parse_address(
+        (shown(record).get('site') or {}).get('address')
+    )
 
 
 def let_in(
@@ -129,7 +131,7 @@ def to_name(
     def next_ones(teller: str, its: Iterable[str]) -> Iterator[str]:
         # Those that say nothing lead to nobody.
         speaking = 0
-        for name in overlay.around(teller, {*its}):
+        for name in overlay.ring_order(teller, {*its}):
             yield name
             speaking += name in says
             if speaking == _NAMED:

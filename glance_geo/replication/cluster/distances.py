@@ -32,7 +32,7 @@ def position(record: Record | None) -> Position | None:
     return (
         None
         if record is None
-        else coordinates.of_document(shown(record).get(FIELD))
+        else coordinates.decode_position(shown(record).get(FIELD))
     )
 
 
@@ -87,7 +87,7 @@ class Distances:
             return
         if not self.is_planned() and all(its.is_partner for _, its in syncs):
             return  # where all exchange with all, each is measured
-        found = coordinates.better(
+        found = coordinates.improve_position(
             positions.get(self._site),
             [
                 RTTSample(sync.peer.rtt, positions[site])
@@ -97,7 +97,7 @@ class Distances:
             self._site,
         )
         if found is not None:
-            told = coordinates.document(found)
+            told = coordinates.encode_position(found)
             self._log.update(
                 'site',
                 self._site,

@@ -62,12 +62,12 @@ def nodes_of(record: Record | None, site: str) -> Nodes:
     ][:NODES_MAXIMUM]
     if found:
         return {
-            NodeName(name): topology.address(said['nodes'][name])
+            NodeName(name): topology.parse_address(said['nodes'][name])
             for name in found
         }
     # The site has a single node.
     return {
-        NodeName(said.get('node') or node_name(site)): topology.address(
+        NodeName(said.get('node') or node_name(site)): topology.parse_address(
             said.get('address')
         )
     }

@@ -13,8 +13,12 @@ from glance_geo.core.interfaces.records import RecordReader, SiteRecords
 from glance_geo.core.records import replica_index, validation, vectors
 from glance_geo.core.records.record import REVOKED, Context, Record
 from glance_geo.core.records.resolution import shown
-from glance_geo.core.replicas import ReplicaMap, have_parts, of_image
-from glance_geo.core.topology import settled
+from glance_geo.core.replicas import (
+    ReplicaMap,
+    has_enough_shards,
+    read_reports,
+)
+from glance_geo.core.topology import pruned_key
 from glance_geo.replication.cluster.membership import nodes_at, retired
 
 # How many images a refusal names.
@@ -72,7 +76,7 @@ def _only_copies(
     found = []
     for bits in images:
         there = bool(
-            site in copies.some_at(bits.image)
+            site in copies.present_at(bits.image)
             or any(own.site == site for own in bits.own)
             or (bits.home == site and (bits.locations or bits.files))
         )
@@ -82,10 +86,10 @@ def _only_copies(
         if (
             there
             and not elsewhere
-            and not have_parts(
+            and not has_enough_shards(
                 log,
                 bits,
-                (told.holding for told in of_image(log, bits, nodes)),
+                (told.holding for told in read_reports(log, bits, nodes)),
             )
         ):
             found.append(OnlyCopy(bits.image, bits.name, bits.size))
@@ -167,7 +171,7 @@ def lacking(site: str, wrote: Context, seen: Context) -> list[str]:
         name
         for name, number in wrote.items()
         if name.startswith(f'{site}.')
-        and name != settled(site)  # all had that whole
+        and name != pruned_key(site)  # all had that whole
         and vectors.gapless(seen.get(name, 0)) < vectors.gapless(number)
     ]
 

@@ -40,7 +40,7 @@ def _judged(
     status: Callable[[], dict[str, Any]],
 ) -> tuple[Readiness, list[str]]:
     try:
-        found = health.findings(status())
+        found = health.find_problems(status())
     except errors.GeoError as error:
         return Readiness.FAILING, [str(error)]
     reasons = [few_words(its.text, _REASON_LENGTH) for its in found[:_REASONS]]

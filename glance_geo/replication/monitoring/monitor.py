@@ -102,7 +102,7 @@ class Monitor:
         except errors.GeoError as error:
             return {'error': str(error), 'at': time.time()}
         self._rows.nodes = replica_status.members(self._log, status['sites'])
-        zones = decisions.zones(self._log.list('site'))
+        zones = decisions.member_zones(self._log.list('site'))
         moving = [*list(status['pulling'])[:PAGE], *self.catalogue.moving()]
         return {
             **overview.of(status, zones),

@@ -19,7 +19,7 @@ def of(status: Status, zones: Mapping[str, str]) -> dict[str, Any]:
 
     :param zones: site -> its zone
     """
-    found, transfers = health.findings(status), status['transfers']
+    found, transfers = health.find_problems(status), status['transfers']
     paused = {
         its['name'] for its in transfers['paused'] if its['kind'] == 'site'
     }

@@ -122,7 +122,7 @@ def decode(text: str) -> Token:
         by, address, trusted, certificate, key = msgpack.unpackb(
             zlib.decompressobj().decompress(packed, _LONGEST)
         )
-        at = topology.address(address)
+        at = topology.parse_address(address)
         if at is None:
             raise ValueError('it names no address')
         pem = serialization.Encoding.PEM

@@ -111,7 +111,7 @@ class Decider(Holder):
 
     def record_changed(self, record: Record) -> None:
         if record.kind == 'placement':
-            found = decisions.chosen_by(record)
+            found = decisions.replica_set_of(record)
             with self._lock:
                 self._decided.pop(record.id, None)
                 if found is not None:
@@ -283,7 +283,7 @@ class Decider(Holder):
 
         def change(present: Record | None) -> dict[str, Any] | None:
             nonlocal is_new
-            before = decisions.chosen_by(present)
+            before = decisions.replica_set_of(present)
             is_new = (
                 before is not None if found is None else found.replaces(before)
             )

@@ -32,7 +32,7 @@ from glance_geo.core.interfaces.chunks import ChunkCounts
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import validation
 from glance_geo.core.records.record import Record
-from glance_geo.core.replicas import of_image
+from glance_geo.core.replicas import read_reports
 from glance_geo.core.topology import NodeName
 from glance_geo.core.transfer.stats import RateMeter
 from glance_geo.replication.cluster import membership, retirement
@@ -372,7 +372,7 @@ class Departure:
         nothing, but say why."""
         return [
             told.holding
-            for told in of_image(self._log, bits, nodes)
+            for told in read_reports(self._log, bits, nodes)
             if told.holding['total'] or told.holding.get('pull')
         ]
 
@@ -385,7 +385,7 @@ class Departure:
         """Return how many bytes of an image no site has that stays."""
         size, placement = (
             bits.size or 0,
-            decisions.Placement(self._log, bits, staged=False),
+            decisions.Placement(self._log, bits, include_prefetch=False),
         )
         return size - max(
             (

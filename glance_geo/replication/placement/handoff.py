@@ -165,7 +165,9 @@ class Heirs:
             )
         # A pin is kept where placement wants it, and promised to nobody.
         # Nor does it stay where somebody wants it for some days alone.
-        wanted = Placement(self._log, bits, staged=False).wanted_at(members)
+        wanted = Placement(
+            self._log, bits, include_prefetch=False
+        ).required_at(members)
         if not wanted.intersection(holding['site'] for holding in whole):
             self._find_heir(bits, others, members)
         return copies
@@ -245,8 +247,8 @@ class Heirs:
         :raises Waits: one does, and has not all of it yet
         :raises Stuck: there is none that may, or that has room
         """
-        placement = Placement(self._log, bits, staged=False)
-        wanted = placement.wanted_at(members)
+        placement = Placement(self._log, bits, include_prefetch=False)
+        wanted = placement.required_at(members)
         full = self._full_for(bits.image, others, wanted)
         near = [sync.peer.site for sync in self.near()]
         if coming := sorted((wanted - full).intersection(near)):

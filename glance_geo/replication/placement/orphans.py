@@ -33,9 +33,9 @@ def _ended(placement: Record | None) -> dict[str, Any] | None:
     None: it asks for nothing."""
     found: dict[str, Any] = {
         STAGED.field(site): REMOVED
-        for site in decisions.requests_in(placement)
+        for site in decisions.prefetch_requests(placement)
     }
-    if decisions.chosen_by(placement) is not None:
+    if decisions.replica_set_of(placement) is not None:
         found[replica_set.FIELD] = None
     return found or None
 

@@ -52,7 +52,7 @@ class Planned:
         assert self._image is not None
         whole = [
             told.holding
-            for told in replicas.of_image(
+            for told in replicas.read_reports(
                 log, self.bits, membership.nodes_at(sites)
             )
             if is_whole(told.holding)

@@ -69,7 +69,7 @@ class Stager(Holder):
     def record_changed(self, record: Record) -> None:
         if record.kind != 'placement':
             return
-        found = decisions.requests_in(record)
+        found = decisions.prefetch_requests(record)
         mine = found.get(self._coordinator.site)
         due = None if mine is None else mine.by
         with self._lock:
@@ -135,7 +135,7 @@ class Stager(Holder):
         def change(present: Record | None) -> dict[str, Any] | None:
             over[:] = sorted(
                 site
-                for site, its in decisions.requests_in(present).items()
+                for site, its in decisions.prefetch_requests(present).items()
                 if is_gone or its.until <= now
             )
             return {STAGED.field(site): REMOVED for site in over} or None

@@ -83,7 +83,7 @@ class Allower(Holder):
             refused, asked = dict(self._refused), dict(self._asked)
         if not refused:
             return 0
-        sites = decisions.zones(self._log.list('site'))
+        sites = decisions.member_zones(self._log.list('site'))
         counted = DemandCounter(sites)
         used = {owner: 0 for owner, _, _ in refused.values()}
         for owner, each in asked.values():

@@ -76,8 +76,8 @@ def missing(
     :param now: the time, in microseconds since 1970
     """
     # Who is to have it for some days alone stands in for none of the others.
-    placement = Placement(log, bits, staged=False)
-    wanted = placement.wanted_at(nodes.keys())
+    placement = Placement(log, bits, include_prefetch=False)
+    wanted = placement.required_at(nodes.keys())
     told = _told(log, bits, nodes, wanted)
     good = _good(told, absent)
     chosen = placement.chosen
@@ -133,7 +133,7 @@ def _told(
     """Return what sites told of an image: of several nodes, what that one did
     which has most."""
     found: dict[str, replicas.TimedReport] = {}
-    for told in replicas.of_image(
+    for told in replicas.read_reports(
         log, bits, [node for site in sites for node in nodes[site]]
     ):
         site = told.holding['site']

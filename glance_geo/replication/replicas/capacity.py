@@ -14,7 +14,7 @@ from glance_geo.core.images.replica_reports import is_whole
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement.capacity import Capacity, stored_size
-from glance_geo.core.replicas import of_image
+from glance_geo.core.replicas import read_reports
 from glance_geo.replication.cluster import membership
 
 # Which copies could go is known as of the last collection, and what is dead
@@ -97,7 +97,7 @@ class Fitting:
         return next(
             (
                 int(told.holding['stored'])
-                for told in of_image(
+                for told in read_reports(
                     self._log, bits, membership.nodes_at(sites)
                 )
                 if told.holding['manifest'] == manifest.hex()

@@ -303,7 +303,7 @@ class Evictor:
             return self.shares.promised(bits, copy.manifest, found)
         if bits is None or not is_whole:
             return self._promised(copy, 1)
-        least = decisions.Placement(self._log, bits).copies_beside(
+        least = decisions.Placement(self._log, bits).required_other_replicas(
             self._site, membership.members(self._log, ())
         )
         return self._promised(copy, least)

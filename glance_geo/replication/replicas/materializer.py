@@ -132,7 +132,7 @@ class Materializer(Holder):
         nodes = membership.nodes_at([site] if site else [])
         return any(
             is_whole(told.holding)
-            for told in replicas.of_image(self._log, bits, nodes)
+            for told in replicas.read_reports(self._log, bits, nodes)
         )
 
     def _work(self, image: str, _: None) -> bool:

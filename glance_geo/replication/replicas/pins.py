@@ -30,7 +30,7 @@ from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.replica_index import FILES
 from glance_geo.core.records.resolution import shown
-from glance_geo.core.replicas import of_image
+from glance_geo.core.replicas import read_reports
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas.attempts import Attempts
 from glance_geo.replication.replicas.release import is_forgotten
@@ -263,7 +263,7 @@ class PinHolder(Holder):
         )
         return any(
             told.holding.get('cid') == cid and is_whole(told.holding)
-            for told in of_image(self._log, bits, nodes)
+            for told in read_reports(self._log, bits, nodes)
         )
 
     def _report(

@@ -113,7 +113,9 @@ class Publisher(Holder):
                 self._publish(bits, manifest)
 
     def _may_offer(self, bits: ImageInfo, manifest: bytes) -> bool:
-        elsewhere = decisions.decide(self._log, bits, _ELSEWHERE, staged=False)
+        elsewhere = decisions.decide(
+            self._log, bits, _ELSEWHERE, include_prefetch=False
+        )
         if not bits.ready or not elsewhere.allowed:
             return False
         here, total, _ = self._store.view(bits.names, manifest).chunk_counts()

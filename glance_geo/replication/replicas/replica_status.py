@@ -152,7 +152,7 @@ def _told(
             told.holding,
             told.at,
         )
-        for told in replicas.of_image(
+        for told in replicas.read_reports(
             log, bits, itertools.chain.from_iterable(nodes.values())
         )
     }
@@ -197,5 +197,5 @@ def missing_at(
     """
     if not bits.ready or not (bits.locations or bits.files):
         return []
-    wanted = Placement(log, bits, staged).wanted_at(sites)
+    wanted = Placement(log, bits, staged).required_at(sites)
     return sorted(wanted - set(whole))

@@ -21,7 +21,7 @@ from glance_geo.core.records.record import Context, Record, includes
 from glance_geo.core.records.replica_index import FIELD, FILES, IndexPage
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.records.vectors import Vector
-from glance_geo.core.replicas import holding_of
+from glance_geo.core.replicas import report_from_page
 from glance_geo.core.topology import incarnation_site
 from glance_geo.replication.cluster import membership
 
@@ -83,7 +83,9 @@ class Gatherer:
                 mine.pop(image, None)
             whole = page.find_any(image)
             if whole is not None:
-                yield holding_of(page.owner, image, whole, {'manifest': ''})
+                yield report_from_page(
+                    page.owner, image, whole, {'manifest': ''}
+                )
 
     def _told_singly(self, single: Record) -> Iterator[ReplicaReport | None]:
         owner = replica_index.owner_of(single.id)

@@ -116,18 +116,20 @@ class Telling:
         :param present: the record that tells of it alone, if there is one
         :param its: the names of the bits that are meant; none: any
         """
-        page = replicas.page_of(self._log, image, self._owner)
+        page = replicas.read_page(self._log, image, self._owner)
         if page is None or (present and not page.has_taken(present)):
             return shown(present).get('holding') if present else None
         if its:
             whole = page.find(image, replica_index.bits_of(its))
             if whole is not None:
-                return replicas.holding_of(self._owner, image, whole, its)
+                return replicas.report_from_page(
+                    self._owner, image, whole, its
+                )
         whole = page.find_any(image)
         return (
             None
             if whole is None
-            else replicas.holding_of(self._owner, image, whole, {})
+            else replicas.report_from_page(self._owner, image, whole, {})
         )
 
     def tell_on(self) -> None:

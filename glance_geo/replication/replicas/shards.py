@@ -46,7 +46,7 @@ Key = tuple[str, bytes]
 
 def spread(log: RecordReader, bits: ImageInfo) -> ReplicaSet | None:
     """Return which sites keep a share of an image; None: it is not spread."""
-    return decisions.Placement(log, bits, staged=False).spread
+    return decisions.Placement(log, bits, include_prefetch=False).spread
 
 
 def _surplus(view: ChunkView, share: Shard) -> int:

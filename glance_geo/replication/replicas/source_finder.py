@@ -17,7 +17,7 @@ from glance_geo.core.images.replica_reports import (
 )
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.replicas import of_image
+from glance_geo.core.replicas import read_reports
 from glance_geo.core.topology import NodeName
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.replication.rpc.node_clients import NodeClients
@@ -105,7 +105,7 @@ class Holders:
         """Return what some nodes say that they have of an image's data."""
         return {
             told.holding['node']: told.holding
-            for told in of_image(self._log, bits, nodes)
+            for told in read_reports(self._log, bits, nodes)
             if told.holding['manifest'] == manifest.hex()
         }
 

@@ -44,9 +44,13 @@ class Sources:
         :raises BitsElsewhere: placement refuses the image to this site
         """
         bits = self._bits(image, manifest)
-        decision = decisions.decide(self._log, bits, self._site, staged=False)
+        decision = decisions.decide(
+            self._log, bits, self._site, include_prefetch=False
+        )
         if not decision.allowed:
-            raise user_messages.not_readable(image, self._site, decision.why)
+            raise user_messages.read_forbidden_error(
+                image, self._site, decision.why
+            )
         return chunk_project(bits, self._site_wide)
 
     def tenant(self, image: str, manifest: bytes) -> str:

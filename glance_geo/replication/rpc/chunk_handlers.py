@@ -170,7 +170,9 @@ class Bits:
         seen = messages.number(document, 'seen')
         most = messages.number(document, 'most')
         here: ChunkBitmaps = {}
-        placement = decisions.Placement(self._log, asked.bits, staged=False)
+        placement = decisions.Placement(
+            self._log, asked.bits, include_prefetch=False
+        )
         for part, bit, name in wanted:
             if name is not None:
                 bitmaps.add(here, part, bit)
@@ -256,7 +258,7 @@ class Bits:
         return (
             bits is not None
             and decisions.decide(
-                self._log, bits, asked.site, staged=False
+                self._log, bits, asked.site, include_prefetch=False
             ).allowed
         )
 
@@ -286,7 +288,9 @@ class Bits:
             raise errors.PeerRefused(
                 f'site {self._site} does not list that data'
             )
-        decision = decisions.decide(self._log, bits, site, staged=False)
+        decision = decisions.decide(
+            self._log, bits, site, include_prefetch=False
+        )
         if not decision.allowed:
             raise errors.PeerRefused(
                 f'it may not be copied to site {site}: {decision.why}'

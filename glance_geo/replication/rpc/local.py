@@ -161,7 +161,7 @@ class LocalAgent:
         if _ERROR not in answer.headers:  # no call was answered
             raise errors.AgentUnavailable(answer.text.strip())
         # One of an agent of another release may have a name unknown here.
-        kind = errors.named(answer.headers[_ERROR]) or errors.GeoError
+        kind = errors.class_by_name(answer.headers[_ERROR]) or errors.GeoError
         raise kind(*framing.unpack(answer.content))
 
     def _call_patiently(

@@ -67,7 +67,7 @@ class Actions:
         if path not in self._actions:
             raise errors.PeerMisbehaved(f'no call {path}')
         try:
-            with progress_context.watched(
+            with progress_context.watch(
                 lambda at: self._steps.update({path: at})
             ):
                 return self._actions[path]()

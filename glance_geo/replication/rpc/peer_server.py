@@ -305,7 +305,9 @@ class PeerServer:
 
     def _records(self, peer: str, document: dict[str, Any]) -> webob.Response:
         vector, knows_differences = self._told.asked(document)
-        self._asked(peer, vector, topology.address(document.get('address')))
+        self._asked(
+            peer, vector, topology.parse_address(document.get('address'))
+        )
         if document.get('bootstrap') in (True, framing.FETCH):
             self._help_to_begin(peer, document['bootstrap'] == framing.FETCH)
         page = self._page(peer, vector, document)

@@ -20,7 +20,7 @@ from glance_geo.core.records.vectors import Vector
 from glance_geo.core.topology import (
     incarnation_order,
     incarnation_site,
-    settled,
+    pruned_key,
 )
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync import attestations
@@ -114,7 +114,7 @@ class Testimony:
             return number <= latest.number
         # It writes nothing more under a name that it has left.
         present = incarnation_order(latest.incarnation) or 0
-        order = number if name == settled(site) else incarnation_order(name)
+        order = number if name == pruned_key(site) else incarnation_order(name)
         return order is not None and order < present
 
     def _exceeds(self, name: str, number: int) -> bool:
@@ -136,7 +136,7 @@ class Testimony:
             # Asked again: it may have written since. Not for each name that
             # somebody made up for it, though.
             latest = self._told[site] = self._ask(site)
-        if latest is not None and name == settled(site):
+        if latest is not None and name == pruned_key(site):
             return self._settles_too_much(latest, name, number)
         if latest is None or latest.incarnation != name:
             self._believed.add(name)

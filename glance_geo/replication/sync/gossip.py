@@ -220,7 +220,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
     def _partners(self, down: Collection[str], draw: int) -> Collection[str]:
         by = (draw, down, self._syncs)
         if self._chosen[0] != by:
-            found = overlay.partners(
+            found = overlay.select_gossip_peers(
                 self._site,
                 {site: self._distances.get(site) for site in self},
                 down,
@@ -320,7 +320,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
         """
         found: dict[str, Any] = {}
         began = time.monotonic()
-        for site, sync in progress_context.counted('sites', self.items()):
+        for site, sync in progress_context.track('sites', self.items()):
             try:
                 if sync.upkeep.audit(began):
                     self._news(sync)

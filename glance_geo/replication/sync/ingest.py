@@ -18,7 +18,7 @@ from glance_geo.core.records.record import (
     covers,
     join,
 )
-from glance_geo.core.topology import incarnation_site, settled
+from glance_geo.core.topology import incarnation_site, pruned_key
 
 # Whoever sends more must wait: it is asked for again.
 _WAITING_BYTES = 64 * 1024 * 1024
@@ -225,12 +225,12 @@ class Intake:
             return {}
         seen = {}
         for name, number in theirs.items():
-            if name.startswith(f'{site}.') and name != settled(site):
+            if name.startswith(f'{site}.') and name != pruned_key(site):
                 number = min(vectors.gapless(number), self._came.get(name, 0))
             seen[name] = min(number, self._least.get(name, number))
         for name in map(incarnation_site, self._least):
             # Not all that others have of them is here.
-            seen.pop(settled(name), None)
+            seen.pop(pruned_key(name), None)
         return seen
 
     def lacks(self, name: str) -> bool:

@@ -339,7 +339,7 @@ def compact(
         work = f'Compaction in chunk store {store.path}'
         try:
             candidates = _candidates(store)
-            for pack, live, path in progress_context.counted(
+            for pack, live, path in progress_context.track(
                 'packs', candidates
             ):
                 size = path.stat().st_size

@@ -173,9 +173,10 @@ def retain(path: Path, current: Iterable[BackupFile]) -> BackupFile:
     :returns: the entry to list in the next backup
     """
     size = path.stat().st_size
-    pack = backups.pack_of(path.name)
+    pack = backups.original_pack_name(path.name)
     if all(
-        backups.pack_of(backup_file.name) != pack for backup_file in current
+        backups.original_pack_name(backup_file.name) != pack
+        for backup_file in current
     ):
         return BackupFile(path.name, size, digest(path))
     target = _unused_name(path)
@@ -257,7 +258,7 @@ def count_newer_packs(
     :param saved: the pack files that the backup lists
     """
     sizes = {
-        backups.pack_of(backup_file.name): backup_file.size
+        backups.original_pack_name(backup_file.name): backup_file.size
         for backup_file in saved
     }
     return sum(
@@ -307,7 +308,10 @@ def restore_packs(
     done = 0
     for backup_file in missing:
         progress('restore', done, total)
-        target = directory.packs / f'{backups.pack_of(backup_file.name)}.pack'
+        target = (
+            directory.packs
+            / f'{backups.original_pack_name(backup_file.name)}.pack'
+        )
         with open(source / backup_file.name, 'rb') as file:
             if (
                 _copy(file, backup_file.size, target, 0o666)
@@ -326,7 +330,7 @@ def restore_packs(
 
 def _is_restored(directory: Path, saved: BackupFile) -> bool:
     """Return True if the store's pack is identical to the backup's, or longer."""
-    path = directory / f'{backups.pack_of(saved.name)}.pack'
+    path = directory / f'{backups.original_pack_name(saved.name)}.pack'
     size = path.stat().st_size if path.exists() else 0
     return size > saved.size or (
         size == saved.size and digest(path) == saved.digest

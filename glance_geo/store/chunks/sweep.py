@@ -153,7 +153,7 @@ def sweep(
         )
         dead: list[tuple[Any, ...]] = []
         for rows in _rows(store, low, high):
-            progress_context.tell('chunks', seen, total)
+            progress_context.report('chunks', seen, total)
             seen += len(rows)
             live, only_evictable = [], True
             for row in rows:
