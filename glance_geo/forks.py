@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What each process makes for itself: sockets, threads, names to write under.
+"""Keeps per-process resources, such as sockets, threads and locks, safe across
+forks.
 
-Servers load an application once and fork its workers, some of them without
-telling Python.
+Servers load an application once and then fork their workers. Some servers do
+so without running Python's fork handlers.
 """
 
 import os
@@ -11,25 +12,30 @@ from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
 _T = TypeVar('_T')
-# Longer than one server is given to accept a connection.
+# Longer than the timeout for connecting to one server.
 _WAIT_SECONDS = 7.0
 
-PRIVATE: set[int] = set()
-"""Open files that a fork must not keep open: a lock belongs to the opening,
-and would live on with the child when its holder dies."""
+CLOSE_ON_FORK: set[int] = set()
+(
+    'File descriptors that a forked child must close. A lock belongs to the '
+    'open file, so the child would otherwise keep it after its holder has '
+    'died.'
+)
 
 
-class _Unforked:
-    """Puts forks off while something is opened and not noted yet.
+class _ForkGuard:
+    """A context manager that delays forks while a resource is being opened and
+    registered.
 
-    What is opened then, the child would keep for ever: nobody told it. A C
-    library's lock that is taken meanwhile would never be free in the child.
-    Short, and not within itself. A fork waits for 7 seconds at most.
+    A child would never close a resource that is not yet registered, and a C
+    library's lock that is held during the fork would never be released in the
+    child. Keep the block short and do not nest it. A fork waits for at most 7
+    seconds.
     """
 
     def __init__(self) -> None:
-        # Not the default RLock, which eventlet replaces by halves where it
-        # patches a process after this was made.
+        # The default RLock is avoided, because eventlet replaces it only
+        # partly if it patches the process after the lock was created.
         self._changed = threading.Condition(threading.Lock())
         self._opening = 0
         self._forking = 0
@@ -55,40 +61,45 @@ class _Unforked:
             self._changed.notify_all()
 
     def after_in_child(self) -> None:
-        # Other threads, which the child does not have, may hold the lock.
+        # A thread that does not exist in the child may hold the lock.
         self.__init__()  # type: ignore[misc]
-        for descriptor in PRIVATE:
+        for descriptor in CLOSE_ON_FORK:
             os.close(descriptor)
-        PRIVATE.clear()
+        CLOSE_ON_FORK.clear()
 
 
-UNFORKED = _Unforked()
+FORK_GUARD = _ForkGuard()
 os.register_at_fork(
-    before=UNFORKED.before,
-    after_in_parent=UNFORKED.after_in_parent,
-    after_in_child=UNFORKED.after_in_child,
+    before=FORK_GUARD.before,
+    after_in_parent=FORK_GUARD.after_in_parent,
+    after_in_child=FORK_GUARD.after_in_child,
 )
 
 
 class PerProcess(Generic[_T]):
-    """One thing for each process, made when it is first asked for.
+    """Holds one lazily created object per process, so that a forked child gets
+    its own.
 
-    What other processes made stays referenced here: collecting it could end
-    what they share, such as a session of theirs.
+    The objects of other processes stay referenced, because garbage-collecting
+    them could close a shared resource, such as the parent's session.
+
+    :param make: creates the object
     """
 
     def __init__(self, make: Callable[[], _T]):
         self._make = make
-        self._of: dict[int, _T] = {}
+        self._by_pid: dict[int, _T] = {}
 
     def get(self) -> _T:
-        """Return this process's, by now."""
+        """Return the current process's object, creating it on first use."""
         pid = os.getpid()
-        if pid not in self._of:
-            # Two threads may both make one; both get the same.
-            return self._of.setdefault(pid, self._make())
-        return self._of[pid]
+        if pid not in self._by_pid:
+            # If two threads both create an object, both get the same one.
+            return self._by_pid.setdefault(pid, self._make())
+        return self._by_pid[pid]
 
     def peek(self) -> _T | None:
-        """Return this process's, if it was made."""
-        return self._of.get(os.getpid())
+        """Return the current process's object, or None if it has not been
+        created.
+        """
+        return self._by_pid.get(os.getpid())

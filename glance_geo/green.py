@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Living with eventlet, on which the own server of Glance 30 to 32 runs.
+"""Compatibility with eventlet, which the built-in server of Glance 30 to 32
+uses.
 
-All threads of such a process are green: they share one of the kernel's, and
-take turns only where one waits in Python. A call that waits in the kernel
-stops all of them, also the one that it waits for. Under every other server
-the functions here do nothing of their own.
+Under eventlet, all threads are green threads: they share one kernel thread,
+and switch only when one of them waits in Python. A call that blocks in the
+kernel stops all of them, including any thread that it is waiting for. Without
+eventlet, the functions in this module have no special effect.
 """
 
 import os
@@ -15,54 +16,63 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, TypeVar
 
 _T = TypeVar('_T')
-_AT_A_STRETCH = 100
+_BATCH_SIZE = 100
 
 
 def _patcher() -> Any:
-    """Return eventlet's patcher if it has made threads green, else None."""
+    """Return eventlet's patcher module if it has monkey-patched threads, or
+    None.
+    """
     patcher = sys.modules.get('eventlet.patcher')
     return patcher if patcher and patcher.is_monkey_patched('thread') else None
 
 
 def hide_trio() -> None:
-    """Let trio seem to be missing where it can't work; may be repeated.
+    """Make imports of trio fail cleanly if eventlet has patched the process.
+    The call is idempotent.
 
-    httpcore imports it where it is installed, and does without otherwise.
-    Importing it fails on green sockets, in a way that httpcore doesn't expect.
+    httpcore imports trio if it is installed, and works without it. With green
+    sockets, the import fails with an error that httpcore does not handle.
     """
     if _patcher():
         sys.modules.setdefault('trio', None)  # type: ignore[arg-type]
 
 
-def give_way() -> None:
-    """Let other green threads run; for work that is long and never waits."""
+def yield_control() -> None:
+    """Let other eventlet green threads run. Call this during long computations
+    that never block.
+    """
     if _patcher():
         time.sleep(0)
 
 
-def giving_way(items: Iterable[_T]) -> Iterator[_T]:
-    """Yield some items, and give way after each hundred."""
-    for seen, item in enumerate(items, 1):
+def cooperative(items: Iterable[_T]) -> Iterator[_T]:
+    """Yield the items of an iterable, and let other eventlet green threads run
+    after every 100 items.
+    """
+    for count, item in enumerate(items, 1):
         yield item
-        if not seen % _AT_A_STRETCH:
-            give_way()
+        if not count % _BATCH_SIZE:
+            yield_control()
 
 
-def blocking(call: Callable[..., _T], *arguments: Any) -> _T:
-    """Make a system call that may wait for long, while green threads go on.
+def run_blocking(call: Callable[..., _T], *arguments: Any) -> _T:
+    """Run a blocking system call without stalling other eventlet green
+    threads.
 
-    Not by ``eventlet.tpool``: its threads are missing in workers that are
-    forked after its first use, and hold up the end of a process.
+    Under eventlet, the call runs in a new kernel thread. ``eventlet.tpool`` is
+    not used, because its threads are missing in workers that are forked after
+    its first use, and they delay the exit of the process.
 
-    :param call: it must not log, nor take a lock of Python's
-    :returns: what it returns; raises what it raises
+    :param call: the function to call; it must not log or acquire a Python lock
+    :returns: the result of ``call``; its exceptions are raised again
     """
     patcher = _patcher()
     if patcher is None:
         return call(*arguments)
     returned: list[_T] = []
     raised: list[Exception] = []
-    ended, ending = os.pipe()
+    read_end, write_end = os.pipe()
     system = patcher.original('os')
 
     def run() -> None:
@@ -71,18 +81,19 @@ def blocking(call: Callable[..., _T], *arguments: Any) -> _T:
         except Exception as error:
             raised.append(error)
         try:
-            # Closing alone says nothing while a fork has the pipe too.
-            system.write(ending, b'.')
+            # Write a byte, because a close is not noticed while a forked child
+            # also has the pipe open.
+            system.write(write_end, b'.')
         except BrokenPipeError:
-            pass  # Who waited was killed.
+            pass  # The waiting thread was killed.
         finally:
-            system.close(ending)
+            system.close(write_end)
 
     try:
         patcher.original('_thread').start_new_thread(run, ())
-        select.select([ended], [], [])
+        select.select([read_end], [], [])
     finally:
-        os.close(ended)
+        os.close(read_end)
     if raised:
         raise raised[0]
     return returned[0]

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What our log says of work that is repeated, and in which form.
+"""Sanitizes log messages and suppresses repeated failure messages.
 
-A failure that lasts has a line when it begins, when its cause changes, and
-when the work succeeds again: not one for each try.
+A persistent failure is logged when it begins, when its cause changes and when
+the operation succeeds again, instead of once per attempt.
 """
 
 import collections
@@ -18,45 +18,54 @@ from glance_geo import forks
 from glance_geo.core import errors, units
 
 TEXT_MAXIMUM = 1000
-"""Characters of a line: enough for every reason, and for no flood."""
+('The maximum length of a log message in characters, which prevents flooding.')
 _PARTS = re.compile('[:;] ')
-# However work fails and succeeds in turns, it has so many lines an hour.
-_LINES = 6
+# The maximum number of messages per operation and hour, even if the operation
+# alternates between failure and success.
+_MAX_LINES_PER_HOUR = 6
 _HOUR = 3600.0
-# Of some work nobody says that it succeeds: it begins to fail anew if it has
-# not for so long. Nothing that fails is tried less often.
-_LONGEST_PAUSE = 6 * _HOUR
-_KEPT = 1000
-_CAUSES = 20
-_OTHERS = 'More work of the same kind'
-# Counts, ports and seconds differ each time; "dc1" is a name.
+# Some operations never report success. A failure after this long without one
+# starts a new incident. Every failing operation is retried more often than
+# this.
+_INCIDENT_GAP_SECONDS = 6 * _HOUR
+_MAX_INCIDENTS = 1000
+_MAX_CAUSES = 20
+_OVERFLOW_NAME = 'Other operations of the same kind'
+# Matches numbers that vary between messages, such as counts, ports and
+# seconds, but not digits in names such as "dc1".
 _NUMBER = re.compile(r'(?<!\w)\d[\d.,:]*(?!\w)')
 
 
 class _Record(logging.LogRecord):
-    """A record to which oslo.log adds no text of the exception that is being
-    handled: ours say what there is to say of it."""
+    """A log record to which oslo.log does not append the exception that is
+    being handled, because the message already describes it.
+    """
 
-    # It is set when the record is formatted, and looked up in both ways.
+    # oslo.log sets this value during formatting, and reads it both as an
+    # attribute and from __dict__.
     error_summary = property(lambda self: '', lambda self, text: None)
 
 
-class OneLine(logging.NullHandler):
-    """Makes each record of our loggers one line of bounded length, before
-    the handlers of the process get it: parts of it are what others sent."""
+class SanitizingHandler(logging.NullHandler):
+    """A log handler that reduces each message to one printable line of limited
+    length.
+
+    It runs before the process's other handlers, because messages can contain
+    untrusted text from clients and other sites.
+    """
 
     def handle(self, record: logging.LogRecord) -> bool:
         try:
             text = record.getMessage()
-        except Exception:  # the next handler says what is wrong with it
+        except Exception:  # the next handler reports the formatting error
             return True
-        plain = ''.join(
+        line = ''.join(
             letter if letter.isprintable() else ' '
             for letter in text[:TEXT_MAXIMUM]
         )
         if len(text) > TEXT_MAXIMUM:
-            plain += '…'
-        record.msg, record.args = plain, ()
+            line += '…'
+        record.msg, record.args = line, ()
         if not record.exc_info:
             record.__class__ = _Record
             record.__dict__['error_summary'] = '-'
@@ -64,14 +73,20 @@ class OneLine(logging.NullHandler):
 
 
 def install() -> None:
-    """Give our loggers their form, in whatever process they are."""
-    ours = logging.getLogger('glance_geo')
-    if not any(isinstance(each, OneLine) for each in ours.handlers):
-        ours.addHandler(OneLine())
+    """Install ``SanitizingHandler`` on the package's logger. The call is
+    idempotent.
+    """
+    logger = logging.getLogger('glance_geo')
+    if not any(
+        isinstance(handler, SanitizingHandler) for handler in logger.handlers
+    ):
+        logger.addHandler(SanitizingHandler())
 
 
 def quiet(*names: str) -> None:
-    """Keep a library from telling each step, where nobody set its level."""
+    """Set the named loggers to the level WARNING, unless a level has already
+    been configured for them.
+    """
     for name in names:
         logger = logging.getLogger(name)
         if logger.level == logging.NOTSET:
@@ -80,37 +95,41 @@ def quiet(*names: str) -> None:
 
 @dataclasses.dataclass
 class _Incident:
-    """How it goes with one kind of work.
+    """The failure history of one operation.
 
-    :ivar told: whether the log says that it fails
-    :ivar lines: when it had its last lines
+    :ivar logged: whether the log currently shows the operation as failing
+    :ivar lines: times of the operation's most recent log messages
     """
 
     began: float = 0.0
     last: float = 0.0
     failures: int = 0
     failing: bool = False
-    told: bool = False
+    logged: bool = False
     causes: set[str] = dataclasses.field(default_factory=set)
     lines: collections.deque[float] = dataclasses.field(
-        default_factory=lambda: collections.deque(maxlen=_LINES)
+        default_factory=lambda: collections.deque(maxlen=_MAX_LINES_PER_HOUR)
     )
 
-    def may_tell(self, now: float) -> bool:
-        return len(self.lines) < _LINES or now - self.lines[0] >= _HOUR
+    def may_log(self, now: float) -> bool:
+        return (
+            len(self.lines) < _MAX_LINES_PER_HOUR
+            or now - self.lines[0] >= _HOUR
+        )
 
-    def is_over(self, now: float) -> bool:
+    def is_expired(self, now: float) -> bool:
         return not self.failing and now - self.last >= _HOUR
 
 
 class Incidents:
-    """Tells of work that is tried again and again. Safe for several threads.
+    """Logs the failures of repeatedly attempted operations, and suppresses
+    duplicates.
 
-    Each piece of work has a name, which begins its lines. What is said of it
-    does not repeat that name.
+    Each operation has a name, which prefixes its log messages. The class is
+    thread-safe.
 
-    :param log: of the module that does the work
-    :param clock: in seconds
+    :param log: the logger to write to
+    :param clock: returns the current time in seconds
     """
 
     def __init__(
@@ -118,95 +137,136 @@ class Incidents:
     ):
         self._log = log
         self._clock = clock
-        # Servers fork while some thread may hold it.
+        # One lock per process, because a server can fork while a thread holds
+        # it.
         self._locks = forks.PerProcess(threading.Lock)
-        self._found: dict[str, _Incident] = {}
+        self._incidents: dict[str, _Incident] = {}
 
     def failed(
-        self, work: str, cause: Exception | str, level: int = logging.WARNING
+        self,
+        operation: str,
+        cause: Exception | str,
+        level: int = logging.WARNING,
     ) -> None:
-        """Note a failure. One that nobody foresaw is told with the place
-        where it happened."""
+        """Record that an operation failed, and log the failure unless it is a
+        duplicate.
+
+        An unexpected exception, which is any other than a ``GeoError``, is
+        logged as an error with its traceback.
+
+        :param operation: name of the operation, which prefixes the message
+        :param level: log level for expected failures
+        """
         text = str(cause) or type(cause).__name__
-        shape = _shape(getattr(cause, 'brief', text))
+        signature = _cause_signature(getattr(cause, 'brief', text))
         now = self._clock()
         with self._locks.get():
-            work, its = self._of(work, now)
-            if not its.failing or now - its.last >= _LONGEST_PAUSE:
-                its.failing, its.began, its.failures = True, now, 0
-                its.causes.clear()
-            its.failures += 1
-            its.last = now
-            if (its.told and shape in its.causes) or not its.may_tell(now):
+            operation, incident = self._get_incident(operation, now)
+            if (
+                not incident.failing
+                or now - incident.last >= _INCIDENT_GAP_SECONDS
+            ):
+                incident.failing, incident.began, incident.failures = (
+                    True,
+                    now,
+                    0,
+                )
+                incident.causes.clear()
+            incident.failures += 1
+            incident.last = now
+            if (
+                incident.logged and signature in incident.causes
+            ) or not incident.may_log(now):
                 return
-            if len(its.causes) >= _CAUSES:
-                its.causes.clear()
-            its.causes.add(shape)
-            its.lines.append(now)
-            its.told = True
-        surprise = None if isinstance(cause, str | errors.GeoError) else cause
+            if len(incident.causes) >= _MAX_CAUSES:
+                incident.causes.clear()
+            incident.causes.add(signature)
+            incident.lines.append(now)
+            incident.logged = True
+        unexpected = (
+            None if isinstance(cause, str | errors.GeoError) else cause
+        )
         self._log.log(
-            logging.ERROR if surprise else level,
+            logging.ERROR if unexpected else level,
             '%s: %s',
-            work,
-            _without(work, text),
-            exc_info=surprise,
+            operation,
+            _strip_operation(operation, text),
+            exc_info=unexpected,
         )
 
-    def worked(self, work: str) -> None:
-        """Note a success; costs next to nothing where nothing had failed."""
-        its = self._found.get(work)
-        if its is None:
+    def succeeded(self, operation: str) -> None:
+        """Record that an operation succeeded, and log its recovery if a
+        failure was logged. This is very cheap otherwise.
+        """
+        incident = self._incidents.get(operation)
+        if incident is None:
             return
         now = self._clock()
         with self._locks.get():
-            its.failing = False
-            if not its.told or not its.may_tell(now):
+            incident.failing = False
+            if not incident.logged or not incident.may_log(now):
                 return
-            its.told = False
-            its.lines.append(now)
+            incident.logged = False
+            incident.lines.append(now)
         self._log.info(
-            '%s: works again, after %d failure%s in %s',
-            work,
-            its.failures,
-            's' * (its.failures != 1),
-            units.span(its.last - its.began),
+            '%s: recovered after %d failure%s in %s',
+            operation,
+            incident.failures,
+            's' * (incident.failures != 1),
+            units.span(incident.last - incident.began),
         )
 
-    def ended(self, work: str) -> None:
-        """Forget work that is not to be done any more."""
+    def ended(self, operation: str) -> None:
+        """Discard the failure history of an operation that will not be
+        attempted again.
+        """
         with self._locks.get():
-            self._found.pop(work, None)
+            self._incidents.pop(operation, None)
 
     @contextlib.contextmanager
-    def attempt(self, work: str) -> Iterator[None]:
-        """Do a step of a loop, which must outlive any failure."""
+    def attempt(self, operation: str) -> Iterator[None]:
+        """Run the ``with`` block as one attempt of an operation, and record
+        its success or failure.
+
+        Exceptions are suppressed, so that the calling loop continues.
+        """
         try:
             yield
         except Exception as error:
-            self.failed(work, error)
+            self.failed(operation, error)
         else:
-            self.worked(work)
+            self.succeeded(operation)
 
-    def _of(self, work: str, now: float) -> tuple[str, _Incident]:
-        if work not in self._found and len(self._found) >= _KEPT:
-            self._found = {
-                name: its
-                for name, its in self._found.items()
-                if not its.is_over(now)
+    def _get_incident(
+        self, operation: str, now: float
+    ) -> tuple[str, _Incident]:
+        if (
+            operation not in self._incidents
+            and len(self._incidents) >= _MAX_INCIDENTS
+        ):
+            self._incidents = {
+                name: incident
+                for name, incident in self._incidents.items()
+                if not incident.is_expired(now)
             }
-            if len(self._found) >= _KEPT:
-                work = _OTHERS
-        return work, self._found.setdefault(work, _Incident())
+            if len(self._incidents) >= _MAX_INCIDENTS:
+                operation = _OVERFLOW_NAME
+        return operation, self._incidents.setdefault(operation, _Incident())
 
 
-def _shape(text: str) -> str:
-    """Return what two texts share that name the same cause: sites are asked
-    in any order."""
+def _cause_signature(text: str) -> str:
+    """Normalize an error message, so that messages with the same cause compare
+    equal.
+
+    Numbers are masked, and the parts are sorted because sites are contacted in
+    any order.
+    """
     return '; '.join(sorted(_PARTS.split(_NUMBER.sub('#', text))))
 
 
-def _without(work: str, text: str) -> str:
-    """Return what is said of some work less what its name says."""
+def _strip_operation(operation: str, text: str) -> str:
+    """Remove the prefix of an error message if it repeats the operation's
+    name.
+    """
     head, separator, rest = text.partition(': ')
-    return rest if separator and head.lower() in work.lower() else text
+    return rest if separator and head.lower() in operation.lower() else text

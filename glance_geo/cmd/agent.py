@@ -109,10 +109,7 @@ def _reload(conf: cfg.ConfigOpts, running_agent: agent.Agent) -> None:
     try:
         agent.reload(conf, running_agent)
     except errors.ConfigurationInvalid as error:
-        LOG.error(
-            'Could not reload the options, which keep their previous values: %s',
-            error,
-        )
+        LOG.error('Reload failed, so the options are unchanged: %s', error)
 
 
 def _read_configuration(arguments: list[str]) -> cfg.ConfigOpts:
@@ -152,7 +149,7 @@ def _refuse_root(conf: cfg.ConfigOpts) -> None:
     :raises SystemExit: with the command that runs the agent as that user
     """
     for directory in _list_data_directories(conf):
-        user = ownership.other_user(directory)
+        user = ownership.non_root_owner(directory)
         if user is not None:
             command = shlex.join(['runuser', '-u', user, '--', *sys.argv])
             raise SystemExit(

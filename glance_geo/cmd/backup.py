@@ -298,7 +298,7 @@ def _find_open_files(conf, node):
     paths = filter(None, (node.store, options.database_file(conf)))
     return [
         f'{user.name} (process {user.process}) has {user.path} open: stop it'
-        for user in open_files.users(paths)
+        for user in open_files.find_open_files(paths)
     ]
 
 

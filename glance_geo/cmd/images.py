@@ -95,7 +95,7 @@ def _make_table_row(replica, now):
         str(progress.state),
         progress.percent,
         _format_present(progress),
-        (progress.movement and progress.movement.moved) or None,
+        (progress.stats and progress.stats.moved) or None,
         '\n'.join(_format_sources(progress)),
         None if since is None else (now - since) / _MICROSECONDS,
         _format_next_event(progress, now),
@@ -110,10 +110,10 @@ def _format_present(progress):
 
 def _format_sources(progress):
     """Return the current sources with their rates, or else the last source."""
-    if not progress.moves:
+    if not progress.is_transferring:
         return [progress.source] if progress.source else []
     rates = sorted(
-        progress.movement.sources.items(), key=lambda item: (-item[1], item[0])
+        progress.stats.sources.items(), key=lambda item: (-item[1], item[0])
     )
     if len(rates) > _MAX_SOURCE_LINES:
         slowest = rates[_MAX_SOURCE_LINES - 1 :]

@@ -12,7 +12,7 @@ from glance_geo.cmd.output import Column
 from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import options
 from glance_geo.core import errors, units
-from glance_geo.core.images.replica_reports import few_words
+from glance_geo.core.images.replica_reports import shorten
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.operations import prefetch, prefetch_status
 
@@ -354,7 +354,7 @@ class PrefetchCancel(_PrefetchCommand):
 
 def _format_image_name(status):
     """Return the image's name, shortened because a user has chosen it."""
-    return few_words(status.name or status.image, _MAX_NAME_LENGTH)
+    return shorten(status.name or status.image, _MAX_NAME_LENGTH)
 
 
 def _format_timestamp(microseconds):

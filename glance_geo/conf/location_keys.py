@@ -182,7 +182,7 @@ class LocationKeys:
         ) as error:
             return self._kept(error)
         if self.trouble is not None:
-            self._incidents.worked(_READING)
+            self._incidents.succeeded(_READING)
             self.trouble = None
         return before
 
@@ -198,7 +198,7 @@ class LocationKeys:
             raise errors.ConfigurationInvalid(
                 text
                 + (
-                    ownership.advice(self._path, os.R_OK)
+                    ownership.permission_hint(self._path, os.R_OK)
                     or '; "glance-geo site init" installs it'
                 )
             ) from error

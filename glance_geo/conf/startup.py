@@ -59,7 +59,7 @@ def end(conf: cfg.ConfigOpts, error: object) -> NoReturn:
             log.setup(conf, 'glance')
             for each in logging.getLogger().handlers:
                 if isinstance(each, logging.FileHandler):
-                    ownership.keep(each.baseFilename)
+                    ownership.inherit_owner(each.baseFilename)
         except (log.LogConfigError, cfg.Error, OSError):
             pass  # there is no log but standard error
     console = _on_console()

@@ -129,9 +129,9 @@ class Placement:
             decision = Decision(
                 False, True, f'{self._bits.refused}; downloaded on demand'
             )
-        if self._bits.by_default is not None:
+        if self._bits.default_origin is not None:
             decision = dataclasses.replace(
-                decision, why=f'{decision.why} ({self._bits.by_default})'
+                decision, why=f'{decision.why} ({self._bits.default_origin})'
             )
         if decision.wanted and not decision.share or not decision.allowed:
             return decision
@@ -144,7 +144,7 @@ class Placement:
         """
         return (
             replica_set_of(self._record)
-            if self._bits.asks_for_copies
+            if self._bits.needs_replica_set
             else None
         )
 
@@ -186,7 +186,7 @@ class Placement:
         :param sites: all member sites
         """
         properties = self._bits.properties
-        if not self._bits.asks_for_copies or not self.is_in_zones(site):
+        if not self._bits.needs_replica_set or not self.is_in_zones(site):
             return 1  # this replica does not substitute for a required one
         if self.chosen is None:
             return (

@@ -14,8 +14,11 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from glance_geo.core.decisions import Placement
-from glance_geo.core.images.image_info import ImageInfo, holding_id
-from glance_geo.core.images.replica_reports import ReplicaReport, is_whole
+from glance_geo.core.images.image_info import ImageInfo, report_id
+from glance_geo.core.images.replica_reports import (
+    ReplicaReport,
+    is_complete_replica,
+)
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import shards
 from glance_geo.core.records import clock, replica_index
@@ -58,7 +61,7 @@ def read_reports(
     for _, single, page in _read(records, image_info.image, owners):
         if single is not None:
             timed_report = _individual_report(single)
-            if timed_report is not None and image_info.is_of(
+            if timed_report is not None and image_info.matches_report(
                 timed_report.holding
             ):
                 yield timed_report
@@ -92,7 +95,7 @@ def has_enough_shards(
                 report['site']
                 for report in reports
                 if report['manifest'] == manifest.hex()
-                and (is_whole(report) or report.get('kept') == name)
+                and (is_complete_replica(report) or report.get('kept') == name)
             }
         )
         < selection.each
@@ -108,7 +111,7 @@ def is_complete(
     """Return True if replica reports show that all data of an image exists:
     as one complete replica, or as enough shards of a spread image."""
     reports = list(reports)
-    return any(map(is_whole, reports)) or has_enough_shards(
+    return any(map(is_complete_replica, reports)) or has_enough_shards(
         records, image_info, reports
     )
 
@@ -121,7 +124,7 @@ def _read(
     """
     keys = {
         owner: (
-            f'holding/{holding_id(image, owner)}',
+            f'holding/{report_id(image, owner)}',
             replica_index.keys(owner, image),
         )
         for owner in owners
@@ -284,7 +287,7 @@ class ReplicaMap:
         self._counts = counts or (
             lambda report: (
                 report['image'] in images_by_id
-                and images_by_id[report['image']].is_of(report)
+                and images_by_id[report['image']].matches_report(report)
             )
         )
         self._records = records
@@ -340,7 +343,7 @@ class ReplicaMap:
             self._set(
                 report['image'],
                 self._bit(owner, report['site']),
-                is_whole(report),
+                is_complete_replica(report),
                 True,
             )
 

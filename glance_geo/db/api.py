@@ -72,7 +72,7 @@ def _with_http_errors(
             error_mapping.record_success()
             # Glance expects database calls to yield to other green threads, as
             # calls to a database server do.
-            green.give_way()
+            green.yield_control()
             return result
         except (UnicodeEncodeError, OverflowError) as error:
             # JSON allows unpaired surrogates and integers of any size.

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What every layer does on the disks of a node.
+"""File system and SQLite utilities that all layers use.
 
-- ``sqlite``: opening SQLite databases that several processes share
-- ``write_queue``: turns for those who write one file
-- ``ownership``: whose the files are that root makes
-- ``own_folder``: folders that one command fills at a time
-- ``room``: how much is left; ``users``: who has files open
+- ``sqlite``: opens SQLite databases that several processes share
+- ``write_queue``: a fair queue for the writers of one file
+- ``ownership``: gives files that root creates to the service user
+- ``exclusive_directory``: locks an output directory for one command
+- ``free_space``: checks free disk space before it runs out
+- ``open_files``: finds the processes that have files open
 """

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Folders that one command fills at a time, and nothing else does."""
+"""Reserves an output directory, such as that of a backup, for one command at a
+time.
+
+A lock file both excludes concurrent commands and marks the directory as one
+that a command has created.
+"""
 
 import contextlib
 import fcntl
@@ -13,34 +18,38 @@ from glance_geo.disk import ownership
 _LOCK = 'lock'
 
 
-def _not_linked(path: str, flags: int) -> int:
-    # Whoever prepared the folder must not choose what root writes to.
+def _open_nofollow(path: str, flags: int) -> int:
+    # Do not follow symbolic links: the directory's creator must not be able to
+    # redirect root's writes.
     return ownership.opener(path, flags | os.O_NOFOLLOW, 0o600)
 
 
 @contextlib.contextmanager
-def locked(folder: Path, what: str) -> Iterator[None]:
-    """Make a folder if need be, and keep others out of it that would fill it.
+def locked(directory: Path, purpose: str) -> Iterator[None]:
+    """Create an output directory if necessary, and lock it for the duration of
+    the ``with`` block.
 
-    :param what: is made in it, such as "backup"
-    :raises ConfigurationInvalid: it holds something else, or another command
-        is at work there
+    :param purpose: the kind of output, such as "backup", for error messages
+    :raises ConfigurationInvalid: the directory contains unrelated files, or
+        another command has locked it
     """
-    ownership.make_folder(folder, 0o700)
+    ownership.make_directory(directory, 0o700)
     # A new ext4 file system has a lost+found directory.
-    found = {path.name for path in folder.iterdir()} - {'lost+found'}
-    if found and _LOCK not in found:
+    names = {path.name for path in directory.iterdir()} - {'lost+found'}
+    if names and _LOCK not in names:
         raise errors.ConfigurationInvalid(
-            f'{folder} holds something else ({min(found)}): name an empty '
-            f'folder, or one that a {what} made'
+            f'{directory} contains unrelated files (such as {min(names)}): '
+            'specify an empty directory, or one that contains an earlier '
+            f'{purpose}'
         )
-    # First of all: by it the next command knows the folder, however soon this
-    # one ends.
-    with open(folder / _LOCK, 'a', opener=_not_linked) as lock:
+    # Create the lock file first, so that the next command recognizes the
+    # directory even if this command is interrupted.
+    with open(directory / _LOCK, 'a', opener=_open_nofollow) as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             raise errors.ConfigurationInvalid(
-                f'another {what} is being made in {folder}: wait for it'
+                f'another {purpose} is being created in {directory}: wait for it '
+                'to finish'
             ) from error
         yield

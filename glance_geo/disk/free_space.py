@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is left of a disk, looked at before it is gone.
+"""Checks free disk space before it runs out.
 
-Several things grow on one disk: metadata, chunks, what is staged, what is
-exported. Each that can wait stops while there is room for those that free
-space, which need some for it.
+Metadata, chunks, staged uploads and exports can share one disk. Non-essential
+writers stop early, because operations that free space need some free space
+themselves.
 """
 
 import os
@@ -13,34 +13,42 @@ from typing import IO
 from glance_geo.core import errors, units
 
 RESERVE = 64 * 1024 * 1024
-"""What a file that somebody asked for leaves to what a site needs."""
-_LOOK_AGAIN = 1024 * 1024
+(
+    "The free space in bytes that an export must leave for the site's own "
+    'operation.'
+)
+_CHECK_INTERVAL_BYTES = 1024 * 1024
 
 
 def free(path: str | os.PathLike[str] | int) -> int:
-    """Return the bytes that may still be written to the disk of a path, or of
-    an open file."""
-    found = os.statvfs(path)
-    return found.f_bavail * found.f_frsize
+    """Return the bytes available to unprivileged users on the file system that
+    contains a path or an open file descriptor.
+    """
+    stats = os.statvfs(path)
+    return stats.f_bavail * stats.f_frsize
 
 
 def write(
-    pieces: Iterable[bytes], file: IO[bytes], what: str, reserve: int = RESERVE
+    pieces: Iterable[bytes],
+    file: IO[bytes],
+    label: str,
+    reserve: int = RESERVE,
 ) -> None:
-    """Write to a file, as long as its disk has room.
+    """Write data to a file, and stop if the free disk space falls below
+    ``reserve`` bytes.
 
-    :param what: the file, as its reader knows it
-    :raises DiskFull: the rest would take what others need
+    :param label: name of the file in the error message
+    :raises DiskFull: the free space fell below the reserve
     """
     written = 0
     for piece in pieces:
         written += len(piece)
-        if written >= _LOOK_AGAIN:
+        if written >= _CHECK_INTERVAL_BYTES:
             written = 0
             if free(file.fileno()) < reserve:
                 raise errors.DiskFull(
-                    f'{what}: its disk has less than {units.size(reserve)} '
-                    f'left, which the site may need; name a file on another '
-                    f'one'
+                    f'cannot write {label}: its disk has less than '
+                    f'{units.size(reserve)} of free space, which is reserved '
+                    'for the site. Write the file to another disk'
                 )
         file.write(piece)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who has files open."""
+"""Finds the processes that have given files open, by scanning /proc."""
 
 import contextlib
 import os
@@ -11,32 +11,34 @@ _PROCESSES = Path('/proc')
 _REMOVED = ' (deleted)'
 
 
-class User(NamedTuple):
-    """A process, and one of its files."""
+class OpenFile(NamedTuple):
+    """An open file, with the ID and the command name of the process that has
+    it open.
+    """
 
     process: int
     name: str
     path: str
 
 
-def users(paths: Iterable[str]) -> Iterator[User]:
-    """Yield the other processes that have some files open, or files in some
-    folders: also those that were removed, which they go on writing to.
+def find_open_files(paths: Iterable[str]) -> Iterator[OpenFile]:
+    """Yield one open file for each other process that uses one of ``paths``,
+    or a file below one of them.
 
-    Nobody is seen where the kernel does not tell: other users' processes,
-    unless root asks, and those of other systems than Linux.
+    Deleted files are included, because a process can still write to them. Only
+    Linux is supported, and only root can see the processes of other users.
     """
     names = {os.path.realpath(path) for path in paths}
-    folders = tuple(f'{name}/' for name in names)
+    directories = tuple(f'{name}/' for name in names)
     for process in _PROCESSES.glob('[0-9]*'):
         if int(process.name) == os.getpid():
             continue
-        # Processes and files go while one looks.
+        # Processes can exit and close files during the scan.
         with contextlib.suppress(OSError):
             for file in (process / 'fd').iterdir():
                 with contextlib.suppress(OSError):
                     path = os.readlink(file).removesuffix(_REMOVED)
-                    if path in names or path.startswith(folders):
+                    if path in names or path.startswith(directories):
                         name = (process / 'comm').read_text().strip()
-                        yield User(int(process.name), name, path)
+                        yield OpenFile(int(process.name), name, path)
                         break

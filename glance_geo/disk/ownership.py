@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whatever root makes belongs to the owner of the folder that it is in.
+"""Gives the files that root creates to the owner of their parent directory.
 
-Operators run commands as root, and what a command made must not lock the
-service out. So every file and folder of this package is made here. SQLite does
-the same for what it makes beside a database.
+Operators run commands as root, and the resulting files must remain usable by
+the service user. All files and directories of this package are therefore
+created through this module. SQLite does the same for the auxiliary files of a
+database.
 """
 
 import functools
@@ -23,104 +24,133 @@ def _name(user: int) -> str:
         return f'#{user}'
 
 
-def other_user(folder: str | os.PathLike[str]) -> str | None:
-    """Return who has a folder, if it is there, where this is root and that is
-    not."""
+def non_root_owner(directory: str | os.PathLike[str]) -> str | None:
+    """Return the name of a directory's owner if this process runs as root and
+    the owner is another user.
+
+    Returns None otherwise, or if the directory does not exist.
+    """
     try:
-        owner = os.stat(folder).st_uid
+        owner = os.stat(directory).st_uid
     except OSError:
         return None
     return _name(owner) if os.geteuid() == 0 != owner else None
 
 
-def advice(
+def permission_hint(
     path: str | os.PathLike[str], needs: int = os.R_OK | os.W_OK
 ) -> str:
-    """Return what to add to an error about a path: whose it is and what to do,
-    where that is why this process can't use it; '' otherwise.
+    """Return a hint about file ownership to append to an error message, or ''
+    if permissions are not the problem.
 
-    :param needs: what it needs of a file that is there, as for ``os.access``
+    :param needs: the access that is needed if the path exists, as a mode for
+        ``os.access``
     """
-    missing, found = None, Path(path).absolute()
-    while not os.path.lexists(found) and found != found.parent:
-        missing, found = found, found.parent
+    missing, existing = None, Path(path).absolute()
+    while not os.path.lexists(existing) and existing != existing.parent:
+        missing, existing = existing, existing.parent
     if (
-        os.access(found, needs | os.X_OK * found.is_dir())
-        or os.statvfs(found).f_flag & os.ST_RDONLY
+        os.access(existing, needs | os.X_OK * existing.is_dir())
+        or os.statvfs(existing).f_flag & os.ST_RDONLY
     ):
         return ''
-    user, owner = _name(os.geteuid()), _name(found.lstat().st_uid)
-    what = f'{found} belongs to {owner}, and this is {user}'
-    if missing is not None and os.access(found, os.X_OK):
-        return f'; {what}: make {missing}, and give it to {user} (chown)'
-    return f'; {what}: let {user} use it (chown, chgrp)'
+    user, owner = _name(os.geteuid()), _name(existing.lstat().st_uid)
+    problem = (
+        f'{existing} is owned by {owner}, but this process runs as {user}'
+    )
+    if missing is not None and os.access(existing, os.X_OK):
+        return (
+            f'; {problem}: create {missing} and make {user} its owner (chown)'
+        )
+    return f'; {problem}: give {user} access to it (chown, chgrp)'
 
 
-def keep(path: str | os.PathLike[str], made: int | None = None) -> None:
-    """Give what root has made to its folder's owner; may be repeated.
+def inherit_owner(
+    path: str | os.PathLike[str], descriptor: int | None = None
+) -> None:
+    """Change the owner of a root-owned file to the owner of its directory.
 
-    :param made: its descriptor, where it is open
+    Does nothing unless this process runs as root. The call is idempotent.
+
+    :param descriptor: the file's descriptor, if it is open
     """
     if os.geteuid() != 0:
         return
     owner = os.stat(os.path.dirname(os.path.abspath(path)))
-    target = path if made is None else made
-    found = os.lstat(path) if made is None else os.fstat(made)
-    if found.st_uid == 0 and not stat.S_ISCHR(found.st_mode):
+    target = path if descriptor is None else descriptor
+    file_stat = os.lstat(path) if descriptor is None else os.fstat(descriptor)
+    if file_stat.st_uid == 0 and not stat.S_ISCHR(file_stat.st_mode):
         os.chown(target, owner.st_uid, owner.st_gid)
 
 
 def opener(path: str, flags: int, mode: int = 0o666) -> int:
-    """Open a file like ``os.open``, also for ``open(…, opener=opener)``."""
+    """Open a file like ``os.open``, and give a file that root creates to the
+    owner of its directory.
+
+    This function can be passed as the ``opener`` argument of ``open``.
+    """
     descriptor = os.open(path, flags, mode)
     if flags & os.O_CREAT:
         try:
-            keep(path, descriptor)
+            inherit_owner(path, descriptor)
         except BaseException:
             os.close(descriptor)
             raise
     return descriptor
 
 
-def with_mode(mode: int) -> Callable[[str, int], int]:
-    """Return an opener for ``open`` that makes files with these rights."""
+def opener_with_mode(mode: int) -> Callable[[str, int], int]:
+    """Return an ``opener`` for ``open`` that creates files with the
+    permissions ``mode`` and with the owner of their directory.
+    """
     return functools.partial(opener, mode=mode)
 
 
-def of(folder: str | os.PathLike[str]) -> dict[str, Any]:
-    """Return what makes ``subprocess.run`` run a program as a folder's owner,
-    where this is root."""
-    found = os.stat(folder)
-    if os.geteuid() != 0 or found.st_uid == 0:
+def run_as_owner(directory: str | os.PathLike[str]) -> dict[str, Any]:
+    """Return the keyword arguments that make ``subprocess.run`` run a program
+    as a directory's owner.
+
+    The result is empty unless this process runs as root and another user owns
+    the directory.
+    """
+    directory_stat = os.stat(directory)
+    if os.geteuid() != 0 or directory_stat.st_uid == 0:
         return {}
-    return {'user': found.st_uid, 'group': found.st_gid, 'extra_groups': []}
+    return {
+        'user': directory_stat.st_uid,
+        'group': directory_stat.st_gid,
+        'extra_groups': [],
+    }
 
 
-def make_folder(path: str | os.PathLike[str], mode: int = 0o750) -> None:
-    """Make a folder, and those above it, if it is not there."""
-    folder = Path(path).absolute()
-    if folder.is_dir():
+def make_directory(path: str | os.PathLike[str], mode: int = 0o750) -> None:
+    """Create a directory and any missing parents. If root creates them, each
+    gets the owner of its parent.
+    """
+    directory = Path(path).absolute()
+    if directory.is_dir():
         return
-    make_folder(folder.parent, mode)
-    folder.mkdir(mode=mode, exist_ok=True)
-    keep(folder)
+    make_directory(directory.parent, mode)
+    directory.mkdir(mode=mode, exist_ok=True)
+    inherit_owner(directory)
 
 
 def make_database(path: str | os.PathLike[str]) -> None:
-    """Make the empty file of a database before SQLite does, if it has to be
-    another user's.
+    """Create an empty SQLite database file that belongs to its directory's
+    owner.
 
-    It is never opened for that, nor seen as root's: closing a file gives up
-    the locks that SQLite has on it in this process.
+    Does nothing if the file exists or this process does not run as root. The
+    file is never opened, because closing it would release SQLite's locks in
+    this process, and it never appears at ``path`` as owned by root.
     """
     if os.geteuid() != 0 or os.path.exists(path):
         return
-    fresh = f'{os.fspath(path)}.{secrets.token_hex(4)}'
-    os.mknod(fresh, 0o644 | stat.S_IFREG)
+    temporary = f'{os.fspath(path)}.{secrets.token_hex(4)}'
+    os.mknod(temporary, 0o644 | stat.S_IFREG)
     try:
-        keep(fresh)
-        os.link(fresh, path)
+        inherit_owner(temporary)
+        os.link(temporary, path)
     except FileExistsError:
-        pass  # another process was faster
+        pass  # another process created it first
     finally:
-        os.unlink(fresh)
+        os.unlink(temporary)

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Opening a SQLite database as several processes of a node do, or to read.
+"""Opens SQLite databases that several processes of a node share.
 
-What the metadata engine and the chunk store's index share: both are opened by
-several processes, which may all start for the first time at once, and which
-may be forks of one that had it open.
+The SQLite metadata backend and the chunk store's index both use this module.
+Their processes may all start at once on a new database, and may be forked from
+a process that had the database open.
 """
 
 import errno
@@ -23,43 +23,44 @@ from glance_geo.disk import ownership
 from glance_geo.disk.write_queue import WriteQueue
 
 BUSY_SECONDS = 60.0
-"""For which a process waits for others' locks."""
+"Seconds that a process waits for another process's database lock."
 _TURN_SECONDS = 10.0
 _FORK_SECONDS = 75.0
-# Each idle connection has a cache of its own.
+# Limited because each idle connection has its own page cache.
 _IDLE_MAXIMUM = 8
 
 
-def _told(call: Callable[..., Any]) -> Callable[..., Any]:
-    """Have a call raise ``sqlite3.Error`` whatever SQLite quotes.
+def _translate_errors(call: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a call so that a corrupt schema raises ``sqlite3.DatabaseError``.
 
-    It quotes the schema where that is damaged, and the library, which takes
-    the text for UTF-8, raises ``UnicodeDecodeError`` in the error's place.
+    SQLite quotes a corrupt schema in its error message. Python decodes the
+    message as UTF-8, and would raise ``UnicodeDecodeError`` instead of the
+    database error.
     """
 
     @functools.wraps(call)
-    def told(*arguments: Any) -> Any:
+    def wrapper(*arguments: Any) -> Any:
         try:
             return call(*arguments)
         except UnicodeDecodeError as error:
-            made = sqlite3.DatabaseError(
+            database_error = sqlite3.DatabaseError(
                 error.object.decode(errors='backslashreplace')
             )
-            made.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
-            made.sqlite_errorname = 'SQLITE_CORRUPT'
-            raise made from error
+            database_error.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
+            database_error.sqlite_errorname = 'SQLITE_CORRUPT'
+            raise database_error from error
 
-    return told
+    return wrapper
 
 
 class _Cursor(sqlite3.Cursor):
-    execute = _told(sqlite3.Cursor.execute)
-    executemany = _told(sqlite3.Cursor.executemany)
+    execute = _translate_errors(sqlite3.Cursor.execute)
+    executemany = _translate_errors(sqlite3.Cursor.executemany)
 
 
 class _Connection(sqlite3.Connection):
-    execute = _told(sqlite3.Connection.execute)
-    executemany = _told(sqlite3.Connection.executemany)
+    execute = _translate_errors(sqlite3.Connection.execute)
+    executemany = _translate_errors(sqlite3.Connection.executemany)
 
     def cursor(self, factory: Any = _Cursor) -> Any:
         return super().cursor(factory)
@@ -68,13 +69,15 @@ class _Connection(sqlite3.Connection):
 def connect(
     database: str | os.PathLike[str], *, uri: bool = False
 ) -> sqlite3.Connection:
-    """Open a database, for any thread, with transactions begun by hand.
+    """Open a SQLite database in autocommit mode, with a connection that any
+    thread can use.
 
-    :raises sqlite3.Error: it can't be opened; so do all its statements for
-        a database that is damaged, in whatever way
+    :param uri: interpret ``database`` as a ``file:`` URI
+    :raises sqlite3.Error: the database cannot be opened; statements on the
+        connection also raise this for every kind of corruption
     """
     if not uri:
-        with suppress(OSError):  # SQLite says what is wrong
+        with suppress(OSError):  # SQLite reports the error below
             ownership.make_database(database)
     return sqlite3.connect(
         database,
@@ -86,12 +89,13 @@ def connect(
     )
 
 
-def _logs_ahead(uri: str) -> bool:
-    """Say whether a database is in write-ahead logging.
+def _uses_wal(uri: str) -> bool:
+    """Return True if a database uses write-ahead logging (WAL).
 
-    Its header tells, but only SQLite may open the file: a process that closes
-    any descriptor of it loses the locks of all its connections. So SQLite is
-    asked to read without locks, which it refuses for just such databases.
+    The file header has this information, but only SQLite may open the file:
+    closing any descriptor of it releases the locks of all connections in the
+    process. This function instead asks SQLite to read without locking, which
+    fails only for WAL databases.
     """
     with closing(connect(f'{uri}&nolock=1', uri=True)) as connection:
         try:
@@ -102,15 +106,17 @@ def _logs_ahead(uri: str) -> bool:
 
 
 def read_only(path: str) -> sqlite3.Connection:
-    """Open a database that is there, so that nothing can be written to it.
+    """Open an existing SQLite database read-only, without creating files next
+    to it if possible.
 
-    Nor beside it: reading in write-ahead logging makes two files, which
-    stay; where no log says that somebody has the database open, it is read
-    as a file that does not change. After a crash, with a log, SQLite makes
-    ``-shm`` there.
+    Reading a WAL database normally leaves two auxiliary files behind. If there
+    is no write-ahead log, no process has the database open, so it is opened as
+    immutable instead. If a crash has left a log, SQLite does create the
+    ``-shm`` file.
 
-    :raises FileNotFoundError, OSError: it is not there, or no file
-    :raises sqlite3.Error: it is no database (perhaps at the first query)
+    :raises OSError: the path does not exist, is a directory or is not readable
+    :raises sqlite3.Error: the file is not a database; this may be raised only
+        by the first query
     """
     if stat.S_ISDIR(os.stat(path).st_mode):
         raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), path)
@@ -118,22 +124,23 @@ def read_only(path: str) -> sqlite3.Connection:
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
     name = f'file:{quote(os.path.abspath(path))}?mode=ro'
     try:
-        log = os.path.getsize(f'{path}-wal')
+        wal_size = os.path.getsize(f'{path}-wal')
     except FileNotFoundError:
-        log = 0
-    still = '&immutable=1' if not log and _logs_ahead(name) else ''
-    connection = connect(name + still, uri=True)
+        wal_size = 0
+    immutable = '&immutable=1' if not wal_size and _uses_wal(name) else ''
+    connection = connect(name + immutable, uri=True)
     connection.execute('PRAGMA query_only=ON')
     return connection
 
 
-def use(connection: sqlite3.Connection) -> None:
-    """Switch a database to WAL, if it is not; may be repeated.
+def enable_wal(connection: sqlite3.Connection) -> None:
+    """Switch a SQLite database to write-ahead logging (WAL). The call is
+    idempotent.
 
-    SQLite does not wait for others who do the same at the same time, as it
-    does for other locks.
+    This function retries if another process makes the same switch, because
+    SQLite's busy timeout does not apply to that case.
 
-    :raises sqlite3.Error: it can't be switched
+    :raises sqlite3.Error: the journal mode cannot be changed
     """
     deadline = time.monotonic() + BUSY_SECONDS
     while True:
@@ -151,7 +158,9 @@ def use(connection: sqlite3.Connection) -> None:
 
 @contextmanager
 def transaction(connection: sqlite3.Connection) -> Iterator[None]:
-    """Run a write transaction: all of it, or nothing."""
+    """Run the ``with`` block in a write transaction, which is committed on
+    success and rolled back on an exception.
+    """
     connection.execute('BEGIN IMMEDIATE')
     try:
         yield
@@ -162,12 +171,16 @@ def transaction(connection: sqlite3.Connection) -> Iterator[None]:
         raise
 
 
-class Inherited(sqlite3.OperationalError):
-    """A process was forked with the database open; it must not use it."""
+class InheritedConnectionError(sqlite3.OperationalError):
+    """The process was forked while a SQLite database was open, so it cannot
+    safely use that database.
+    """
 
 
-class _Process:
-    """The connections of one process: those lent, by thread, and idle ones."""
+class _ProcessPool:
+    """The connections of one process: the idle ones, and the number that each
+    thread has borrowed.
+    """
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
@@ -181,19 +194,22 @@ class _Process:
         return bool(self.idle or self.lent)
 
     def take(self) -> sqlite3.Connection | None:
-        """Return an idle connection, or None: the caller may open one."""
-        me = threading.get_ident()
+        """Return an idle connection, or None if the caller must open a new
+        one.
+        """
+        thread_id = threading.get_ident()
         with self.lock:
-            # Who has one already must come to its end, or nobody could fork.
-            while self.forking and me not in self.lent:
+            # A thread that already has a connection must be allowed to finish,
+            # or the fork could never proceed.
+            while self.forking and thread_id not in self.lent:
                 self.changed.wait()
-            self.lent[me] = self.lent.get(me, 0) + 1
+            self.lent[thread_id] = self.lent.get(thread_id, 0) + 1
             return self.idle.pop() if self.idle else None
 
-    def give_back(
+    def release(
         self, connection: sqlite3.Connection | None, keep: bool
     ) -> None:
-        me = threading.get_ident()
+        thread_id = threading.get_ident()
         with self.lock:
             if (
                 connection is not None
@@ -203,9 +219,9 @@ class _Process:
                 self.idle.append(connection)
             elif connection is not None:
                 connection.close()
-            self.lent[me] -= 1
-            if not self.lent[me]:
-                del self.lent[me]
+            self.lent[thread_id] -= 1
+            if not self.lent[thread_id]:
+                del self.lent[thread_id]
                 if self.forking:
                     self.changed.notify_all()
 
@@ -215,12 +231,14 @@ class _Process:
                 self.idle.pop().close()
 
     def stop(self, deadline: float) -> None:
-        """Close all, once no other thread uses one; lend no more."""
-        me = threading.get_ident()
+        """Stop lending connections, wait until other threads have returned
+        theirs, and close them.
+        """
+        thread_id = threading.get_ident()
         with self.changed:
             self.forking = True
             self.changed.wait_for(
-                lambda: self.lent.keys() <= {me},
+                lambda: self.lent.keys() <= {thread_id},
                 max(0.0, deadline - time.monotonic()),
             )
             self.close_idle()
@@ -231,19 +249,23 @@ class _Process:
             self.changed.notify_all()
 
 
-class Connections:
-    """Lends connections to a database, each to one thread at a time.
+class ConnectionPool:
+    """A fork-safe pool of SQLite connections, each used by one thread at a
+    time.
 
-    None is open across a fork. SQLite remembers per process which locks it
-    holds, and the kernel gives them to no child: what a child opens beside an
-    inherited connection passes for locked and is not, so that whoever closes
-    the database last but for the children removes the log under them. So all
-    are closed before a fork, and opened again when needed. A fork that Python
-    is not told of (uWSGI's) closes none: a child that finds some open touches
-    neither them nor the database.
+    No connection may be open across a fork. SQLite tracks its locks per
+    process, but a child does not inherit the kernel's locks. A child with an
+    inherited connection would wrongly assume that it holds them, and another
+    process could then delete the write-ahead log while the child uses it.
 
-    :param path: names the database in errors
-    :param connect: opens one; other threads will use it
+    The pool therefore closes all connections before a fork, and reopens them
+    on demand. Some servers, such as uWSGI, fork without notifying Python. A
+    child that finds open connections then raises ``InheritedConnectionError``
+    and does not touch the database.
+
+    :param path: path of the database, used for error messages and for the
+        write queue's lock file
+    :param connect: opens a connection that any thread can use
     """
 
     def __init__(
@@ -255,137 +277,151 @@ class Connections:
         self._connect = connect
         self._closed = False
         self._queue = WriteQueue(f'{path}-queue', _TURN_SECONDS)
-        # What belongs to other processes stays referenced: collecting it
-        # would close it.
-        self._of = {os.getpid(): _Process()}
+        # The connections of other processes stay referenced, because garbage
+        # collection would close them.
+        self._pools = {os.getpid(): _ProcessPool()}
         _all.add(self)
 
-    def _mine(self) -> _Process:
-        mine = self._of.get(os.getpid())
-        if mine is None:  # a child of the process that had it
-            if any(other.is_open for other in self._of.values()):
-                raise Inherited(
-                    f'process {os.getpid()} was forked while {self._path} '
-                    'was open, which SQLite does not survive: let each '
-                    'worker load the application by itself (uWSGI: '
-                    'lazy-apps = true)'
+    def _process_pool(self) -> _ProcessPool:
+        pool = self._pools.get(os.getpid())
+        if pool is None:  # this process is a forked child
+            if any(other.is_open for other in self._pools.values()):
+                raise InheritedConnectionError(
+                    f'process {os.getpid()} was forked while the SQLite '
+                    f'database {self._path} was open, which is unsafe: '
+                    'configure the server to load the application in each '
+                    'worker (uWSGI: lazy-apps = true)'
                 )
-            mine = self._of.setdefault(os.getpid(), _Process())
-        return mine
+            pool = self._pools.setdefault(os.getpid(), _ProcessPool())
+        return pool
 
     @contextmanager
     def lend(self) -> Iterator[sqlite3.Connection]:
-        """Lend a connection; it is this thread's until given back.
+        """Borrow a connection for the current thread for the duration of the
+        ``with`` block.
 
-        :raises sqlite3.Error: it can't be opened
+        :raises sqlite3.Error: the database cannot be opened
         """
         connection = self.take()
         try:
             yield connection
         finally:
-            self.give_back(connection)
+            self.release(connection)
 
     @contextmanager
     def write(self, durable: bool = True) -> Iterator[sqlite3.Connection]:
-        """Run a write transaction when it is this thread's turn.
+        """Wait in the write queue, and then run the ``with`` block in a write
+        transaction.
 
-        :param durable: wait for stable storage; what only a live process
-            needs does not
-        :raises sqlite3.Error: nothing was changed
+        :param durable: wait until the commit is on stable storage; pass False
+            for data that only running processes need
+        :raises sqlite3.Error: the transaction failed and changed nothing
         """
         with self.turn(durable) as connection, transaction(connection):
             yield connection
 
     @contextmanager
     def turn(
-        self, durable: bool = True, waits: Callable[[], None] | None = None
+        self, durable: bool = True, on_wait: Callable[[], None] | None = None
     ) -> Iterator[sqlite3.Connection]:
-        """Lend a connection when it is this thread's turn to write.
+        """Borrow a connection and wait in the write queue, without starting a
+        transaction.
 
-        :param waits: called if that is not at once
+        :param durable: make commits wait until they are on stable storage
+        :param on_wait: called before waiting, if another writer is ahead
         """
         with self.lend() as connection:
             connection.execute(
                 f'PRAGMA synchronous={"FULL" if durable else "NORMAL"}'
             )
-            with self._queue.turn(waits):
+            with self._queue.turn(on_wait):
                 yield connection
 
     def take(self) -> sqlite3.Connection:
-        """Lend a connection, which must be given back whatever happens.
+        """Borrow a connection. The caller must always return it with
+        ``release``.
 
-        :raises sqlite3.Error: it can't be opened
+        :raises sqlite3.Error: the database cannot be opened
         """
-        mine = self._of.get(os.getpid()) or self._mine()
-        connection = mine.take()
+        pool = self._pools.get(os.getpid()) or self._process_pool()
+        connection = pool.take()
         if connection is None:
             try:
                 connection = self._connect()
             except BaseException:
-                mine.give_back(None, False)
+                pool.release(None, False)
                 raise
         return connection
 
-    def give_back(self, connection: sqlite3.Connection) -> None:
-        """Take back what ``take`` lent."""
-        self._of[os.getpid()].give_back(
+    def release(self, connection: sqlite3.Connection) -> None:
+        """Return a connection that was borrowed with ``acquire`` to the pool."""
+        self._pools[os.getpid()].release(
             connection, not (self._closed or connection.in_transaction)
         )
 
     def close_idle(self) -> None:
-        """Close what nobody uses; it is opened again when needed."""
-        mine = self._of.get(os.getpid())
-        if mine is not None:
-            mine.close_idle()
+        """Close the connections that are not in use. They are reopened on
+        demand.
+        """
+        pool = self._pools.get(os.getpid())
+        if pool is not None:
+            pool.close_idle()
 
     def close(self) -> None:
-        """Close all for good; those in use, when they are given back."""
+        """Close the pool. Connections that are in use are closed when they are
+        returned.
+        """
         self._closed = True
         self.close_idle()
 
-    # -- around a fork ----------------------------------------------------
+    # -- fork handling ----------------------------------------------------
     def stop(self, deadline: float) -> None:
-        """Close all and open none until ``go_on``.
+        """Close all connections before a fork, and block new ones until
+        ``resume`` is called.
 
-        :param deadline: by the monotonic clock, for who uses one
+        :param deadline: ``time.monotonic`` value until which to wait for
+            connections that are in use
         """
-        mine = self._of.get(os.getpid())
-        if mine is not None:
-            mine.stop(deadline)
+        pool = self._pools.get(os.getpid())
+        if pool is not None:
+            pool.stop(deadline)
 
     def go_on(self) -> None:
-        mine = self._of.get(os.getpid())
-        if mine is not None:
-            mine.go_on()
+        """Allow connections again in the parent process after a fork."""
+        pool = self._pools.get(os.getpid())
+        if pool is not None:
+            pool.go_on()
 
-    def begin_child(self) -> None:
-        """Forget the parent, unless something of it is open."""
-        if not any(its.is_open for its in self._of.values()):
-            self._of.clear()
+    def reset_in_child(self) -> None:
+        """Discard the parent's state in a forked child, unless the parent left
+        connections open.
+        """
+        if not any(pool.is_open for pool in self._pools.values()):
+            self._pools.clear()
 
 
-_all: weakref.WeakSet[Connections] = weakref.WeakSet()
+_all: weakref.WeakSet[ConnectionPool] = weakref.WeakSet()
 _forking = threading.Lock()
 
 
 def _before_fork() -> None:
     _forking.acquire()
     deadline = time.monotonic() + _FORK_SECONDS
-    for each in list(_all):
-        each.stop(deadline)
+    for connections in list(_all):
+        connections.stop(deadline)
 
 
 def _after_fork_in_parent() -> None:
-    for each in list(_all):
-        each.go_on()
+    for connections in list(_all):
+        connections.go_on()
     _forking.release()
 
 
 def _after_fork_in_child() -> None:
     global _forking
     _forking = threading.Lock()
-    for each in list(_all):
-        each.begin_child()
+    for connections in list(_all):
+        connections.reset_in_child()
 
 
 os.register_at_fork(

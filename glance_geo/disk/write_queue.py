@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Turns for those who write one file, across threads and processes.
+"""A fair queue for the threads and processes that write to one file.
 
-SQLite lets who waits for its lock sleep in steps of up to 100 ms and serves
-nobody in order: among eight processes one write in a hundred took 130 times as
-long as most. Here each process stands in the kernel's queue for a lock file,
-and its threads in a queue of their own.
+SQLite's busy handler sleeps in steps of up to 100 ms and does not serve
+waiters in order. With eight processes, one write in a hundred took 130 times
+as long as a typical write. Here, each process waits in the kernel's queue for
+a lock file, and its threads wait in a queue within the process.
 """
 
 import contextlib
@@ -20,7 +20,7 @@ from concurrent.futures import Future
 
 from glance_geo import green
 from glance_geo.disk import ownership
-from glance_geo.forks import PRIVATE, UNFORKED, PerProcess
+from glance_geo.forks import CLOSE_ON_FORK, FORK_GUARD, PerProcess
 
 LOG = logging.getLogger(__name__)
 
@@ -28,98 +28,102 @@ _IDLE_SECONDS = 1.0
 _NO_LOCKS = (errno.ENOLCK, errno.EOPNOTSUPP, errno.ENOSYS)
 
 
-class _Line:
-    """The threads of one process that want a turn.
+class _ProcessQueue:
+    """The threads of one process that are waiting for the lock file.
 
-    One more thread stands in the kernel's queue for them: a blocking ``flock``
-    has no limit of time, and those who want to write have one.
+    A helper thread waits in the kernel's queue on their behalf, because a
+    blocking ``flock`` has no timeout and the writers need one.
     """
 
     def __init__(self, path: str):
         self._path = path
         self._changed = threading.Condition(threading.Lock())
         self._waiting: deque[Future[int]] = deque()
-        self._stands = False
+        self._helper_running = False
         self._since: float | None = None
 
-    def enter(
-        self, patience: float, waits: Callable[[], None] | None = None
+    def acquire(
+        self, timeout: float, on_wait: Callable[[], None] | None = None
     ) -> int | None:
-        """Wait for a turn.
+        """Acquire the lock file.
 
-        :param patience: seconds
-        :param waits: called before, if there is anybody to wait for
-        :return: what ``leave`` takes; None: there was no turn in time
-        :raises OSError: the lock file can't be made, or locked
+        :param timeout: maximum wait in seconds
+        :param on_wait: called before waiting, if the lock is not free
+        :returns: the descriptor to pass to ``release``, or None after a
+            timeout
+        :raises OSError: the lock file cannot be created or locked
         """
         with self._changed:
             if not self._waiting:
                 with contextlib.suppress(BlockingIOError):
                     return self._lock(fcntl.LOCK_EX | fcntl.LOCK_NB)
-        if waits is not None:
-            waits()
+        if on_wait is not None:
+            on_wait()
         with self._changed:
-            if self._is_stuck(patience):
+            if self._is_stuck(timeout):
                 return None
             turn: Future[int] = Future()
             self._waiting.append(turn)
-            if not self._stands:
-                self._stands = True
+            if not self._helper_running:
+                self._helper_running = True
                 threading.Thread(
-                    target=self._stand, name='write-queue', daemon=True
+                    target=self._run_helper, name='write-queue', daemon=True
                 ).start()
             self._changed.notify()
         try:
-            return turn.result(patience)
+            return turn.result(timeout)
         except TimeoutError:
             with self._changed:
-                if turn.done():  # in this very moment
+                if turn.done():  # granted just as the timeout expired
                     return turn.result()
                 self._waiting.remove(turn)
                 return None
 
     @staticmethod
-    def leave(file: int) -> None:
-        # Closing alone would leave the lock with a process that was forked
-        # meanwhile, for as long as that lives.
+    def release(file: int) -> None:
+        # Unlock explicitly. After a mere close, a child that was forked
+        # meanwhile would hold the lock until it exits.
         fcntl.flock(file, fcntl.LOCK_UN)
-        PRIVATE.discard(file)
+        CLOSE_ON_FORK.discard(file)
         os.close(file)
 
-    def _lock(self, how: int) -> int:
-        # Opened for each turn: a lock belongs to an opening.
+    def _lock(self, operation: int) -> int:
+        # The file is opened for each acquisition, because a lock belongs to an
+        # open file description.
         flags = os.O_RDWR | os.O_CLOEXEC
-        with UNFORKED:
+        with FORK_GUARD:
             try:
                 file = os.open(self._path, flags)
             except FileNotFoundError:
                 file = ownership.opener(self._path, flags | os.O_CREAT, 0o640)
-            PRIVATE.add(file)
+            CLOSE_ON_FORK.add(file)
         try:
-            if how & fcntl.LOCK_NB:
-                fcntl.flock(file, how)
+            if operation & fcntl.LOCK_NB:
+                fcntl.flock(file, operation)
             else:
-                green.blocking(fcntl.flock, file, how)
+                green.run_blocking(fcntl.flock, file, operation)
         except OSError:
-            PRIVATE.discard(file)
+            CLOSE_ON_FORK.discard(file)
             os.close(file)
             raise
         return file
 
-    def _is_stuck(self, patience: float) -> bool:
+    def _is_stuck(self, timeout: float) -> bool:
         return (
             self._since is not None
-            and time.monotonic() - self._since > patience
+            and time.monotonic() - self._since > timeout
         )
 
-    def _stand(self) -> None:
-        """Stand in the kernel's queue for as long as threads want turns."""
+    def _run_helper(self) -> None:
+        """Acquire the lock repeatedly and hand it to waiting threads, until
+        none is left.
+        """
         while True:
             with self._changed:
                 if not self._changed.wait_for(
                     lambda: self._waiting, _IDLE_SECONDS
                 ):
-                    self._stands = False
+                    self._helper_running = False
                     return
                 self._since = time.monotonic()
             try:
@@ -134,52 +138,59 @@ class _Line:
                 self._since = None
                 if self._waiting:
                     self._waiting.popleft().set_result(file)
-                else:  # all of them have given up
-                    self.leave(file)
+                else:  # all waiters have timed out
+                    self.release(file)
 
 
 class WriteQueue:
-    """Lets those who write a file do so one after another, as they came.
+    """Serves the writers of a file in order of arrival, across threads and
+    processes.
 
-    It is for fairness alone: the file's own locks keep writers apart. Who has
-    waited too long, since somebody holds the queue and does not go on, writes
-    without a turn; so does everybody where the lock file can't be made.
+    The queue provides only fairness; the file's own locks provide mutual
+    exclusion. A writer therefore bypasses the queue after a timeout, or if the
+    lock file cannot be created.
 
-    :param path: of the lock file; its folder is there
-    :param patience: seconds to wait for a turn
+    :param path: path of the lock file, in an existing directory
+    :param timeout: maximum wait in the queue, in seconds
     """
 
-    def __init__(self, path: str, patience: float):
+    def __init__(self, path: str, timeout: float):
         self._path = path
-        self._patience = patience
-        self._lines: PerProcess[_Line] = PerProcess(lambda: _Line(path))
-        self._works = True
+        self._timeout = timeout
+        self._queues: PerProcess[_ProcessQueue] = PerProcess(
+            lambda: _ProcessQueue(path)
+        )
+        self._locks_supported = True
 
     @contextlib.contextmanager
-    def turn(self, waits: Callable[[], None] | None = None) -> Iterator[None]:
-        """Wait for a turn and have it; repeatable, never within itself.
+    def turn(
+        self, on_wait: Callable[[], None] | None = None
+    ) -> Iterator[None]:
+        """Wait for the caller's turn to write, and hold it for the duration of
+        the ``with`` block. Calls must not be nested.
 
-        :param waits: called before it waits, if it must
+        :param on_wait: called before waiting, if another writer is ahead
         """
-        file = self._enter(waits)
+        file = self._enter(on_wait)
         try:
             yield
         finally:
             if file is not None:
-                _Line.leave(file)
+                _ProcessQueue.release(file)
 
-    def _enter(self, waits: Callable[[], None] | None = None) -> int | None:
-        if not self._works:
+    def _enter(self, on_wait: Callable[[], None] | None = None) -> int | None:
+        if not self._locks_supported:
             return None
         try:
-            return self._lines.get().enter(self._patience, waits)
+            return self._queues.get().acquire(self._timeout, on_wait)
         except OSError as error:
             if error.errno in _NO_LOCKS:
-                self._works = False
+                self._locks_supported = False
                 LOG.warning(
-                    'Writers of %s take no turns, and some may wait for long: '
-                    'its file system has no locks (%s). Use a local one',
+                    'Cannot queue writers with the lock file %s, so some '
+                    'writes may be slow: the file system does not support '
+                    'locks (%s). Use a local file system',
                     self._path,
                     error.strerror,
                 )
-            return None  # whoever writes hears what is wrong
+            return None  # the write itself reports the error

@@ -15,7 +15,7 @@ from glance_geo.core import backups, replicas
 from glance_geo.core.backups import BackupFile
 from glance_geo.core.decisions import Placement
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.replica_reports import is_whole
+from glance_geo.core.images.replica_reports import is_complete_replica
 from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.progress import ProgressReporter
 from glance_geo.core.interfaces.records import RecordReader
@@ -131,7 +131,9 @@ def _active(records: RecordReader | None, node: str) -> Iterator[_Replicas]:
                 for each in told
                 if each.holding['manifest'] == manifest.hex()
             ]
-            complete = {each['node'] for each in reports if is_whole(each)}
+            complete = {
+                each['node'] for each in reports if is_complete_replica(each)
+            }
             yield _Replicas(
                 bits,
                 manifest,

@@ -108,7 +108,7 @@ def create(
         disk_errors(str(folder)),
         exclusive_directory.locked(folder, 'backup'),
     ):
-        ownership.make_folder(packs_folder(folder), 0o700)
+        ownership.make_directory(packs_folder(folder), 0o700)
         before = _before(folder, node, records is not None, store is not None)
         made = units.moment(time.time_ns() // 1000)
         backup = Backup(site, node, made, None, 0, {}, None)
@@ -275,7 +275,7 @@ def _write_manifest(folder: Path, backup: Backup) -> None:
     """Make a backup the one that counts, durably."""
     sync_directory(folder)
     part = folder / f'{MANIFEST}.part'
-    with open(part, 'wb', opener=ownership.with_mode(0o600)) as file:
+    with open(part, 'wb', opener=ownership.opener_with_mode(0o600)) as file:
         file.write(backups.encode(backup))
         file.flush()
         os.fsync(file.fileno())

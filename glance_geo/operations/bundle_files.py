@@ -97,7 +97,9 @@ def put(path: Path, pieces: Iterable[bytes]) -> None:
     part.unlink(missing_ok=True)
     try:
         # A new one: behind a name that is there could be any file.
-        with open(part, 'xb', opener=ownership.with_mode(0o600)) as file:
+        with open(
+            part, 'xb', opener=ownership.opener_with_mode(0o600)
+        ) as file:
             free_space.write(pieces, file, str(path.parent))
             file.flush()
             os.fsync(file.fileno())
@@ -117,7 +119,7 @@ def opened(path: Path) -> IO[bytes]:
         file = open(path, 'rb', opener=_not_linked)
     except OSError as error:
         advice = (
-            ownership.advice(path, os.R_OK)
+            ownership.permission_hint(path, os.R_OK)
             if isinstance(error, PermissionError)
             else ''
         )

@@ -13,11 +13,11 @@ from collections.abc import (
 
 from glance_geo.core import decisions, errors, replicas
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.progress import PULLS, Progress, State
+from glance_geo.core.images.progress import PULL_STATES, Progress, State
 from glance_geo.core.images.replica_reports import (
     ReplicaReport,
-    is_good,
-    is_whole,
+    is_complete_replica,
+    is_healthy,
 )
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.records import RecordReader
@@ -192,7 +192,7 @@ def watch(
 def _worth_a_line(found: Progress) -> tuple[object, ...]:
     """Return what of a progress is news where it is not as before."""
     if found.state is State.PULLING or (
-        found.state is State.PARTIAL and found.moves
+        found.state is State.PARTIAL and found.is_transferring
     ):
         return found.state, int(found.percent)
     # Sites are asked in any order.
@@ -204,7 +204,8 @@ def is_settled(found: Sequence[Place]) -> bool:
     return any(
         each.progress.state in (State.COMPLETE, State.SHARD) for each in found
     ) and not any(
-        each.progress.state in PULLS or each.progress.moves for each in found
+        each.progress.state in PULL_STATES or each.progress.is_transferring
+        for each in found
     )
 
 
@@ -248,7 +249,9 @@ class Summarizer:
         bits = read_image_info(image)
         if not _has_bits(bits):
             return None
-        return self._summary(bits, self._holders(bits, is_whole), True)
+        return self._summary(
+            bits, self._holders(bits, is_complete_replica), True
+        )
 
     def all(self) -> Iterator[ImageSummary]:
         """Yield the images that have bits."""
@@ -281,7 +284,7 @@ class Summarizer:
         count, name = len(whole), bits.properties.get('geo_policy')
         placement = decisions.Placement(self._records, bits, staged)
         if name == policy.SPREAD and (spread := placement.spread):
-            good = self._holders(bits, is_good)
+            good = self._holders(bits, is_healthy)
             count = max(count, spread.each - len({*spread.sites} - good))
             here = here | {site for site in good if placement.at(site).share}
         return ImageSummary(
@@ -306,7 +309,7 @@ def _has_bits(bits: ImageInfo) -> bool:
 
 def _safe_copies(bits: ImageInfo) -> int:
     asked = (
-        bits.properties.get('geo_replicas') if bits.asks_for_copies else None
+        bits.properties.get('geo_replicas') if bits.needs_replica_set else None
     )
     return max(policy.DEFAULT_REPLICAS, policy.parse_replica_count(asked) or 0)
 

@@ -121,7 +121,7 @@ def _init(program: str, repo: Path) -> None:
         capture_output=True,
         text=True,
         env={**os.environ, 'IPFS_PATH': str(repo)},
-        **ownership.of(repo),
+        **ownership.run_as_owner(repo),
     )
     if done.returncode:
         raise errors.ConfigurationInvalid(
@@ -138,7 +138,7 @@ def _with_http(api: str | list[str]) -> str:
 def _write(path: Path, text: str, mode: int = 0o600) -> None:
     """Write a file that others may not read, whole or not at all."""
     new = path.with_name(f'{path.name}.new')
-    with open(new, 'w', opener=ownership.with_mode(mode)) as file:
+    with open(new, 'w', opener=ownership.opener_with_mode(mode)) as file:
         file.write(text)
         file.flush()
         os.fsync(file.fileno())
@@ -148,7 +148,7 @@ def _write(path: Path, text: str, mode: int = 0o600) -> None:
 def _swarm_key(wanted: Wanted) -> Path:
     """Put the network's key into a node's folder, and return its file."""
     target = wanted.repo / 'swarm.key'
-    ownership.make_folder(wanted.repo, 0o700)
+    ownership.make_directory(wanted.repo, 0o700)
     if wanted.swarm_key is not None:
         text = _read_key(wanted.swarm_key)
         if not (target.exists() and target.samefile(wanted.swarm_key)):

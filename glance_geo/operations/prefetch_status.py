@@ -198,9 +198,7 @@ def _expected(found: Iterable[Staged]) -> list[Staged]:
     expected: dict[tuple[str, str], int | None] = {}
     for site, its in by_site.items():
         speed = sum(
-            each.progress.movement.speed
-            for each in its
-            if each.progress.movement
+            each.progress.stats.speed for each in its if each.progress.stats
         )
         missing = [
             (each.progress.wanted or 0) - each.progress.held for each in its

@@ -49,7 +49,9 @@ def write(
     part = Path(f'{path}.part')
     try:
         # Nobody else may read the file: it holds all projects' images.
-        with open(part, 'wb', opener=ownership.with_mode(0o600)) as file:
+        with open(
+            part, 'wb', opener=ownership.opener_with_mode(0o600)
+        ) as file:
             free_space.write(framing.frames(frames(), b''), file, path)
             file.flush()
             os.fsync(file.fileno())

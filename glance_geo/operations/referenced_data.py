@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterable, Iterator
 from glance_geo.core import errors, replicas
 from glance_geo.core.images.image_info import (
     chunk_project,
-    holdings,
+    live_reports,
     read_image_info,
 )
-from glance_geo.core.images.replica_reports import is_whole
+from glance_geo.core.images.replica_reports import is_complete_replica
 from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records import replica_index
@@ -58,7 +58,7 @@ def listed(
         if record.kind == 'holding':
             held += [
                 (each['image'], bytes.fromhex(each['manifest']))
-                for each in holdings([record])
+                for each in live_reports([record])
                 if each['node'] == node and each['manifest']
             ]
             if replica_index.owner_of(record.id) == node:
@@ -113,7 +113,9 @@ def expected(
             if each.holding['manifest'] and each.holding['total']
         ]
         elsewhere = any(
-            is_whole(holding) for holding in told if holding['node'] != node
+            is_complete_replica(holding)
+            for holding in told
+            if holding['node'] != node
         )
         for manifest in bits.manifests:
             own = [
@@ -124,7 +126,10 @@ def expected(
             ]
             if own or (bits.home == site and not elsewhere):
                 yield ExpectedReplica(
-                    bits.image, bits.names, manifest, all(map(is_whole, own))
+                    bits.image,
+                    bits.names,
+                    manifest,
+                    all(map(is_complete_replica, own)),
                 )
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from glance_geo.core import errors, replicas
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.replica_reports import is_whole
+from glance_geo.core.images.replica_reports import is_complete_replica
 from glance_geo.core.placement import defaults, policy
 from glance_geo.core.records import clock, image_fields, resolution
 from glance_geo.core.records.collisions import MOVED_FROM
@@ -163,7 +163,9 @@ def _holder(records: RecordStore, bits: ImageInfo) -> str | None:
             records, bits, membership.nodes_at(sites)
         )
     ]
-    complete = {report['site'] for report in reports if is_whole(report)}
+    complete = {
+        report['site'] for report in reports if is_complete_replica(report)
+    }
     if complete:
         return min(complete, key=lambda site: (site != records.site, site))
     return (

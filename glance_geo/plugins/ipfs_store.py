@@ -172,4 +172,4 @@ class Store(SignedStore):
             # The record says it too, and the agent tries until it is done.
             INCIDENTS.failed(_DELETION, error)
         else:
-            INCIDENTS.worked(_DELETION)
+            INCIDENTS.succeeded(_DELETION)

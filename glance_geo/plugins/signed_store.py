@@ -96,8 +96,8 @@ class SignedLocation(store_location.StoreLocation):
     def parse_uri(self, uri: str) -> None:
         self._uri = uri
         self.scheme = uri.partition(':')[0]
-        if location.is_elsewhere(uri):
-            self.parsed = location.parse_elsewhere(uri)
+        if location.is_remote(uri):
+            self.parsed = location.parse_remote(uri)
             return
         try:
             found = location.parse(uri)
@@ -132,7 +132,7 @@ class SignedStore(driver.Store):
         raise NotImplementedError
 
     def get_schemes(self) -> tuple[str, ...]:
-        return (self.SCHEME, self.SCHEME + location.ELSEWHERE)
+        return (self.SCHEME, self.SCHEME + location.REMOTE_SUFFIX)
 
     def configure_add(self) -> None:
         """Check the options, and what they name.
@@ -185,7 +185,7 @@ class SignedStore(driver.Store):
                 for kind, made in answers.items()
                 if isinstance(error, kind)
             )(text) from error
-        INCIDENTS.worked(work)
+        INCIDENTS.succeeded(work)
 
     def _reading(self, image: str) -> AbstractContextManager[None]:
         return self._answering(image, 'Reading', _READING)

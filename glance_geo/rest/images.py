@@ -242,7 +242,7 @@ def _replica(place: Place, with_details: bool) -> Document:
         'placement': place.placement,
         **{key: fields[key] for key in PROGRESS},
         'error': its.error if with_details else _FOR_USERS.get(its.state),
-        'bytes_per_s': its.movement.speed or None if its.movement else None,
+        'bytes_per_s': its.stats.speed or None if its.stats else None,
         'reported_at': None
         if place.told is None
         else units.moment(place.told),

@@ -233,7 +233,9 @@ class ImageReader:
         """Yield (image offset, extent) for each extent that overlaps [start,
         stop).
         """
-        for offset, ref in manifest.within(root.segments, start, stop):
+        for offset, ref in manifest.segments_in_range(
+            root.segments, start, stop
+        ):
             extents, ends = self._segment(ref, max(start, offset))
             first = bisect.bisect_right(ends, start - offset)
             offset += ends[first - 1] if first else 0

@@ -13,7 +13,7 @@ from geolab import uploads
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.manifest import all_of
+from glance_geo.core.images.manifest import all_chunks
 from glance_geo.core.placement import policy
 from glance_geo.store.download import ImageReader, NoSource
 from glance_geo.store.upload import upload
@@ -364,7 +364,7 @@ class Round:
                 return
         decision = placement.at(node.site)
         if decision.wanted:
-            keeps = decision.share.has if decision.share else all_of
+            keeps = decision.share.has if decision.share else all_chunks
             here, total, _ = node.store.view(
                 [image.id], image.manifest
             ).chunk_counts(keeps)

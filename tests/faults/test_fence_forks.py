@@ -68,7 +68,7 @@ def test_p1_a_fork_waits_no_longer_than_the_thread_that_notes(
 ):
     with noting(str(tmp_path / 'number')):
         if not told:  # as after the fork of a server in C
-            forks.PRIVATE.clear()
+            forks.CLOSE_ON_FORK.clear()
         pid = child(fence, 7)
     assert ended(pid)
     assert fence.number() == 7

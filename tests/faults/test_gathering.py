@@ -7,7 +7,7 @@ import itertools
 import pytest
 
 from glance_geo.core import errors, replicas
-from glance_geo.core.images.image_info import holding_id
+from glance_geo.core.images.image_info import report_id
 from glance_geo.core.records import replica_index, report_compaction, vectors
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
@@ -57,7 +57,7 @@ class Node:
         }
         self.log.update(
             'holding',
-            holding_id(image, NODE),
+            report_id(image, NODE),
             lambda present: {'holding': holding},
         )
 

@@ -57,7 +57,7 @@ def together(engine, calls, meanwhile=lambda: None):
         except Exception as error:
             found[number] = error
 
-    line = engine._connections._queue._lines.get()
+    line = engine._connections._queue._queues.get()
     threads = [
         threading.Thread(target=run, args=(number,))
         for number in range(len(calls))
@@ -208,7 +208,7 @@ def test_slots_that_are_damaged_change_nothing(engine, url, rng):
 def impatient(engine, url):
     """The same data, written without a turn where somebody else has it."""
     made = open_engine(url)
-    made._connections._queue._patience = 0
+    made._connections._queue._timeout = 0
     yield made
     made.close()
 

@@ -167,7 +167,7 @@ def test_what_the_node_lost_is_sent_again(nodes, store):
     from glance_geo.core.images import publication
 
     ref = image.view.manifest().segments[0]
-    link, blocks = publication.segment(image.view.segment(ref))
+    link, blocks = publication.build_segment(image.view.segment(ref))
     node.put_node(dict(blocks)[link.cid])
     image.publish(publisher)
     assert [

@@ -111,7 +111,7 @@ def an_import_that_is_too_much_goes_on(it):
     assert answer.status_int == 202, answer.text
     wait(lambda: it.show(image)['status'] == 'active')
     assert '16 bytes more are too much' in it.bits(image).refused
-    assert it.bits(image).by_default == (
+    assert it.bits(image).default_origin == (
         'geo_policy: default of site local for image_type=snapshot'
     )
     assert 'geo_policy' not in it.show(image)

@@ -19,7 +19,7 @@ sites = agents.sites
 PLACE = 0, 1, 0
 FRAMES = {
     'garbage': frame(b'no difference', [PLACE]),
-    'another chunk': frame(deltas.difference(b'x' * 9, [b'']), [PLACE]),
+    'another chunk': frame(deltas.encode_delta(b'x' * 9, [b'']), [PLACE]),
     'from what was not named': frame(b'', [(7, 1, 0)]),
 }
 

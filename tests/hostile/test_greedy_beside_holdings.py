@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from glance_geo.core.images.image_info import holding_id
+from glance_geo.core.images.image_info import report_id
 from glance_geo.core.records import replica_index, report_compaction
 from glance_geo.core.records.replica_index import CompleteReplica
 from tests.hostile import greedy, members
@@ -67,7 +67,7 @@ def hold(site):
             }
             site.records.update(
                 'holding',
-                holding_id(image, node),
+                report_id(image, node),
                 lambda present, its=holding: {'holding': its},
             )
     site.agent.exchange.written()

@@ -4,7 +4,7 @@ others tell is shown, and the node that reads them goes on (P4, P7, P9)."""
 
 import itertools
 
-from glance_geo.core.images.image_info import holding_id, read_image_info
+from glance_geo.core.images.image_info import read_image_info, report_id
 from glance_geo.core.records import replica_index, report_compaction
 from glance_geo.core.records.replica_index import CompleteReplica
 from glance_geo.replication.replicas import replica_status
@@ -38,7 +38,7 @@ def page(liar, part, told, taken, owner='nantes/nantes'):
 
 def test_p9_pages_that_overlap_are_read(met):
     paris, rennes, nantes = met
-    single = holding_id(OWN, 'nantes/nantes')
+    single = report_id(OWN, 'nantes/nantes')
     parts = ['', *'0123456789abcdef', 'ab', 'abc', '000']
     tells(
         nantes,

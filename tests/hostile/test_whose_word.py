@@ -364,7 +364,7 @@ OF_OTHERS = {
     ),
     'what another site holds': (
         'holding',
-        image_info.holding_id(OWN, 'rennes/rennes'),
+        image_info.report_id(OWN, 'rennes/rennes'),
         {'holding': HELD},
     ),
     'many images that another site holds': (
@@ -401,7 +401,7 @@ def test_p7_a_site_speaks_for_itself_alone(met, case):
     'kind, id',
     [
         ('site', 'rennes'),
-        ('holding', image_info.holding_id(OWN, 'rennes/rennes')),
+        ('holding', image_info.report_id(OWN, 'rennes/rennes')),
     ],
 )
 def test_p7_nobody_makes_a_site_unreadable(met, kind, id):

@@ -14,9 +14,9 @@ def test_a_fork_waits_for_what_is_being_opened():
     opened, noted = threading.Event(), []
 
     def open_it():
-        with forks.UNFORKED:
+        with forks.FORK_GUARD:
             opened.set()
-            wait(lambda: forks.UNFORKED._forking)
+            wait(lambda: forks.FORK_GUARD._forking)
             noted.append('it')
 
     thread = threading.Thread(target=open_it)
@@ -24,7 +24,7 @@ def test_a_fork_waits_for_what_is_being_opened():
     opened.wait(10)
     child = os.fork()
     if not child:
-        with forks.UNFORKED:  # is not held by who is not there
+        with forks.FORK_GUARD:  # is not held by who is not there
             os._exit(noted != ['it'])
     assert os.waitpid(child, 0)[1] == 0
     thread.join()
@@ -34,10 +34,10 @@ def test_what_hangs_while_it_is_opened_holds_up_a_fork_only_so_long(
     monkeypatch,
 ):
     monkeypatch.setattr(forks, '_WAIT_SECONDS', 0.1)
-    with forks.UNFORKED:
+    with forks.FORK_GUARD:
         child = os.fork()
         if not child:
-            os._exit(forks.UNFORKED._opening)
+            os._exit(forks.FORK_GUARD._opening)
     assert os.waitpid(child, 0)[1] == 0
 
 

@@ -11,8 +11,8 @@ from glance_store import exceptions
 from glance_geo.core import errors, replicas
 from glance_geo.core.images import location as geo_location
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.replica_reports import is_whole
-from glance_geo.core.images.site_local_stores import owing
+from glance_geo.core.images.replica_reports import is_complete_replica
+from glance_geo.core.images.site_local_stores import pending_deletions
 from glance_geo.core.records import families
 from glance_geo.core.records.resolution import shown
 from glance_geo.db import api
@@ -72,7 +72,7 @@ def test_p9_other_sites_say_where_the_bits_are(sites):
     meet(*sites)
     assert urls(paris) == {FILE}
     (there,) = seen(rennes)
-    assert geo_location.is_elsewhere(there['url'])
+    assert geo_location.is_remote(there['url'])
     # Neither a path, nor a store that this site might have.
     assert FILE not in there['url'] and there['metadata'] == {'store': None}
     parsed = SignedLocation({}, None)
@@ -176,7 +176,9 @@ def test_what_can_not_be_freed_now_is_freed_later(sites):
         tombstone_gc.collect(data_api.records, ['paris'], 0, found)
         assert found.blocked_by == {'paris': 1}
         # Not for the sake of a site that does not take part any more.
-        assert not owing(data_api.records.get('image', ID), ['rennes'])
+        assert not pending_deletions(
+            data_api.records.get('image', ID), ['rennes']
+        )
     assert freed_by(paris) == [(FILE, 'file')]
     paris.records.join_round(None, begin=True)
     found = tombstone_gc.Tombstones()
@@ -332,7 +334,7 @@ def test_what_placement_wants_here_is_copied_once_it_is_whole(sites_of_agents):
             ['rennes/rennes'],
         )
     ]
-    assert is_whole(there.holding)
+    assert is_complete_replica(there.holding)
     # It began, and had to begin again: then something is wrong.
     wait(lambda: len(failed) > 2)
     assert failed[:2] == ['', 'store ceph: 403']

@@ -86,28 +86,36 @@ held = st.builds(
 def test_p9_whatever_is_told_one_word_and_true_numbers(
     size, decision, ready, holding
 ):
-    found = progress.of(size, decision, ready, holding, 5)
+    found = progress.compute_progress(size, decision, ready, holding, 5)
     assert isinstance(found.state, State)
     assert (found.percent == 100) == (found.state is State.COMPLETE)
     assert 0 <= found.percent <= 100
     assert size is None or 0 <= found.held <= size
     if ready and decision.wanted:
-        assert found.state is State.COMPLETE or found.state in progress.PULLS
+        assert (
+            found.state is State.COMPLETE
+            or found.state in progress.PULL_STATES
+        )
     else:
-        assert found.state not in progress.PULLS
+        assert found.state not in progress.PULL_STATES
     assert json.dumps(progress.as_fields(found, 7))
 
 
 def test_p9_a_report_without_optional_entries_is_read():
-    found = progress.of(4000, ALLOWED, True, MINIMAL)
+    found = progress.compute_progress(4000, ALLOWED, True, MINIMAL)
     assert (found.state, found.held, found.percent) == (
         State.PARTIAL,
         3000,
         75.0,
     )
-    whole = progress.of(4000, WANTED, True, {**MINIMAL, 'here': 40})
+    whole = progress.compute_progress(
+        4000, WANTED, True, {**MINIMAL, 'here': 40}
+    )
     assert (whole.state, whole.held) == (State.COMPLETE, 4000)
-    assert progress.of(4000, WANTED, True, None).state is State.WAITING
+    assert (
+        progress.compute_progress(4000, WANTED, True, None).state
+        is State.WAITING
+    )
 
 
 def test_p9_a_pull_is_told_in_few_writes_and_its_end_at_once():
@@ -122,13 +130,19 @@ def test_p9_a_pull_is_told_in_few_writes_and_its_end_at_once():
         }
         if here == 20_000:
             now = {**MINIMAL, 'here': here, 'total': here}
-            assert replica_reports.worth(told, now) is ReportUrgency.AT_ONCE
-        elif replica_reports.worth(told, now) is not ReportUrgency.NOTHING:
+            assert (
+                replica_reports.change_urgency(told, now)
+                is ReportUrgency.IMMEDIATE
+            )
+        elif (
+            replica_reports.change_urgency(told, now)
+            is not ReportUrgency.NOTHING
+        ):
             told, writes = now, writes + 1
     assert 90 < writes < 110
     assert (
-        replica_reports.worth(now, replica_reports.ended(now))
-        is ReportUrgency.AT_ONCE
+        replica_reports.change_urgency(now, replica_reports.as_removed(now))
+        is ReportUrgency.IMMEDIATE
     )
 
 
@@ -142,15 +156,18 @@ def test_p9_a_failure_is_told_once_and_not_at_each_try():
             'next': tries * 900,
             'pause': min(900, 5 * 2**tries),
         }
-        now = {**replica_reports.ended(MINIMAL), 'data': 0, 'pull': pull}
-        if replica_reports.worth(told, now) is not ReportUrgency.NOTHING:
+        now = {**replica_reports.as_removed(MINIMAL), 'data': 0, 'pull': pull}
+        if (
+            replica_reports.change_urgency(told, now)
+            is not ReportUrgency.NOTHING
+        ):
             told, writes = now, writes + 1
     assert writes <= 10
     assert (
-        replica_reports.worth(
+        replica_reports.change_urgency(
             told, {**now, 'pull': {**pull, 'error': 'site b is away'}}
         )
-        is ReportUrgency.NEWS
+        is ReportUrgency.STATE_CHANGE
     )
 
 
@@ -168,7 +185,7 @@ def test_p9_many_failures_are_few_writes_and_all_are_told_in_the_end(
     for number in range(200):
         tells.tell(
             {
-                **replica_reports.ended(MINIMAL),
+                **replica_reports.as_removed(MINIMAL),
                 'image': f'i{number}',
                 'data': 0,
                 'pull': {'state': 'failed', 'since': 1},
@@ -330,7 +347,7 @@ def test_p7_what_peers_tell_of_a_pull_can_be_shown(changes, is_fine):
 
 @given(st.text())
 def test_p7_what_we_tell_passes_there(text):
-    told = replica_reports.few_words(text or 'x')
+    told = replica_reports.shorten(text or 'x')
     assert len(told) <= replica_reports.ERROR_MAXIMUM
     assert not told or fields.is_name(told)
 

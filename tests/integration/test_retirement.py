@@ -6,7 +6,7 @@ import pytest
 import webob.exc
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import holding_id, holdings
+from glance_geo.core.images.image_info import live_reports, report_id
 from glance_geo.core.records import codec
 from glance_geo.core.records.resolution import shown
 from glance_geo.db import api
@@ -56,7 +56,7 @@ def image(site, *locations, status='active', home='nantes'):
 def hold(at, site, here=3, total=3, manifest=MANIFEST, **more):
     at.records.update(
         'holding',
-        holding_id(ID, f'{site}/{site}'),
+        report_id(ID, f'{site}/{site}'),
         lambda present: {
             'holding': {
                 'image': ID,
@@ -153,7 +153,7 @@ def test_p9_the_holdings_of_a_retired_site_end(sites):
     for name in ('paris', 'rennes'):
         assert [
             holding['site']
-            for holding in holdings(sites[name].records.list('holding'))
+            for holding in live_reports(sites[name].records.list('holding'))
         ] == ['rennes']
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from glance_geo.cmd import images
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import holding_id, read_image_info
-from glance_geo.core.images.replica_reports import is_whole
+from glance_geo.core.images.image_info import read_image_info, report_id
+from glance_geo.core.images.replica_reports import is_complete_replica
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.topology import Address
 from glance_geo.core.transfer.rates import RateSchedule
@@ -154,11 +154,11 @@ def copy_at(node, manifest, *others):
     wait(lambda: node.records.get('image', IMAGE), 60)
     assert read(node, manifest) == DATA
     node.agent.transfers.fetcher.close_idle_sessions(force=True)
-    id = holding_id(IMAGE, node.agent.node)
+    id = report_id(IMAGE, node.agent.node)
 
     def is_told(site):
         record = site.records.get('holding', id)
-        return record and is_whole(shown(record)['holding'])
+        return record and is_complete_replica(shown(record)['holding'])
 
     for site in others:
         wait(lambda s=site: is_told(s), 60)
@@ -284,7 +284,7 @@ def test_a_node_that_will_not_return_is_removed(make):
 
 def _told(site, node):
     """Say whether a node is known to have all of the image."""
-    record = site.records.get('holding', holding_id(IMAGE, node))
+    record = site.records.get('holding', report_id(IMAGE, node))
     held = record and shown(record)['holding']
     return bool(held and held['total'] and held['here'] == held['total'])
 

@@ -7,7 +7,7 @@ from geolab import uploads
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.replica_reports import is_good
+from glance_geo.core.images.replica_reports import is_healthy
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.operations import prefetch
 from tests.support import agents
@@ -42,7 +42,7 @@ def spread(sites):
 
 def is_good_at(site):
     (its,) = site.agent.chunks.held.holdings(IMAGE)
-    return is_good(its)
+    return is_healthy(its)
 
 
 def give_up(site):
@@ -62,7 +62,7 @@ def test_p8_no_site_has_to_have_all_of_it(spread):
         assert 0.5 < held(site, manifest) < 0.8
     assert not give_up(sites[0])
     (told,) = sites[0].agent.chunks.held.holdings(IMAGE)
-    assert told['here'] < told['total'] and is_good(told)
+    assert told['here'] < told['total'] and is_healthy(told)
     assert sites[0].store.cached_count(IMAGE, manifest) is None
     # It is so for good, and nobody takes it for damage.
     sites[0].agent.chunks.collector.compare()

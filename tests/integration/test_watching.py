@@ -62,13 +62,13 @@ def test_p7_a_movement_that_makes_no_sense_is_none(value):
 
 def test_time_left_is_told_of_what_comes_alone():
     coming = TransferStats(50, 10, {'paris': 8})
-    its = Progress(State.PULLING, 100, 205, movement=coming)
-    assert its.moves and its.seconds_left == 11
+    its = Progress(State.PULLING, 100, 205, stats=coming)
+    assert its.is_transferring and its.seconds_left == 11
     for other in (
         Progress(State.PULLING, 100, 205),
-        Progress(State.PULLING, 100, None, movement=coming),
-        Progress(State.PULLING, 100, 205, movement=TransferStats(50)),
-        Progress(State.FAILED, 100, 205, movement=coming),
+        Progress(State.PULLING, 100, None, stats=coming),
+        Progress(State.PULLING, 100, 205, stats=TransferStats(50)),
+        Progress(State.FAILED, 100, 205, stats=coming),
     ):
         assert other.seconds_left is None
 
@@ -104,7 +104,7 @@ def test_watching_tells_each_change_once_and_ends_when_all_is_whole():
         )
     )
     reading = Progress(
-        State.PARTIAL, 5, 1000, movement=TransferStats(5, 5, {'paris': 5})
+        State.PARTIAL, 5, 1000, stats=TransferStats(5, 5, {'paris': 5})
     )
     assert looks({'paris': whole}, {}) == [['paris']]
     assert looks(

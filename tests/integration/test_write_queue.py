@@ -14,7 +14,7 @@ import pytest
 
 from glance_geo.core.interfaces.backend import Term
 from glance_geo.db.backends import open_engine
-from glance_geo.disk.write_queue import WriteQueue, _Line
+from glance_geo.disk.write_queue import WriteQueue, _ProcessQueue
 from tests.support.servers import until
 
 PROCESSES = 8
@@ -60,7 +60,7 @@ def test_every_process_writes_its_share(tmp_path):
 
 
 def _waiting(queue):
-    return len(queue._lines.get()._waiting)
+    return len(queue._queues.get()._waiting)
 
 
 def _is_blocked_on_lock(path):
@@ -108,7 +108,7 @@ def holder(path):
 def _has_a_turn(queue):
     file = queue._enter()
     if file is not None:
-        _Line.leave(file)
+        _ProcessQueue.release(file)
     return file is not None
 
 
@@ -127,9 +127,9 @@ def test_who_is_behind_a_stopped_writer_writes_without_a_turn(path, holder):
     queue = WriteQueue(path, 0.2)
     assert not _has_a_turn(queue)
     # Who comes later does not wait once more for what is known to be stuck.
-    until(lambda: queue._lines.get()._is_stuck(0.2))
-    queue._patience = 3600
-    queue._lines.get()._since -= 3601
+    until(lambda: queue._queues.get()._is_stuck(0.2))
+    queue._timeout = 3600
+    queue._queues.get()._since -= 3601
     assert not _has_a_turn(queue)
     holder.kill()
     until(lambda: _has_a_turn(queue))

@@ -17,7 +17,7 @@ chunks = st.binary(max_size=4096)
 
 @given(chunks, st.lists(chunks, min_size=1, max_size=deltas.BASES))
 def test_p2_a_chunk_comes_back_from_its_difference(data, bases):
-    assert deltas.joined(deltas.difference(data, bases), bases) == data
+    assert deltas.decode_delta(deltas.encode_delta(data, bases), bases) == data
 
 
 @given(st.integers(0, 2**32), st.integers(0, 24), st.integers(0, 31))
@@ -37,7 +37,7 @@ def test_p5_a_chunk_that_changed_is_found_and_small(seed, changes, which):
             changed[at:at] = rng.randbytes(rng.randrange(40))
     found = resemblance.find(bytes(changed))
     assert found[0] == name
-    delta = deltas.difference(changed, [known[each] for each in found])
+    delta = deltas.encode_delta(changed, [known[each] for each in found])
     assert len(delta) < 200 + 80 * changes
 
 
@@ -51,7 +51,7 @@ def test_what_resembles_nothing_is_said_to():
 @given(st.binary(max_size=200))
 def test_p7_bytes_that_are_no_difference_are_refused(delta):
     try:
-        deltas.joined(delta, [b'base'])
+        deltas.decode_delta(delta, [b'base'])
     except errors.PeerMisbehaved:
         pass
 
@@ -66,4 +66,4 @@ def test_p7_bytes_that_are_no_difference_are_refused(delta):
 )
 def test_p7_a_difference_inflates_to_no_more_than_a_chunk(delta):
     with pytest.raises(errors.PeerMisbehaved):
-        deltas.joined(delta, [b'base'])
+        deltas.decode_delta(delta, [b'base'])

@@ -43,7 +43,7 @@ def test_p2_chunks_come_back_from_their_frames(wanted):
         told = places[:count]
         if told:
             bases = [BASES[which].read(*at) for which, *at in told]
-            data = deltas.difference(data, bases)
+            data = deltas.encode_delta(data, bases)
         frames.append(delta_frames.frame(data, told))
     assert joined(*frames) == [b'', *(data for data, _ in wanted)]
 
@@ -59,13 +59,13 @@ def test_p7_whatever_a_frame_has_it_is_a_chunk_or_refused(frame):
 
 @pytest.mark.parametrize('place', [(2, 1, 0), (0, 2, 0), (0, 1, 2)])
 def test_p7_nothing_is_told_by_what_was_not_named(place):
-    delta = deltas.difference(b'x', [b'one'])
+    delta = deltas.encode_delta(b'x', [b'one'])
     with pytest.raises(errors.PeerMisbehaved, match='not named'):
         joined(delta_frames.frame(delta, [place]))
 
 
 def test_p7_nor_by_more_chunks_than_help():
-    delta = deltas.difference(b'x', [b'one'])
+    delta = deltas.encode_delta(b'x', [b'one'])
     with pytest.raises(errors.PeerMisbehaved, match='too many'):
         joined(delta_frames.frame(delta, [(0, 1, 0)] * (deltas.BASES + 1)))
 

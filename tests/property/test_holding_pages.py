@@ -10,7 +10,10 @@ from hypothesis import strategies as st
 from glance_geo.core import replicas
 from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.location import GeoLocation
-from glance_geo.core.images.replica_reports import is_empty, is_whole
+from glance_geo.core.images.replica_reports import (
+    is_complete_replica,
+    is_empty,
+)
 from glance_geo.core.records import (
     codec,
     fields,
@@ -196,7 +199,7 @@ class Site:
             found[image] = {
                 (
                     its['manifest'],
-                    'whole' if is_whole(its) else its['here'],
+                    'whole' if is_complete_replica(its) else its['here'],
                     its['stored'] and bool(its['stored']),
                 )
                 for its in (

@@ -177,10 +177,10 @@ def test_a_publication_is_the_image(first, second):
                 made.append(Extent(len(piece), name_of(piece)))
             else:
                 made.append(Extent(piece, None))
-        link, nodes = publication.segment(made)
+        link, nodes = publication.build_segment(made)
         store.update(nodes)
         parts.append(link)
-    image, nodes = publication.file(parts)
+    image, nodes = publication.build_file(parts)
     store.update(nodes)
     wanted = b''.join(
         piece if isinstance(piece, bytes) else bytes(piece)
@@ -190,7 +190,7 @@ def test_a_publication_is_the_image(first, second):
 
 
 def test_a_hole_of_a_tebibyte_is_a_few_blocks():
-    link, nodes = publication.segment([Extent(2**31 - 1, None)] * 512)
+    link, nodes = publication.build_segment([Extent(2**31 - 1, None)] * 512)
     assert link.size == (2**31 - 1) * 512
     assert len({cid for cid, _ in nodes}) < 10
     assert sum(len(block) for _, block in nodes) < 12 * 2**20
@@ -200,7 +200,9 @@ def test_a_hole_of_a_tebibyte_is_a_few_blocks():
 def test_the_root_links_all_that_another_site_needs():
     name = name_of(b'root')
     refs = [SegmentRef(5, 3, name_of(b'%d' % n)) for n in range(3)]
-    cid, block = publication.directory(name, refs, Link(cids.of_leaf(b'x'), 1))
+    cid, block = publication.build_directory(
+        name, refs, Link(cids.of_leaf(b'x'), 1)
+    )
     cids.verify(cid, block)
     for each in (name, *(ref.name for ref in refs)):
         assert cids.of_chunk(each).binary in block

@@ -13,7 +13,7 @@ names = st.sets(st.binary(min_size=32, max_size=32), max_size=60)
 
 @given(names, names)
 def test_of_few_chunks_it_is_known(some, others):
-    found = similarity.shared(
+    found = similarity.shared_fraction(
         similarity.sketch([some]), similarity.sketch([others, some & others])
     )
     assert found == (len(some & others) / len(some) if some else 0.0)
@@ -27,7 +27,7 @@ def test_of_many_it_is_told_about_by_any_part_of_an_image(seed, tenths, parts):
         rng.choice(other) if rng.random() * 10 < tenths else rng.randbytes(32)
         for _ in range(4_000 // parts)
     ]
-    found = similarity.shared(
+    found = similarity.shared_fraction(
         similarity.sketch([image]),
         similarity.sketch([other[:1500], other[1500:]]),
     )

@@ -8,7 +8,7 @@ from geolab import uploads
 from hypothesis import given
 from hypothesis import strategies as st
 
-from glance_geo.core.images.image_info import holding_id, read_image_info
+from glance_geo.core.images.image_info import read_image_info, report_id
 from glance_geo.core.placement import prefetch, replica_set
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.placement.replica_set import ReplicaSet
@@ -37,7 +37,7 @@ def hold(log, site, here, pull=None):
         'stored': here,
         **({'pull': pull} if pull else {}),
     }
-    log.update('holding', holding_id(ID, node), lambda _: {'holding': holding})
+    log.update('holding', report_id(ID, node), lambda _: {'holding': holding})
 
 
 def made(told, **properties):

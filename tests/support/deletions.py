@@ -3,7 +3,7 @@
 
 import itertools
 
-from glance_geo.core.images.image_info import holding_id
+from glance_geo.core.images.image_info import report_id
 from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import image_fields
@@ -133,7 +133,7 @@ def _resource_type(calls):
 def hold(store, here):
     store.update(
         'holding',
-        holding_id(ID, 'paris/paris'),
+        report_id(ID, 'paris/paris'),
         lambda present: {
             'holding': {
                 'image': ID,

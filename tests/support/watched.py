@@ -8,7 +8,7 @@ import httpx
 import pytest
 from geolab import uploads
 
-from glance_geo.core.images.image_info import holding_id
+from glance_geo.core.images.image_info import report_id
 from glance_geo.core.topology import node_name
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
@@ -98,7 +98,7 @@ class WatchedSite(agents.Site):
             writer = self.records
         report = writer.update(
             'holding',
-            holding_id(image, node_name(site)),
+            report_id(image, node_name(site)),
             lambda _: {'holding': holding},
         )
         if writer is not self.records:

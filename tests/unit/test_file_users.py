@@ -18,10 +18,15 @@ def test_only_who_has_those_files_open_is_named(tmp_path):
         )
     try:
         (folder / 'pack').unlink()
-        (found,) = open_files.users([str(folder)])
+        (found,) = open_files.find_open_files([str(folder)])
         assert found == (running.pid, 'cat', str(folder / 'pack'))
         assert (
-            list(open_files.users([str(other), str(tmp_path / 'chunk')])) == []
+            list(
+                open_files.find_open_files(
+                    [str(other), str(tmp_path / 'chunk')]
+                )
+            )
+            == []
         )
     finally:
         running.communicate()

@@ -38,7 +38,7 @@ def test_p9_a_failure_is_said_when_it_begins_changes_and_ends(
     ):
         incidents.failed('Sync with site rennes', cause)
     for _ in range(3):
-        incidents.worked('Sync with site rennes')
+        incidents.succeeded('Sync with site rennes')
     assert caplog.messages == [
         'Sync with site rennes: refused',
         'Sync with site rennes: timed out after 3.2 s',
@@ -47,7 +47,7 @@ def test_p9_a_failure_is_said_when_it_begins_changes_and_ends(
 
 
 def test_p9_what_never_failed_leaves_no_line(incidents, caplog):
-    incidents.worked('Sync with site rennes')
+    incidents.succeeded('Sync with site rennes')
     with incidents.attempt('Collection'):
         pass
     assert not caplog.records
@@ -85,13 +85,13 @@ def test_p9_whatever_fails_for_a_day_has_few_lines(
     for turn in range(24 * 720):
         now[0] += 5
         if succeeds and turn % succeeds:
-            incidents.worked('Sync with site rennes')
+            incidents.succeeded('Sync with site rennes')
         else:
             incidents.failed('Sync with site rennes', cause(turn))
     assert 0 < len(caplog.records) <= 24 * 6 + 6
     # In the end the log says how it is.
     now[0] += 3600
-    incidents.worked('Sync with site rennes')
+    incidents.succeeded('Sync with site rennes')
     assert 'works again' in caplog.messages[-1]
 
 

@@ -8,7 +8,7 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import holding_id, read_image_info
+from glance_geo.core.images.image_info import read_image_info, report_id
 from glance_geo.core.records.site_properties import IMPORT_LOCK, property_field
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
@@ -48,7 +48,7 @@ class Glance:
         }
         self.log.update(
             'holding',
-            holding_id(image, 'paris/paris'),
+            report_id(image, 'paris/paris'),
             lambda _: {'holding': holding},
         )
 

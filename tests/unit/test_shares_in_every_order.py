@@ -10,7 +10,7 @@ from geolab import uploads
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.manifest import all_of
+from glance_geo.core.images.manifest import all_chunks
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
@@ -54,13 +54,13 @@ class Store(LocalChunks):
     def view(self, images, manifest):
         return self
 
-    def chunk_counts(self, keeps=all_of):
+    def chunk_counts(self, keeps=all_chunks):
         # The manifest is a chunk, too.
         wanted = {chunk for chunk in CHUNKS if keeps(chunk)}
         here = len(wanted & self.chunks)
         return here + 1, len(wanted) + 1, here + 1
 
-    def verify(self, keeps=all_of):
+    def verify(self, keeps=all_chunks):
         step()
         return True  # that it is there is looked at afterwards
 

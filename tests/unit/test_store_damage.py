@@ -8,7 +8,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images import location
-from glance_geo.core.images.image_info import holding_id
+from glance_geo.core.images.image_info import report_id
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, name_of
 from glance_geo.core.records import replica_index
 from glance_geo.core.records.record import Record
@@ -183,7 +183,7 @@ def listing(records, image, manifest, owner, home='paris'):
             },
         },
     )
-    name = holding_id(image, 'paris/paris')
+    name = report_id(image, 'paris/paris')
     records.create(
         'holding',
         name,

@@ -4,7 +4,10 @@
 import pytest
 from geolab import uploads
 
-from glance_geo.core.images.image_info import bits_under_id, with_manifest
+from glance_geo.core.images.image_info import (
+    find_by_manifest,
+    read_images_under_id,
+)
 from glance_geo.core.records.collisions import MOVED_FROM
 from glance_geo.db import api
 from glance_geo.operations import trash
@@ -39,7 +42,7 @@ def test_p8_the_data_of_an_image_that_changed_its_id_is_kept(issued_for):
         issued_for,
         {MOVED_FROM: EARLIER},
     )
-    images, is_deleted = bits_under_id(
+    images, is_deleted = read_images_under_id(
         records.images_of(issued_for), _FOR_EVER
     )
     assert not is_deleted
@@ -48,5 +51,5 @@ def test_p8_the_data_of_an_image_that_changed_its_id_is_kept(issued_for):
 
 def test_p7_placement_is_that_of_the_restored_image_before_a_scrub():
     records, image = restored(delayed_deletion)
-    bits = with_manifest(records.images_of(ID), MANIFEST)
+    bits = find_by_manifest(records.images_of(ID), MANIFEST)
     assert (bits.image, bits.properties['geo_policy']) == (image, 'local')

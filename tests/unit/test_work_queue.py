@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core import errors
-from glance_geo.core.images.unreferenced import COPY, unwanted_references
+from glance_geo.core.images.unreferenced import COPY, obsolete_references
 from glance_geo.replication.runtime.work_queue import WorkQueue, backoff_delay
 from tests.support.agents import wait
 
@@ -180,7 +180,7 @@ pairs = st.sets(
 def test_p8_what_is_listed_stays_and_what_nobody_gave_up_stays(
     kept, listed, asked, deleted
 ):
-    gone = set(unwanted_references(kept, listed, asked, deleted))
+    gone = set(obsolete_references(kept, listed, asked, deleted))
     assert gone <= kept and not gone & listed
     for content, nonce in kept - gone:
         assert (

@@ -23,7 +23,7 @@ import webob
 from geolab import madeup, uploads
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import holding_id
+from glance_geo.core.images.image_info import report_id
 from glance_geo.core.images.manifest import Extent, ManifestBuilder
 from glance_geo.core.topology import node_name
 from glance_geo.db.backends.sqlite.backend import SQLiteEngine
@@ -92,7 +92,7 @@ def _fill(folder, images, others, progress):
         node = node_name('paris', f'x{number}')
         madeup.write(
             records,
-            holding_id(id, node),
+            report_id(id, node),
             {
                 'holding': {
                     'image': id,

@@ -21,7 +21,7 @@ from glance_geo.core.topology import node_name
 from glance_geo.db.backends.sqlite import puts
 from glance_geo.db.backends.sqlite.backend import SQLiteEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.disk.sqlite import Connections
+from glance_geo.disk.sqlite import ConnectionPool
 from glance_geo.replication.cluster.site_status import Standing
 from glance_geo.store.chunks import compression, packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -35,7 +35,7 @@ _NAMED = 3
 Progress = Callable[[str], None]
 
 
-def wait_for_no_disk(connections: Connections) -> None:
+def wait_for_no_disk(connections: ConnectionPool) -> None:
     """Have a database take writes as ever, and not wait for the disk: what was
     made up can be made again."""
     turn = connections.turn
@@ -98,7 +98,7 @@ class BulkEngine(SQLiteEngine):
 
     def close(self) -> None:
         self._open.execute('COMMIT')
-        self._connections.give_back(self._open)
+        self._connections.release(self._open)
         super().close()
 
 

@@ -1,12 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Parts of images, and the places of their bits: pure functions.
+"""The structure and locations of image data.
 
-- ``chunker`` splits its bytes, ``manifest`` lists the chunks; ``deltas``: what
-  one has that another has not; ``likeness``: how many two images share
-- ``location``: what metadata says of its bits; ``bits``: what follows from it;
-  ``own_stores``: bits that one site alone has; ``unwanted``: references that
-  metadata has given up
-- ``holdings``: what a node tells of what it holds; ``progress``: how far the
-  image is at a site
-- ``publication``: the image as files of IPFS
+- ``chunker``: splits image data into chunks and holes
+- ``manifest``: lists the chunks of an image
+- ``deltas``: encodes a chunk as its difference from similar chunks
+- ``similarity``: estimates how many chunks two images share
+- ``location``: the signed location URIs in an image's metadata
+- ``image_info``: the facts about an image's data in its record
+- ``site_local_stores``: locations in stores that only one site can access
+- ``unreferenced``: finds references to data that the metadata no longer needs
+- ``replica_reports``: what a node reports about its replicas
+- ``progress``: the replication state of an image at a site
+- ``publication``: represents an image as IPFS files
 """

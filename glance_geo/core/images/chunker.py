@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Content-defined splitting of an image into holes and chunks.
+"""Splits image data into content-defined chunks and holes, for deduplication.
 
-Zero blocks of 64 KiB (aligned to the image's start) become holes; what is
-between them is cut by FastCDC (Xia et al., 2020) into chunks of 32 KiB on
-average. Boundaries depend on the bytes alone, never on how they were fed.
+Blocks of 64 KiB of zeros, aligned to the start of the image, become holes.
+FastCDC (Xia et al., 2020) cuts the data between the holes into chunks of 32
+KiB on average. The boundaries depend only on the data, not on the sizes of the
+pieces in which it arrives.
 """
 
 from collections.abc import Generator, Iterator
@@ -21,52 +22,58 @@ Data = bytes | memoryview
 
 
 def check_library() -> None:
-    """Refuse the pure-Python fallback, which is 400 times slower.
+    """Check that pyfastcdc uses its compiled extension. Its pure-Python
+    fallback is 400 times slower.
 
-    :raises StoreUnusable: the compiled chunker is not there
+    :raises StoreUnusable: the compiled extension is not installed
     """
     if '.cy' not in pyfastcdc.FastCDC.__module__:
         raise errors.StoreUnusable(
-            'pyfastcdc runs on its pure-Python fallback, which is too slow; '
-            'install a binary wheel of pyfastcdc for this platform'
+            'pyfastcdc is using its pure-Python fallback, which is too '
+            'slow: install a binary wheel of pyfastcdc for this platform'
         )
 
 
 class Hole(int):
-    """A run of so many zero bytes."""
+    """A run of zero bytes in an image. The integer value is its length."""
 
 
 class Chunker:
-    """Splits a stream fed in pieces of any size.
+    """Splits a stream of image data, supplied in pieces of any size, into
+    chunks and holes.
 
-    ``feed`` and ``finish`` yield, in order, ``Hole`` or data, which mostly is
-    a view of what was fed: nothing is copied that need not be.
+    ``feed`` and ``finish`` yield each ``Hole`` and each chunk's data in stream
+    order. To avoid copying, chunk data is usually a view of the input.
     """
 
     def __init__(self) -> None:
         self._cdc = pyfastcdc.FastCDC(AVERAGE, max_size=MAXIMUM)
-        self._tail = b''  # less than a zero block
-        self._rest = b''  # data that is not cut yet
+        self._tail = b''  # input shorter than ZERO_BLOCK
+        self._uncut = b''  # data that has not been cut yet
         self._hole = 0
 
     def feed(self, data: bytes) -> Iterator[Hole | Data]:
-        """Take the next bytes; yield what is certain by now."""
+        """Process the next piece of the stream, and yield the chunks and holes
+        whose boundaries are now final.
+        """
         if self._tail:
             data = self._tail + data
-        whole = len(data) - len(data) % ZERO_BLOCK
-        self._tail = data[whole:]
+        aligned = len(data) - len(data) % ZERO_BLOCK
+        self._tail = data[aligned:]
         begin = 0
-        for start in range(0, whole, ZERO_BLOCK):
-            # ``startswith`` copies nothing, and ends at the first byte that
-            # differs.
+        for start in range(0, aligned, ZERO_BLOCK):
+            # ``startswith`` does not copy, and stops at the first non-zero
+            # byte.
             if data.startswith(_ZEROS, start):
                 yield from self._data(data, begin, start, final=True)
                 begin = start + ZERO_BLOCK
                 self._hole += ZERO_BLOCK
-        yield from self._data(data, begin, whole, final=False)
+        yield from self._data(data, begin, aligned, final=False)
 
     def finish(self) -> Iterator[Hole | Data]:
-        """Yield the last chunks; the chunker is then used up."""
+        """End the stream and yield the remaining chunks and holes. The chunker
+        cannot be used afterwards.
+        """
         tail, self._tail = self._tail, b''
         if tail and not tail.strip(b'\0'):
             yield from self._data(b'', 0, 0, final=True)
@@ -79,38 +86,39 @@ class Chunker:
     def _data(
         self, data: Data, start: int, stop: int, final: bool
     ) -> Iterator[Hole | Data]:
-        """Take data[start:stop], which no hole interrupts.
+        """Process data[start:stop], which contains no hole.
 
-        :param final: a hole, or the end, follows
+        :param final: a hole or the end of the stream follows
         """
-        if start == stop and not (final and self._rest):
+        if start == stop and not (final and self._uncut):
             return
         if self._hole:
             yield Hole(self._hole)
             self._hole = 0
         view = memoryview(data)[start:stop]
-        if self._rest:
-            # Only as many bytes are joined as decide where the rest's chunks
-            # end.
-            rest, size = self._rest, len(self._rest)
+        if self._uncut:
+            # Copy only as many new bytes as are needed to find the chunk
+            # boundaries in the uncut data.
+            rest, size = self._uncut, len(self._uncut)
             joined = rest + view[:MAXIMUM]
             done = yield from self._cut(
                 joined, final and len(view) <= MAXIMUM, size
             )
             if done < size:
-                self._rest = joined[done:]
+                self._uncut = joined[done:]
                 return
             view = view[done - size :]
         done = yield from self._cut(view, final, len(view))
-        self._rest = bytes(view[done:])
+        self._uncut = bytes(view[done:])
 
     def _cut(
         self, run: Data, final: bool, enough: int
     ) -> Generator[Data, None, int]:
-        """Yield chunks until ``enough`` bytes are cut; return how many are.
+        """Yield chunks until at least ``enough`` bytes are cut, and return the
+        number of bytes cut.
 
-        A cut looks ahead by at most MAXIMUM: with less than that in hand,
-        later bytes could still move it.
+        FastCDC looks ahead by up to MAXIMUM bytes. With less data available,
+        later input could still move a boundary, so cutting stops.
         """
         done = 0
         if final or len(run) >= MAXIMUM:

@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chunks as differences from others that they resemble.
+"""Delta encoding of chunks against similar chunks, to reduce transfers.
 
-After an update most new chunks are old ones with some bytes changed. Two
-chunks resemble each other that share small content-defined pieces; each chunk
-is known by its few lowest hashes of pieces (Broder, 1997), so that looking for
-the best one costs no more than reading it. The difference itself is zstd's,
-with the other chunks as its dictionary.
+After an image is updated, most new chunks are old chunks with a few bytes
+changed. Two chunks are considered similar if they share small content-defined
+pieces. Each chunk is represented by the lowest hashes of its pieces (Broder,
+1997), so finding the best match costs about as much as reading the chunk. The
+delta is a zstd frame that uses the similar chunks, called bases, as its
+dictionary.
 """
 
 import heapq
@@ -21,36 +22,39 @@ import zstandard
 from glance_geo.core import errors
 from glance_geo.core.images.chunker import MAXIMUM, Data
 
-# Of a rebuilt Debian, pieces half as long cost a third more time and save 2 %;
-# a second chunk in the dictionary saves a fifth, a third one 3 %.
+# Measured on a rebuilt Debian image: halving the piece size takes a third more
+# time and saves 2 %. A second base saves 20 %, and a third base 3 %.
 _PIECE = 512
 _HASHES = 16
 BASES = 2
-"""How many chunks one may be told by the difference from."""
-# A higher one takes half as long again, and saves 1 %.
+'The maximum number of base chunks for one delta.'
+# A higher zstd level takes 50 % longer and saves 1 %.
 _LEVEL = 2
-_PLACE_BITS = 32
+_CHUNK_NUMBER_BITS = 32
 
 Key = TypeVar('Key')
 
 
 class SimilarityIndex(Generic[Key]):
-    """Some chunks, and which of them others resemble.
+    """An index of chunks that finds the chunks most similar to a given one,
+    for use as delta bases.
 
-    One thread may add chunks while others look for some.
+    One thread may add chunks while other threads search.
 
-    :param most: how many chunks there may be; each takes up to 256 bytes, and
-        its key
+    :param max_chunks: maximum number of chunks; each uses up to 256 bytes of
+        memory in addition to its key
     """
 
-    def __init__(self, most: int) -> None:
+    def __init__(self, max_chunks: int) -> None:
         self._cutter = pyfastcdc.FastCDC(
             _PIECE, min_size=_PIECE // 4, max_size=_PIECE * 4
         )
         self._keys: list[Key] = []
-        # Hash of a piece, and which chunk has it, at the place that the hash
-        # says. That some find their place taken costs 2 %.
-        self._pieces = array('Q', bytes(8 << (most * _HASHES).bit_length()))
+        # A hash table whose slots contain a piece's hash and the number of its
+        # chunk. Colliding pieces are dropped, which costs 2 %.
+        self._pieces = array(
+            'Q', bytes(8 << (max_chunks * _HASHES).bit_length())
+        )
 
     def _hashes(self, data: Data) -> Iterable[int]:
         return heapq.nsmallest(
@@ -59,39 +63,47 @@ class SimilarityIndex(Generic[Key]):
         )
 
     def add(self, key: Key, data: Data) -> None:
-        """Add a chunk.
+        """Add a chunk to the index.
 
-        :param key: what ``find`` is to return
+        :param key: the value that ``find`` returns for this chunk
         """
         self._keys.append(key)
-        for each in self._hashes(data):
-            place = each % len(self._pieces)
-            # Of equal pieces, which chunks have by thousands, one is enough.
-            if not self._pieces[place]:
-                self._pieces[place] = each << _PLACE_BITS | len(self._keys)
+        for piece_hash in self._hashes(data):
+            slot = piece_hash % len(self._pieces)
+            # Thousands of chunks can contain the same piece, and one entry is
+            # enough.
+            if not self._pieces[slot]:
+                self._pieces[slot] = piece_hash << _CHUNK_NUMBER_BITS | len(
+                    self._keys
+                )
 
     def find(self, data: Data) -> list[Key]:
-        """Return the chunks that one resembles most, best first; none, or
-        ``BASES`` at most."""
-        found = Counter[int]()
-        for each in self._hashes(data):
-            piece = self._pieces[each % len(self._pieces)]
-            if piece and piece >> _PLACE_BITS == each:
-                found[piece % (1 << _PLACE_BITS)] += 1
-        return [self._keys[at - 1] for at, _ in found.most_common(BASES)]
+        """Return the keys of up to ``BASES`` indexed chunks that are most
+        similar to ``data``, best match first.
+        """
+        matches = Counter[int]()
+        for piece_hash in self._hashes(data):
+            piece = self._pieces[piece_hash % len(self._pieces)]
+            if piece and piece >> _CHUNK_NUMBER_BITS == piece_hash:
+                matches[piece % (1 << _CHUNK_NUMBER_BITS)] += 1
+        return [
+            self._keys[number - 1] for number, _ in matches.most_common(BASES)
+        ]
 
 
 def _dictionary(bases: Sequence[Data]) -> zstandard.ZstdCompressionDict:
-    # What is nearest to the data is found best.
+    # zstd matches best against the end of the dictionary, so the best base
+    # goes last.
     return zstandard.ZstdCompressionDict(
         b''.join(reversed(bases)), dict_type=zstandard.DICT_TYPE_RAWCONTENT
     )
 
 
-def difference(data: Data, bases: Sequence[Data]) -> bytes:
-    """Return what a chunk has that others have not.
+def encode_delta(data: Data, bases: Sequence[Data]) -> bytes:
+    """Encode a chunk as a zstd-compressed delta against similar chunks.
 
-    :param bases: the others, best first; as ``SimilarityIndex.find`` names them
+    :param bases: contents of the similar chunks, best match first, as
+        ``SimilarityIndex.find`` orders them
     """
     return bytes(
         zstandard.ZstdCompressor(
@@ -100,20 +112,26 @@ def difference(data: Data, bases: Sequence[Data]) -> bytes:
     )
 
 
-def joined(delta: bytes, bases: Sequence[Data]) -> bytes:
-    """Return the chunk that ``difference`` was told.
+def decode_delta(delta: bytes, bases: Sequence[Data]) -> bytes:
+    """Reconstruct a chunk from a delta and the bases that ``encode_delta`` was
+    given.
 
-    Whether it is the right one is for its name to say.
+    The caller must verify the result against the chunk's hash.
 
-    :raises PeerMisbehaved: it is none, or longer than a chunk may be
+    :raises PeerMisbehaved: the delta is malformed, or its content exceeds the
+        maximum chunk size
     """
     try:
         if zstandard.frame_content_size(delta) not in range(MAXIMUM + 1):
-            raise errors.PeerMisbehaved('a difference that names no length')
+            raise errors.PeerMisbehaved(
+                'a received chunk delta declares no valid length'
+            )
         return bytes(
             zstandard.ZstdDecompressor(
                 dict_data=_dictionary(bases)
             ).decompress(delta)
         )
     except zstandard.ZstdError as error:
-        raise errors.PeerMisbehaved(f'a difference: {error}') from error
+        raise errors.PeerMisbehaved(
+            f'a received chunk delta cannot be decoded: {error}'
+        ) from error

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Facts about an image's bits, read from records: pure functions.
+"""Extracts from an image's record the facts that storage and replication need.
 
-Which manifests it lists, who may hold them, who does.
+These are the image's locations and manifests, its state, and the properties
+that control its placement.
 """
 
 import dataclasses
@@ -12,7 +13,7 @@ from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.core.images.site_local_stores import (
     SiteLocalLocation,
-    own_locations,
+    site_local_locations,
 )
 from glance_geo.core.placement import defaults, policy, quota
 from glance_geo.core.records import resolution
@@ -24,18 +25,25 @@ from glance_geo.core.records.resolution import shown
 
 @dataclasses.dataclass(frozen=True)
 class ImageInfo:
-    """An image as far as its bits are concerned.
+    """The facts about an image that are relevant to storing and replicating
+    its data.
 
-    :ivar locations: its geo locations
-    :ivar files: its ipfs locations
-    :ivar properties: its own, and those of placement that it has by default
-    :ivar removed: ipfs locations that somebody took from it
-    :ivar served_outside: no site of ours has to have its bits
-    :ivar own: its locations in stores that are one site's own
-    :ivar ready: the image is active (or deactivated): its bits may be copied
-    :ivar by_default: which of its placement is so, and by whose; None: none
-    :ivar refused: why no other site has to have it, whatever its placement
-        asks for; None: that counts
+    :ivar image: the image's ID
+    :ivar home: the site that accepts the image's upload
+    :ivar ready: the image is active or deactivated, so its data may be
+        replicated
+    :ivar locations: its locations in geo stores
+    :ivar properties: its properties, including default placement properties
+    :ivar files: its locations in ipfs stores
+    :ivar removed: locations in ipfs stores that have been removed from the
+        image
+    :ivar site_local: its locations in site-local stores, such as file or rbd
+    :ivar has_http_location: an HTTP server provides the data, so no site needs
+        to store it
+    :ivar default_origin: describes which placement properties come from a
+        default, and from which; None if none do
+    :ivar quota_denial: the reason why a quota prevents the replication that
+        the placement policy requests, or None
     """
 
     image: str
@@ -51,14 +59,15 @@ class ImageInfo:
     files: frozenset[location.IPFSLocation] = frozenset()
     removed: frozenset[location.IPFSLocation] = frozenset()
     own: tuple[SiteLocalLocation, ...] = ()
-    served_outside: bool = False
-    by_default: str | None = None
+    has_http_location: bool = False
+    default_origin: str | None = None
     refused: str | None = None
 
     @property
-    def asks_for_copies(self) -> bool:
-        """Whether sites are chosen for it: some copies, wherever they are, of
-        all of it or of each chunk."""
+    def needs_replica_set(self) -> bool:
+        """Whether sites must be selected for the image, because its policy
+        specifies a number of replicas of the image or of each chunk.
+        """
         return (
             self.properties.get('geo_policy') in policy.PLANNED_POLICIES
             and not self.refused
@@ -66,58 +75,75 @@ class ImageInfo:
 
     @property
     def listed(self) -> frozenset[tuple[bytes, str]]:
-        """(manifest, nonce) of each geo location."""
+        """The (manifest name, nonce) of each of the image's locations in geo
+        stores.
+        """
         return frozenset(
-            (each.manifest, each.nonce) for each in self.locations
+            (image_location.manifest, image_location.nonce)
+            for image_location in self.locations
         )
 
     @property
     def names(self) -> frozenset[str]:
-        """The image ids that its locations were issued for: another one
-        than its own too, if it moved aside."""
+        """The image's ID and the IDs in its locations. These differ if the
+        image was moved to a new ID after an ID collision.
+        """
         return frozenset(
             {
                 self.image,
-                *(each.image for each in (*self.locations, *self.files)),
+                *(
+                    image_location.image
+                    for image_location in (*self.locations, *self.files)
+                ),
             }
         )
 
     @property
     def read_as(self) -> str:
-        """The id by which a reader has its geo locations, and asks for it."""
+        """The image ID that appears in the image's locations, and under which
+        readers request its data.
+        """
         return min(self.names - {self.image}, default=self.image)
 
-    def is_of(self, holding: Mapping[str, Any]) -> bool:
-        """Say whether a holding is of bits that the image lists."""
-        return holding['image'] == self.image and (
+    def matches_report(self, report: Mapping[str, Any]) -> bool:
+        """Return True if a replica report refers to this image and to data
+        that the image currently lists.
+        """
+        return report['image'] == self.image and (
             any(
-                holding['manifest'] == each.manifest.hex()
-                for each in self.locations
+                report['manifest'] == image_location.manifest.hex()
+                for image_location in self.locations
             )
             or any(
-                holding.get('cid') == each.cid
-                and holding.get('store') == each.store
-                for each in self.files
+                report.get('cid') == image_location.cid
+                and report.get('store') == image_location.store
+                for image_location in self.files
             )
         )
 
     @property
     def manifests(self) -> list[bytes]:
-        return sorted({each.manifest for each in self.locations})
+        """The sorted, distinct manifest names of the image's locations in geo
+        stores.
+        """
+        return sorted(
+            {image_location.manifest for image_location in self.locations}
+        )
 
 
 _SECOND = 1_000_000
-# Glance deletes an image's locations just before the image.
+# Glance deletes an image's locations shortly before it deletes the image.
 _DELETION_SECONDS = 60
 
 
 def read_image_info(
     record: Record, trash_since: int | None = None
 ) -> ImageInfo:
-    """Return the facts about an image's bits in its record.
+    """Extract the facts about an image's data from its metadata record.
 
-    :param trash_since: keep what was deleted after this time (microseconds
-        since 1970) and met a change that its deletion had not seen
+    :param trash_since: a time in microseconds since the Unix epoch. An image
+        that was deleted after this time, concurrently with a change at another
+        site, is in the trash and keeps its locations.
     """
     values = shown(record)
     deletion = values.get('deletion') or {}
@@ -129,10 +155,10 @@ def read_image_info(
         and overtaken > trash_since
     )
     deleted = bool(deletion.get('deleted')) and not delayed and not in_trash
-    kept: set[location.Location] = set()
+    current: set[location.Location] = set()
     removed: set[location.Location] = set()
     for _, data in LOCATIONS.of(values):
-        gone = deleted or (
+        is_removed = deleted or (
             data['removed']
             and data['status'] != 'pending_delete'
             and not (
@@ -142,11 +168,16 @@ def read_image_info(
             )
         )
         try:
-            (removed if gone else kept).add(location.parse(data['url']))
+            (removed if is_removed else current).add(
+                location.parse(data['url'])
+            )
         except errors.LocationInvalid:
-            continue  # of another store
+            continue  # belongs to another kind of store
     data = values.get('data') or {}
-    given, default = present_properties(values), values.get(defaults.FIELD)
+    properties, default = (
+        present_properties(values),
+        values.get(defaults.FIELD),
+    )
     return ImageInfo(
         record.id,
         values.get('name'),
@@ -157,82 +188,102 @@ def read_image_info(
         data.get('status') == 'active' and not deletion.get('deleted'),
         deleted,
         frozenset(
-            each for each in kept if isinstance(each, location.GeoLocation)
+            image_location
+            for image_location in current
+            if isinstance(image_location, location.GeoLocation)
         ),
-        defaults.apply_default(default, given),
-        _files(kept),
+        defaults.apply_default(default, properties),
+        _files(current),
         _files(removed),
-        () if deleted else tuple(own_locations(values)),
+        () if deleted else tuple(site_local_locations(values)),
         any(
             not data['removed']
             and data['url'].startswith(('http://', 'https://'))
             for _, data in LOCATIONS.of(values)
         ),
-        defaults.describe_origin(default, given),
+        defaults.describe_origin(default, properties),
         values.get(quota.FIELD),
     )
 
 
 def _files(
-    found: Iterable[location.Location],
+    locations: Iterable[location.Location],
 ) -> frozenset[location.IPFSLocation]:
     return frozenset(
-        each for each in found if isinstance(each, location.IPFSLocation)
+        image_location
+        for image_location in locations
+        if isinstance(image_location, location.IPFSLocation)
     )
 
 
-def chunk_project(bits: ImageInfo, site_wide: bool) -> str:
-    """Return the project among whose chunks an image's are stored.
+def chunk_project(image_info: ImageInfo, site_wide: bool) -> str:
+    """Return the project within which an image's chunks are deduplicated.
 
-    '' for what all projects share: public images, or with ``site_wide`` all.
+    The result is '', the scope that all projects share, if the image is public
+    or ``site_wide`` is set.
     """
-    return '' if site_wide or bits.public else bits.owner or ''
+    return '' if site_wide or image_info.public else image_info.owner or ''
 
 
-def listed_under(images: Iterable[ImageInfo]) -> frozenset[tuple[bytes, str]]:
-    """Return (manifest, nonce) of all locations of some images."""
-    return frozenset(pair for bits in images for pair in bits.listed)
+def listed_locations(
+    images: Iterable[ImageInfo],
+) -> frozenset[tuple[bytes, str]]:
+    """Return the (manifest name, nonce) of every geo store location of the
+    given images.
+    """
+    return frozenset(
+        pair for image_info in images for pair in image_info.listed
+    )
 
 
-def bits_under_id(
+def read_images_under_id(
     records: Iterable[Record], trash_since: int
 ) -> tuple[list[ImageInfo], bool]:
-    """Return the images known under one id, and whether all are deleted.
+    """Return the ``ImageInfo`` of the images that share one ID, and whether
+    all of them are deleted.
 
-    An id that metadata has never heard of counts as not deleted: metadata is
-    older than the store then, and the record may come by a sync.
+    An ID without any record does not count as deleted: the metadata is then
+    older than the store, and the record may still arrive from another site.
 
-    :param trash_since: see ``image_bits``
+    :param records: the image records whose locations may refer to the ID
+    :param trash_since: see ``read_image_info``
     """
-    found = [read_image_info(record, trash_since) for record in records]
-    return found, bool(found) and all(bits.deleted for bits in found)
+    images = [read_image_info(record, trash_since) for record in records]
+    return images, bool(images) and all(
+        image_info.deleted for image_info in images
+    )
 
 
-def with_manifest(
+def find_by_manifest(
     records: Iterable[Record], manifest: bytes
 ) -> ImageInfo | None:
-    """Return the image, among some, that lists a manifest.
+    """Return the ``ImageInfo`` of the image among ``records`` that uses a
+    manifest, or None.
 
-    An active image is preferred: one that was restored from the trash shares
-    its manifest with the deleted one until the scrubber has run.
+    An active image is preferred, because an image that was restored from the
+    trash shares its manifest with the deleted image until Glance's scrubber
+    has run.
     """
     listing = [
-        bits
-        for bits in map(read_image_info, records)
-        if manifest in bits.manifests
+        image_info
+        for image_info in map(read_image_info, records)
+        if manifest in image_info.manifests
     ]
-    return max(listing, key=lambda bits: bits.ready, default=None)
+    return max(listing, key=lambda image_info: image_info.ready, default=None)
 
 
-def holding_id(image: str, node: str) -> str:
+def report_id(image: str, node: str) -> str:
+    """Return the record ID of a node's replica report for an image."""
     return f'{image}.{node}'
 
 
-def holdings(records: Iterable[Record]) -> list[dict[str, Any]]:
-    """Return the live holdings of some holding records."""
-    found = []
+def live_reports(records: Iterable[Record]) -> list[dict[str, Any]]:
+    """Return the replica reports in some report records, omitting those that
+    describe no data.
+    """
+    reports = []
     for record in records:
-        holding = shown(record).get('holding')
-        if holding and holding['total']:
-            found.append(holding)
-    return found
+        report = shown(record).get('holding')
+        if report and report['total']:
+            reports.append(report)
+    return reports

@@ -1,16 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Locations: what an image's metadata says of its bits.
+"""Signed location URIs, which link an image's metadata to its data.
 
 - ``geo://<store>/<image>/<manifest>/<nonce>/<key id>.<signature>``
-- ``ipfs://<CID>?store=…&image=…&nonce=…&proof=<key id>.<signature>``
+- ``ipfs://<CID>?store=...&image=...&nonce=...&proof=<key id>.<signature>``
 
-They mean the same at every site. Each carries the image's id because a
-store's ``delete`` is told nothing else, a nonce because a second upload of the
-same bits must not share a reference with a deleted first one, and a keyed
-signature because users may be allowed to set locations: knowing a hash must
-grant nothing. It is checked where a location enters metadata; what metadata
-lists counts without it. What IPFS itself makes of an ``ipfs://`` location is
-the CID.
+A location is valid at every site. It contains the image ID because Glance
+passes nothing but the location to a store's ``delete``. The nonce keeps a
+second upload of the same data from sharing a reference with a deleted first
+upload. The keyed signature is needed because users may be allowed to set
+locations, and knowing a hash must not grant access to the data.
+
+The signature is verified when a location is added to the metadata. Locations
+that are already in the metadata are trusted. IPFS itself uses only the CID of
+an ``ipfs://`` location.
 """
 
 from __future__ import annotations
@@ -28,10 +30,10 @@ from glance_geo.core.ipfs import cids
 SCHEME = 'geo'
 IPFS_SCHEME = 'ipfs'
 SCHEMES = (SCHEME, IPFS_SCHEME)
-# Glance finds a driver by the beginning of the scheme, where a location names
-# no store of this site.
-ELSEWHERE = '+elsewhere'
-_ELSEWHERE = f'{ELSEWHERE}://'
+# If a location names no store of this site, Glance selects the driver by the
+# prefix of the scheme.
+REMOTE_SUFFIX = '+elsewhere'
+_REMOTE_SEPARATOR = f'{REMOTE_SUFFIX}://'
 _STORE = re.compile(r'[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}')
 _IMAGE = re.compile(r'[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}')
 _HEX64 = re.compile(r'[0-9a-f]{64}')
@@ -40,15 +42,19 @@ _KEY_ID = re.compile(r'[A-Za-z0-9_-]{1,32}')
 _SIGNATURE_BYTES = 20
 
 
-def _full(pattern: re.Pattern[str], text: str, what: str) -> str:
+def _require_match(pattern: re.Pattern[str], text: str, part_name: str) -> str:
     if not pattern.fullmatch(text):
-        raise errors.LocationInvalid(f'not a location of ours: bad {what}')
+        raise errors.LocationInvalid(
+            f'invalid image location: malformed {part_name}'
+        )
     return text
 
 
 @dataclasses.dataclass(frozen=True)
 class Location:
-    """A location whose parts are well-formed; its signature may be wrong."""
+    """A well-formed image location, whose signature has not necessarily been
+    verified.
+    """
 
     store: str
     image: str
@@ -58,18 +64,20 @@ class Location:
 
     @property
     def signed_part(self) -> str:
+        """The part of the URI that the signature covers."""
         raise NotImplementedError
 
     @property
     def uri(self) -> str:
+        """The complete location URI, including the signature."""
         raise NotImplementedError
 
 
 @dataclasses.dataclass(frozen=True)
 class GeoLocation(Location):
-    """A location in a ``geo`` store.
+    """The location of an image's data in a ``geo`` store.
 
-    :ivar manifest: the manifest's name, 32 bytes
+    :ivar manifest: the 32-byte name (content hash) of the image's manifest
     """
 
     manifest: bytes
@@ -88,9 +96,9 @@ class GeoLocation(Location):
 
 @dataclasses.dataclass(frozen=True)
 class IPFSLocation(Location):
-    """A location in an ``ipfs`` store.
+    """The location of an image's data in an ``ipfs`` store.
 
-    :ivar cid: of the file, as text
+    :ivar cid: the file's IPFS content identifier, as text
     """
 
     cid: str
@@ -109,13 +117,14 @@ class IPFSLocation(Location):
 
 @dataclasses.dataclass(frozen=True)
 class RemoteLocation:
-    """Stands for bits that only other sites can read, where an image is read.
+    """A placeholder location for image data that only other sites can read.
 
-    It is made when the image is, and never stored. It says which sites have
-    the bits in which stores of their own, and not where in them.
+    The placeholder is generated when the image's metadata is read, and is
+    never stored. It names the sites and their site-local stores, but not the
+    paths within the stores.
 
-    :ivar scheme: of the driver that answers for it
-    :ivar places: ``SITE/STORE`` of each
+    :ivar scheme: URI scheme of the store driver that handles the placeholder
+    :ivar places: each store that has the data, as ``SITE/STORE``
     """
 
     scheme: str
@@ -124,20 +133,25 @@ class RemoteLocation:
 
     @property
     def uri(self) -> str:
+        """The placeholder as a location URI."""
         query = urllib.parse.urlencode(
             [('at', place) for place in self.places], safe='/'
         )
-        return f'{self.scheme}{_ELSEWHERE}{self.image}?{query}'
+        return f'{self.scheme}{_REMOTE_SEPARATOR}{self.image}?{query}'
 
 
-def is_elsewhere(uri: str) -> bool:
-    """Say whether a location only stands for bits at other sites."""
-    return any(uri.startswith(f'{scheme}{_ELSEWHERE}') for scheme in SCHEMES)
+def is_remote(uri: str) -> bool:
+    """Return True if a location URI is a placeholder for data that only other
+    sites can read.
+    """
+    return any(
+        uri.startswith(f'{scheme}{_REMOTE_SEPARATOR}') for scheme in SCHEMES
+    )
 
 
-def parse_elsewhere(uri: str) -> RemoteLocation:
-    """Return the parts of a location that ``is_elsewhere``."""
-    scheme, _, rest = uri.partition(_ELSEWHERE)
+def parse_remote(uri: str) -> RemoteLocation:
+    """Parse a placeholder location URI, for which ``is_remote`` is True."""
+    scheme, _, rest = uri.partition(_REMOTE_SEPARATOR)
     image, _, query = rest.partition('?')
     return RemoteLocation(
         scheme,
@@ -147,12 +161,14 @@ def parse_elsewhere(uri: str) -> RemoteLocation:
 
 
 def is_key_id(text: str) -> bool:
-    """Say whether a location can name a key so."""
+    """Return True if ``text`` is a valid ID for a location signing key."""
     return _KEY_ID.fullmatch(text) is not None
 
 
 def fingerprint(key: bytes) -> str:
-    """Return the fingerprint of a key, which does not reveal the key."""
+    """Return a short hash that identifies a location signing key without
+    revealing it.
+    """
     return hashlib.blake2b(
         key, digest_size=8, person=b'location key'
     ).hexdigest()
@@ -166,14 +182,14 @@ def _sign(key: bytes, text: str) -> str:
     )
 
 
-def _checked(
+def _validate_parts(
     store: str, image: str, nonce: str, key_id: str
 ) -> tuple[str, str, str, str]:
     return (
-        _full(_STORE, store, 'store name'),
-        _full(_IMAGE, image, 'image id'),
-        _full(_NONCE, nonce, 'nonce'),
-        _full(_KEY_ID, key_id, 'key id'),
+        _require_match(_STORE, store, 'store name'),
+        _require_match(_IMAGE, image, 'image ID'),
+        _require_match(_NONCE, nonce, 'nonce'),
+        _require_match(_KEY_ID, key_id, 'key ID'),
     )
 
 
@@ -185,12 +201,16 @@ def issue(
     key_id: str,
     key: bytes,
 ) -> GeoLocation:
-    """Return a signed location of a ``geo`` store.
+    """Create a signed location for an image's data in a ``geo`` store.
 
-    :raises LocationInvalid: a part is malformed (an image id that is no UUID)
+    :param manifest: name (content hash) of the image's manifest
+    :param nonce: 16 hex digits that are unique to this upload
+    :param key: the secret signing key with the ID ``key_id``
+    :raises LocationInvalid: a part is malformed, for example an image ID that
+        is not a UUID
     """
     unsigned = GeoLocation(
-        *_checked(store, image, nonce, key_id), '', manifest
+        *_validate_parts(store, image, nonce, key_id), '', manifest
     )
     return dataclasses.replace(
         unsigned, signature=_sign(key, unsigned.signed_part)
@@ -200,41 +220,57 @@ def issue(
 def issue_ipfs(
     store: str, image: str, cid: str, nonce: str, key_id: str, key: bytes
 ) -> IPFSLocation:
-    """Return a signed location of an ``ipfs`` store; raises as ``issue``."""
-    unsigned = IPFSLocation(*_checked(store, image, nonce, key_id), '', cid)
+    """Create a signed location for an image's data in an ``ipfs`` store.
+
+    :param nonce: 16 hex digits that are unique to this upload
+    :param key: the secret signing key with the ID ``key_id``
+    :raises LocationInvalid: a part is malformed
+    """
+    unsigned = IPFSLocation(
+        *_validate_parts(store, image, nonce, key_id), '', cid
+    )
     return dataclasses.replace(
         unsigned, signature=_sign(key, unsigned.signed_part)
     )
 
 
 def parse(uri: str) -> Location:
-    """Return a location's parts, without checking its signature.
+    """Parse a ``geo://`` or ``ipfs://`` location URI without verifying its
+    signature.
 
-    :raises LocationInvalid: of no store of ours, or malformed
+    :raises LocationInvalid: the URI has another scheme or is malformed
     """
-    scheme, sign, rest = uri.partition('://')
-    if not sign or scheme not in SCHEMES or len(uri) > 512:
-        raise errors.LocationInvalid('not a location of ours')
+    scheme, separator, rest = uri.partition('://')
+    if not separator or scheme not in SCHEMES or len(uri) > 512:
+        raise errors.LocationInvalid(
+            'invalid image location: expected a geo:// or ipfs:// URI of at '
+            'most 512 characters'
+        )
     return (_parse_geo if scheme == SCHEME else _parse_ipfs)(rest)
 
 
-def _proof(text: str) -> tuple[str, str]:
+def _parse_proof(text: str) -> tuple[str, str]:
     key_id, dot, signature = text.partition('.')
     if not dot:
-        raise errors.LocationInvalid('not a location of ours: no signature')
+        raise errors.LocationInvalid(
+            'invalid image location: the signature is missing'
+        )
     return key_id, signature
 
 
 def _parse_geo(rest: str) -> GeoLocation:
     parts = rest.split('/')
     if len(parts) != 5:
-        raise errors.LocationInvalid('not a geo location: wrong parts')
+        raise errors.LocationInvalid(
+            'invalid image location: a geo:// URI must have five path '
+            'components'
+        )
     store, image, manifest, nonce, proof = parts
-    key_id, signature = _proof(proof)
+    key_id, signature = _parse_proof(proof)
     return GeoLocation(
-        *_checked(store, image, nonce, key_id),
+        *_validate_parts(store, image, nonce, key_id),
         signature,
-        bytes.fromhex(_full(_HEX64, manifest, 'manifest')),
+        bytes.fromhex(_require_match(_HEX64, manifest, 'manifest')),
     )
 
 
@@ -244,31 +280,38 @@ def _parse_ipfs(rest: str) -> IPFSLocation:
     values = dict(parts)
     if [name for name, _ in parts] != ['store', 'image', 'nonce', 'proof']:
         raise errors.LocationInvalid(
-            'not an ipfs location that a store of ours issued'
+            'invalid image location: an ipfs:// URI must have the '
+            'parameters store, image, nonce and proof'
         )
     try:
         cids.parse(cid)
     except errors.CIDInvalid as error:
         raise errors.LocationInvalid(str(error)) from error
-    key_id, signature = _proof(values['proof'])
+    key_id, signature = _parse_proof(values['proof'])
     return IPFSLocation(
-        *_checked(values['store'], values['image'], values['nonce'], key_id),
+        *_validate_parts(
+            values['store'], values['image'], values['nonce'], key_id
+        ),
         signature,
         cid,
     )
 
 
 def verify(location: Location, keys: Mapping[str, bytes]) -> None:
-    """Check a location's signature against the accepted keys.
+    """Verify a location's signature.
 
-    :raises LocationInvalid: unknown key, or the signature is wrong
+    :param keys: the accepted signing keys, by key ID
+    :raises LocationInvalid: the key is unknown or the signature does not match
     """
     key = keys.get(location.key_id)
     if key is None:
         raise errors.LocationInvalid(
-            f'location is signed with unknown key {location.key_id!r}'
+            'the image location is signed with unknown key '
+            f'{location.key_id!r}'
         )
     if not hmac.compare_digest(
         _sign(key, location.signed_part).encode(), location.signature.encode()
     ):
-        raise errors.LocationInvalid('location signature is wrong')
+        raise errors.LocationInvalid(
+            'the image location has an invalid signature'
+        )

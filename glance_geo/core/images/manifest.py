@@ -1,20 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Manifests: which chunks and holes make an image.
+"""The manifest format, which lists the chunks and holes of an image.
 
-A manifest is a *root* that lists *segments*, each listing chunks; both are
-stored like chunks, under the BLAKE3 of their bytes. The name of the root is
-the name of the manifest. All integers are little-endian.
+A manifest consists of a *root* that lists *segments*, each of which lists
+chunks. Roots and segments are stored like chunks, under the BLAKE3 hash of
+their content. The hash of the root is the name of the manifest. All integers
+are little-endian.
 
-Root: ``GGM1``, u64 image size, u32 number of segments, then for each segment
-u64 image bytes covered, u32 size of the segment's own bytes, 32-byte name.
+Root: ``GGM1``, u64 image size, u32 number of segments, and then for each
+segment: u64 image bytes covered, u32 size of the encoded segment, 32-byte
+name.
 
-Segment: ``GGS1``, then for each entry a u32: with the top bit set a hole of
-that many bytes (low 31 bits), otherwise the length of a chunk, followed by
-its 32-byte name.
+Segment: ``GGS1``, and then a u32 for each entry. If its top bit is set, the
+entry is a hole whose length is in the low 31 bits. Otherwise the u32 is the
+length of a chunk, and the chunk's 32-byte name follows.
 
-Segments end where a chunk's name says so, so that an insertion early in an
-image leaves later segments as they were. The first one is short: nothing of
-an image can be verified before the segment that lists it has come.
+Segment boundaries depend on the chunk names, so an insertion early in an image
+leaves later segments unchanged. The first segment is short, because no image
+data can be verified until the segment that lists it has been downloaded.
 """
 
 from __future__ import annotations
@@ -45,13 +47,17 @@ _BOUNDARY_MASK = 2047
 
 
 def name_of(data: Data) -> bytes:
-    """Return the 32-byte name of a chunk, segment or root."""
+    """Return the name under which a chunk or a part of a manifest is stored:
+    its 32-byte BLAKE3 hash.
+    """
     return blake3.blake3(data).digest()
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Extent:
-    """A run of image bytes: a chunk, or a hole when ``name`` is None."""
+    """A contiguous range of an image: a chunk, or a run of zeros (a hole) if
+    ``name`` is None.
+    """
 
     length: int
     name: bytes | None
@@ -59,10 +65,12 @@ class Extent:
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class SegmentRef:
-    """A segment as its root names it.
+    """An entry of a manifest's root, which refers to one segment (a list of
+    chunks).
 
-    :ivar length: image bytes covered
-    :ivar size: bytes of the segment itself
+    :ivar length: number of image bytes that the segment covers
+    :ivar size: size of the encoded segment in bytes
+    :ivar name: content hash of the segment
     """
 
     length: int
@@ -72,35 +80,44 @@ class SegmentRef:
 
 @dataclasses.dataclass(frozen=True)
 class Manifest:
-    """A parsed root."""
+    """The parsed root of a manifest: the image size in bytes, and the segments
+    that list the image's chunks.
+    """
 
     size: int
     segments: tuple[SegmentRef, ...]
 
     @property
     def distinct(self) -> Mapping[SegmentRef, int]:
-        """How often it has each segment, in order. A manifest of megabytes can
-        list a few segments a million times: whoever wants to know which chunks
-        it has looks at each once."""
+        """Each distinct segment, in order, with its number of occurrences.
+
+        A manifest can repeat a few segments a million times. Iterate over this
+        mapping to examine each segment only once.
+        """
         return Counter(self.segments)
 
     @property
     def numbers(self) -> Mapping[SegmentRef, int]:
-        """Each segment once, and where it is first, counted from 1."""
-        found: dict[SegmentRef, int] = {}
+        """Each distinct segment with the position of its first occurrence,
+        counted from 1.
+        """
+        positions: dict[SegmentRef, int] = {}
         for number, ref in enumerate(self.segments, 1):
-            found.setdefault(ref, number)
-        return found
+            positions.setdefault(ref, number)
+        return positions
 
 
 @dataclasses.dataclass(frozen=True)
 class Coverage:
-    """Number of an image's bytes that a store has.
+    """How much of an image a chunk store contains, in bytes.
 
-    :ivar size: of the image; 0 while that is not known, or it is empty
-    :ivar here: of those, how many are here; zeros are, once they are known
-    :ivar data: bytes of its chunks, each counted once in a segment
-    :ivar missing: of those, what is not here and has to be stored
+    :ivar size: size of the image; 0 if the image is empty or its size is not
+        yet known
+    :ivar present: image bytes that are available locally; holes count once the
+        manifest segment that lists them is present
+    :ivar data: total size of the chunks, counting a repeated chunk once per
+        segment
+    :ivar missing: the part of ``data`` that must still be stored
     """
 
     size: int = 0
@@ -110,10 +127,11 @@ class Coverage:
 
 
 class ManifestBuilder:
-    """Collects extents in image order.
+    """Builds a manifest from an image's chunks and holes, which are added in
+    image order.
 
-    ``add`` and ``finish`` yield the bytes of finished segments, which the
-    caller stores; ``root`` then returns the root's bytes.
+    ``add`` and ``finish`` yield encoded segments, which the caller must store.
+    ``root`` then returns the encoded root.
     """
 
     def __init__(self) -> None:
@@ -123,12 +141,15 @@ class ManifestBuilder:
         self._length = 0
 
     def add(self, extent: Extent) -> Iterator[bytes]:
+        """Append a chunk or hole, and yield the encoded segment if this
+        completes one.
+        """
         if extent.name is None:
-            left = extent.length
-            while left:
-                part = min(left, _HOLE_BIT - 1)
+            remaining = extent.length
+            while remaining:
+                part = min(remaining, _HOLE_BIT - 1)
                 self._entries += _LENGTH.pack(_HOLE_BIT | part)
-                left -= part
+                remaining -= part
         else:
             self._entries += _LENGTH.pack(extent.length) + extent.name
         self._count += 1
@@ -138,11 +159,12 @@ class ManifestBuilder:
             and self._count >= _MIN_ENTRIES
             and not int.from_bytes(extent.name[:4], 'little') & _BOUNDARY_MASK
         )
-        most = _MAX_ENTRIES if self._refs else _FIRST_ENTRIES
-        if boundary or self._count >= most:
+        max_entries = _MAX_ENTRIES if self._refs else _FIRST_ENTRIES
+        if boundary or self._count >= max_entries:
             yield self._close()
 
     def finish(self) -> Iterator[bytes]:
+        """Yield the last encoded segment, if it has any entries."""
         if self._count:
             yield self._close()
 
@@ -154,6 +176,7 @@ class ManifestBuilder:
         return data
 
     def root(self) -> bytes:
+        """Return the encoded root of the manifest. Call this after ``finish``."""
         size = sum(ref.length for ref in self._refs)
         return _ROOT_HEAD.pack(_ROOT_MAGIC, size, len(self._refs)) + b''.join(
             _ROOT_ENTRY.pack(ref.length, ref.size, ref.name)
@@ -162,21 +185,28 @@ class ManifestBuilder:
 
 
 def parse_root(data: bytes) -> Manifest:
-    """Return the manifest of a root's bytes (whose name was checked).
+    """Parse the root of a manifest. The caller must have verified its hash.
 
-    :raises ManifestInvalid: malformed, or its parts do not add up
+    :raises ManifestInvalid: the root is malformed or inconsistent
     """
     try:
         magic, size, count = _ROOT_HEAD.unpack_from(data)
     except struct.error as error:
-        raise errors.ManifestInvalid('manifest is cut short') from error
+        raise errors.ManifestInvalid(
+            'the image manifest is truncated'
+        ) from error
     if magic != _ROOT_MAGIC:
-        raise errors.ManifestInvalid('not a manifest')
+        raise errors.ManifestInvalid(
+            'the data is not an image manifest: its magic number is wrong'
+        )
     if len(data) != _ROOT_HEAD.size + count * _ROOT_ENTRY.size:
-        raise errors.ManifestInvalid('manifest has the wrong length')
-    known: dict[SegmentRef, SegmentRef] = {}
+        raise errors.ManifestInvalid(
+            'the length of the image manifest does not match its number of '
+            'segments'
+        )
+    distinct: dict[SegmentRef, SegmentRef] = {}
     refs = tuple(
-        known.setdefault(ref, ref)
+        distinct.setdefault(ref, ref)
         for ref in itertools.starmap(
             SegmentRef, _ROOT_ENTRY.iter_unpack(data[_ROOT_HEAD.size :])
         )
@@ -184,24 +214,34 @@ def parse_root(data: bytes) -> Manifest:
     if any(
         not ref.length or not 0 < ref.size <= SEGMENT_MAXIMUM for ref in refs
     ):
-        raise errors.ManifestInvalid('manifest lists an impossible segment')
-    # Its bytes say how long it is. Otherwise each would have to be looked at.
-    if len({ref.name for ref in known}) < len(known):
-        raise errors.ManifestInvalid('manifest lists a segment in two ways')
+        raise errors.ManifestInvalid(
+            'the image manifest lists a segment with an invalid size'
+        )
+    # A segment's content determines its lengths. Without this check, every
+    # occurrence would have to be verified separately.
+    if len({ref.name for ref in distinct}) < len(distinct):
+        raise errors.ManifestInvalid(
+            'the image manifest lists the same segment with different sizes'
+        )
     if sum(ref.length for ref in refs) != size:
         raise errors.ManifestInvalid(
-            'manifest claims another size than its segments cover'
+            'the image size in the manifest differs from the total length '
+            'of its segments'
         )
     return Manifest(size, refs)
 
 
 def parse_segment(ref: SegmentRef, data: bytes) -> list[Extent]:
-    """Return the extents of a segment's bytes (whose name was checked).
+    """Parse a manifest segment into its chunks and holes. The caller must have
+    verified its hash.
 
-    :raises ManifestInvalid: malformed, or other than the root says
+    :param ref: the root's entry for the segment
+    :raises ManifestInvalid: the segment is malformed or does not match ``ref``
     """
     if len(data) != ref.size or data[:4] != _SEGMENT_MAGIC:
-        raise errors.ManifestInvalid('not the segment that the root names')
+        raise errors.ManifestInvalid(
+            'a manifest segment has the wrong size or magic number'
+        )
     extents = []
     position, end, covered = 4, len(data), 0
     try:
@@ -214,25 +254,36 @@ def parse_segment(ref: SegmentRef, data: bytes) -> list[Extent]:
                 name = data[position : position + NAME_BYTES]
                 position += NAME_BYTES
                 if len(name) != NAME_BYTES or not 0 < word <= MAXIMUM:
-                    raise errors.ManifestInvalid('segment names a bad chunk')
+                    raise errors.ManifestInvalid(
+                        'a manifest segment lists a chunk with an invalid '
+                        'name or length'
+                    )
                 extents.append(Extent(word, name))
             covered += extents[-1].length
     except struct.error as error:
-        raise errors.ManifestInvalid('segment is cut short') from error
+        raise errors.ManifestInvalid(
+            'a manifest segment is truncated'
+        ) from error
     if covered != ref.length:
         raise errors.ManifestInvalid(
-            'segment covers another length than the root says'
+            'a manifest segment covers a different length than the manifest '
+            'root declares'
         )
     return extents
 
 
 def parse_names(ref: SegmentRef, data: bytes) -> list[bytes]:
-    """Return the chunks that a segment names; what a collector reads.
+    """Return only the chunk names in a manifest segment, for garbage
+    collection.
 
-    Five times as fast as ``parse_segment``; raises as that does.
+    This is five times as fast as ``parse_segment``.
+
+    :raises ManifestInvalid: the segment is malformed or does not match ``ref``
     """
     if len(data) != ref.size or data[:4] != _SEGMENT_MAGIC:
-        raise errors.ManifestInvalid('not the segment that the root names')
+        raise errors.ManifestInvalid(
+            'a manifest segment has the wrong size or magic number'
+        )
     names = []
     position, end, covered = 4, len(data), 0
     while position < end:
@@ -246,31 +297,38 @@ def parse_names(ref: SegmentRef, data: bytes) -> list[bytes]:
             position += 36
     if position != end or covered != ref.length:
         raise errors.ManifestInvalid(
-            'segment covers another length than the root says'
+            'a manifest segment covers a different length than the manifest '
+            'root declares'
         )
     return names
 
 
-Keeps = Callable[[bytes], bool]
-"""Says whether a chunk of an image is meant."""
+ChunkFilter = Callable[[bytes], bool]
+'A predicate that selects chunks of an image by name.'
 
 
-def all_of(chunk: bytes) -> bool:
-    """Mean all chunks."""
+def all_chunks(chunk: bytes) -> bool:
+    """Return True for every chunk. This is the ``ChunkFilter`` that selects an
+    entire image.
+    """
     return True
 
 
 def extent_of(piece: Hole | Data) -> Extent:
-    """Return the extent of a piece that the chunker yielded."""
+    """Return the manifest entry for a hole or a chunk that ``Chunker`` has
+    yielded.
+    """
     if isinstance(piece, Hole):
         return Extent(int(piece), None)
     return Extent(len(piece), name_of(piece))
 
 
-def within(
+def segments_in_range(
     segments: tuple[SegmentRef, ...], start: int, stop: int
 ) -> Iterator[tuple[int, SegmentRef]]:
-    """Yield (image offset, segment) of those that overlap a byte range."""
+    """Yield (image offset, segment) for each manifest segment that overlaps
+    the byte range from ``start`` up to ``stop``.
+    """
     offset = 0
     for ref in segments:
         if offset >= stop:

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Progress of an image at a site (P9): pure functions.
+"""Computes the replication state and progress of an image at a site.
 
-One set of words, and one place where they are chosen: commands, the agent's
-status and its metrics say the same of the same image.
+Commands, the agent's status and its metrics all use this module, so that they
+describe an image in the same terms.
 """
 
 import dataclasses
@@ -18,43 +18,54 @@ from glance_geo.core.transfer.stats import TransferStats
 
 
 class State(StrEnum):
-    """State of an image at a site."""
+    """The replication state of an image at a site."""
 
     COMPLETE = 'complete'
     SHARD = 'shard'
-    """The site has all that it keeps of an image that is spread."""
+    (
+        'The site has its entire shard of an image that is spread over '
+        'several sites.'
+    )
     PULLING = 'pulling'
-    """The image is wanted there, and on its way."""
+    'The image is required at the site and is being downloaded.'
     WAITING = 'waiting'
-    """The image is wanted there, and its turn is to come."""
+    'The image is required at the site and is queued for download.'
     FAILED = 'failed'
-    """The image is wanted there, and could not be fetched; the site tries
-    again."""
+    (
+        'The image is required at the site, but its download failed and '
+        'will be retried.'
+    )
     DOES_NOT_FIT = 'does not fit'
-    """The image is wanted there, and comes when there is room."""
+    (
+        'The image is required at the site, and will be downloaded when '
+        'there is enough free space.'
+    )
     PARTIAL = 'partial'
-    """Parts of the image were read there; the rest is not wanted."""
+    (
+        'Parts of the image were cached by reads at the site, and the rest '
+        'is not required.'
+    )
     NONE = 'none'
 
 
-PULLS = (State.PULLING, State.WAITING, State.FAILED, State.DOES_NOT_FIT)
-"""States of an image that a site wants and does not have."""
+PULL_STATES = (State.PULLING, State.WAITING, State.FAILED, State.DOES_NOT_FIT)
+'The states of an image that a site requires but does not have yet.'
 
 
 @dataclasses.dataclass(frozen=True)
 class Progress:
-    """Progress of an image at one node, in one store.
+    """The replication progress of an image in one store of one node.
 
-    Times are in microseconds since 1970.
+    Times are in microseconds since the Unix epoch.
 
-    :ivar held: how many of the image's bytes are there
-    :ivar wanted: how many there are in all; None: not known yet
-    :ivar since: when the state began; None: not known
-    :ivar source: who gave some of it last
-    :ivar error: why it failed last, in few words
-    :ivar next_attempt: when it is tried again, as the site said last
-    :ivar pause: seconds between its tries
-    :ivar movement: what comes of it now; None: its agent did not say
+    :ivar present_bytes: bytes of the image that the node has
+    :ivar total_bytes: size of the image, or None if it is not yet known
+    :ivar since: time at which the state began, or None if unknown
+    :ivar source: the source from which data was last received
+    :ivar error: short reason for the last failure
+    :ivar next_attempt: time of the next retry, as last reported
+    :ivar retry_seconds: current backoff between retries
+    :ivar stats: live transfer statistics, or None if the agent reported none
     """
 
     state: State
@@ -65,138 +76,153 @@ class Progress:
     error: str | None = None
     next_attempt: int | None = None
     pause: int | None = None
-    movement: TransferStats | None = None
+    stats: TransferStats | None = None
 
     @property
-    def moves(self) -> bool:
-        """Whether some of it comes at this moment, as far as is known."""
-        return self.movement is not None and bool(self.movement.sources)
+    def is_transferring(self) -> bool:
+        """Whether the node is known to be receiving data of the image now."""
+        return self.stats is not None and bool(self.stats.sources)
 
     @property
     def seconds_left(self) -> int | None:
-        """Seconds until all is there, if it goes on like this; None: nobody
-        can tell."""
+        """The estimated seconds until the download completes at the current
+        rate, or None if there is no estimate.
+        """
         if (
             self.state is not State.PULLING
             or self.wanted is None
-            or self.movement is None
-            or not self.movement.speed
+            or self.stats is None
+            or not self.stats.speed
         ):
             return None
-        return -(-(self.wanted - self.held) // self.movement.speed)
+        return -(-(self.wanted - self.held) // self.stats.speed)
 
     @property
     def percent(self) -> float:
-        """Share of the bytes that is held, in steps of 0.1; 100 only for
-        all."""
+        """The percentage of the image that is present, rounded down to 0.1. It
+        is 100 only for a complete replica.
+        """
         if self.state is State.COMPLETE:
             return 100.0
         return min(99.9, self.held * 1000 // max(1, self.wanted or 0) / 10)
 
 
-def as_fields(found: Progress, now: int) -> dict[str, Any]:
-    """Return the fields that programs get.
+def as_fields(progress: Progress, now: int) -> dict[str, Any]:
+    """Convert replication progress into the dictionary that is used in JSON
+    output.
 
-    :param now: the time, in microseconds since 1970
+    :param now: current time in microseconds since the Unix epoch
     """
-    again = found.next_attempt
+    next_attempt = progress.next_attempt
     return {
-        'state': str(found.state),
-        'percent': found.percent,
-        'present_bytes': found.held,
-        'total_bytes': found.wanted,
+        'state': str(progress.state),
+        'percent': progress.percent,
+        'present_bytes': progress.held,
+        'total_bytes': progress.wanted,
         'missing_bytes': (
-            None if found.wanted is None else found.wanted - found.held
+            None
+            if progress.wanted is None
+            else progress.wanted - progress.held
         ),
-        'transferred_bytes': found.movement and found.movement.moved,
-        'sources': found.movement and dict(found.movement.sources),
-        'seconds_left': found.seconds_left,
-        'since': None if found.since is None else units.moment(found.since),
-        'source': found.source,
-        'error': found.error,
+        'transferred_bytes': progress.stats and progress.stats.moved,
+        'sources': progress.stats and dict(progress.stats.sources),
+        'seconds_left': progress.seconds_left,
+        'since': None
+        if progress.since is None
+        else units.moment(progress.since),
+        'source': progress.source,
+        'error': progress.error,
         # A site does not report each attempt, so the reported one may be
         # long past.
         'next_attempt': (
-            None if again is None or again < now else units.moment(again)
+            None
+            if next_attempt is None or next_attempt < now
+            else units.moment(next_attempt)
         ),
-        'retry_seconds': found.pause,
+        'retry_seconds': progress.pause,
     }
 
 
-def of(
+def compute_progress(
     size: int | None,
     decision: Decision,
     ready: bool,
-    holding: ReplicaReport | None,
-    told: int | None = None,
+    report: ReplicaReport | None,
+    reported_at: int | None = None,
 ) -> Progress:
-    """Return the progress of an image at a site.
+    """Compute the replication progress of an image at a site.
 
-    :param size: of the image, in bytes
-    :param decision: what placement says of the site
-    :param ready: the image is active, so that it may be copied
-    :param holding: what a node of the site told of it; what its agent says at
-        this moment has a ``movement``
-    :param told: when that was written
+    :param size: size of the image in bytes
+    :param decision: the placement decision for the site
+    :param ready: the image is active, so its data may be replicated
+    :param report: the replica report of one of the site's nodes, or None; a
+        live report from the agent also contains transfer statistics
+    :param reported_at: time of the report, in microseconds since the Unix
+        epoch
     """
-    wanted = ready and decision.wanted
-    if holding is None:
-        return Progress(State.WAITING if wanted else State.NONE, 0, size)
-    movement = TransferStats.from_wire(holding.get('movement'))
-    if replica_reports.is_whole(holding):
+    required = ready and decision.wanted
+    if report is None:
+        return Progress(State.WAITING if required else State.NONE, 0, size)
+    stats = TransferStats.from_wire(report.get('movement'))
+    if replica_reports.is_complete_replica(report):
         return Progress(
             State.COMPLETE,
             size or 0,
             size,
-            told,
-            holding.get('source'),
-            # Nothing of it is to come, whatever came a moment ago.
-            movement=movement and TransferStats(movement.moved),
+            reported_at,
+            report.get('source'),
+            # The replica is complete, so drop the recent rate and sources.
+            stats=stats and TransferStats(stats.moved),
         )
-    held = _held(size, holding)
-    if wanted and decision.share and holding.get('kept'):
+    present = _present_bytes(size, report)
+    if required and decision.share and report.get('kept'):
         return Progress(
             State.SHARD,
-            held,
+            present,
             size,
-            told,
-            holding.get('source'),
-            movement=movement,
+            reported_at,
+            report.get('source'),
+            stats=stats,
         )
-    pull: Mapping[str, Any] = holding.get('pull') or {}
-    if not wanted and not (ready and replica_reports.fill(holding)):
+    pull: Mapping[str, Any] = report.get('pull') or {}
+    if not required and not (ready and replica_reports.fill_mode(report)):
         return Progress(
-            State.PARTIAL if held or holding['here'] else State.NONE,
-            held,
+            State.PARTIAL if present or report['here'] else State.NONE,
+            present,
             size,
-            told if held else None,
-            holding.get('source'),
-            movement=movement,
+            reported_at if present else None,
+            report.get('source'),
+            stats=stats,
         )
     state = next(
-        (each for each in PULLS if each == pull.get('state')), State.WAITING
+        (
+            candidate
+            for candidate in PULL_STATES
+            if candidate == pull.get('state')
+        ),
+        State.WAITING,
     )
     return Progress(
         state,
-        held,
+        present,
         size,
         pull.get('since'),
-        holding.get('source'),
+        report.get('source'),
         pull.get('error'),
         pull.get('next'),
         pull.get('pause'),
-        movement,
+        stats,
     )
 
 
-def _held(size: int | None, holding: ReplicaReport) -> int:
+def _present_bytes(size: int | None, report: ReplicaReport) -> int:
     """Return the size of an incomplete replica in bytes, estimated from its
     chunk counts if the optional ``data`` entry is absent."""
-    held = holding.get('data')
-    if held is None:
-        held = (
+    present = report.get('data')
+    if present is None:
+        present = (
             (size or 0)
-            * min(holding['here'], holding['total'])
-            // (holding['total'] or 1)
+            * min(report['here'], report['total'])
+            // (report['total'] or 1)
         )
-    return held if size is None else min(held, size)
+    return present if size is None else min(present, size)

@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An image of the geo store as files of IPFS: pure functions.
+"""Represents an image of the geo store as IPFS blocks.
 
-A chunk is a raw block under its own name (``cids.of_chunk``), so what two
-images or two versions share is one block in the swarm too. Around the chunks,
-nodes of UnixFS make the image a file that any node of IPFS can read: one for
-each segment of the manifest, and one above them. A hole links the same block
-of zeros again and again.
+Each chunk is a raw block whose CID is derived from the chunk's name
+(``cids.of_chunk``), so a chunk that two images share is also one block in
+IPFS. UnixFS nodes link the chunks into a file that any IPFS node can read: one
+node for each manifest segment, and one above them. A hole links to the same
+block of zeros repeatedly.
 
-``directory`` is the root that is pinned: the image, and the manifest's own
-parts, by which other sites find the chunks.
+``directory`` builds the root that is pinned. It contains the image and the
+parts of its manifest, which other sites need to find the chunks.
 """
 
 from __future__ import annotations
@@ -23,11 +23,12 @@ from glance_geo.core.ipfs import cids, unixfs
 from glance_geo.core.ipfs.cids import CID
 from glance_geo.core.ipfs.unixfs import Link
 
-# A run of zeros is a tree over one block, whose nodes link to their child so
-# many times.
+# A run of zeros is a tree over one block of zeros. Each node links to its
+# child _ZERO_LINKS times.
 _ZERO_BLOCK = 64 * 1024
 _ZERO_LINKS = 1024
-# Links of one node: 60 bytes each, and a block is 2 MiB at most.
+# The maximum number of links per node. A link takes 60 bytes, and a block is
+# limited to 2 MiB.
 _LINKS = 16384
 
 Block = tuple[CID, bytes]
@@ -35,7 +36,9 @@ Block = tuple[CID, bytes]
 
 @functools.cache
 def _zeros(level: int) -> tuple[Block, int]:
-    """Return a block that is, or links, zeros, and how many."""
+    """Return the block at a level of the tree of zeros, and the number of zero
+    bytes that it represents.
+    """
     if not level:
         data = bytes(_ZERO_BLOCK)
         return (cids.of_chunk(manifest.name_of(data)), data), _ZERO_BLOCK
@@ -45,7 +48,9 @@ def _zeros(level: int) -> tuple[Block, int]:
 
 
 def _hole(length: int) -> Iterator[tuple[Link, list[Block]]]:
-    """Yield links that make a hole, and the blocks behind each."""
+    """Yield the links that represent a hole, each with the blocks that it
+    refers to.
+    """
     level = 3
     while length:
         (cid, _), size = _zeros(level)
@@ -57,20 +62,22 @@ def _hole(length: int) -> Iterator[tuple[Link, list[Block]]]:
                 return
             level -= 1
             continue
-        behind = [_zeros(each)[0] for each in range(level + 1)]
+        blocks = [_zeros(lower_level)[0] for lower_level in range(level + 1)]
         for _ in range(length // size):
-            yield Link(cid, size), behind
+            yield Link(cid, size), blocks
         length %= size
 
 
-def segment(extents: Iterable[Extent]) -> tuple[Link, list[Block]]:
-    """Return the link to a part of an image, and its nodes.
+def build_segment(extents: Iterable[Extent]) -> tuple[Link, list[Block]]:
+    """Build the UnixFS file for the chunks and holes of one manifest segment.
 
-    Not its chunks, which are in the chunk store.
+    :returns: the link to the file, and the blocks that it needs in addition to
+        the chunks, which are in the chunk store
     """
     links: list[Link] = []
     blocks: dict[CID, bytes] = {}
-    # A manifest splits a long hole into several extents.
+    # A manifest splits a long hole into several extents, so adjacent holes are
+    # merged.
     for hole, run in itertools.groupby(
         extents, lambda extent: extent.name is None
     ):
@@ -80,33 +87,40 @@ def segment(extents: Iterable[Extent]) -> tuple[Link, list[Block]]:
                 for extent in run
             ]
             continue
-        for link, behind in _hole(sum(extent.length for extent in run)):
+        for link, hole_blocks in _hole(sum(extent.length for extent in run)):
             links.append(link)
-            blocks.update(behind)
-    link, nodes = file(links)
+            blocks.update(hole_blocks)
+    link, nodes = build_file(links)
     return link, [*blocks.items(), *nodes]
 
 
-def file(links: Sequence[Link]) -> tuple[Link, list[Block]]:
-    """Return the link to a file of some parts, and its nodes."""
+def build_file(links: Sequence[Link]) -> tuple[Link, list[Block]]:
+    """Build a UnixFS file that concatenates the linked parts.
+
+    :returns: the link to the file, and the blocks of its UnixFS nodes
+    """
     nodes: list[Block] = []
     while True:
-        above = []
+        parents = []
         for start in range(0, max(len(links), 1), _LINKS):
             part = links[start : start + _LINKS]
             node = unixfs.file_node(part)
             nodes.append((cids.of_node(node), node))
-            above.append(Link(nodes[-1][0], sum(its.size for its in part)))
-        if len(above) == 1:
-            return above[0], nodes
-        links = above
+            parents.append(Link(nodes[-1][0], sum(link.size for link in part)))
+        if len(parents) == 1:
+            return parents[0], nodes
+        links = parents
 
 
-def directory(name: bytes, refs: Sequence[SegmentRef], image: Link) -> Block:
-    """Return the root under which an image is pinned.
+def build_directory(
+    name: bytes, refs: Sequence[SegmentRef], image: Link
+) -> Block:
+    """Build the IPFS directory block that is pinned for an image. It links to
+    the image's file and to the parts of its manifest.
 
-    :param name: of the manifest
-    :param refs: its segments
+    :param name: name (content hash) of the manifest
+    :param refs: the manifest's segments
+    :param image: link to the image's UnixFS file
     """
     node = unixfs.directory(
         [
@@ -121,10 +135,12 @@ def directory(name: bytes, refs: Sequence[SegmentRef], image: Link) -> Block:
     return cids.of_node(node), node
 
 
-def batch(names: Iterable[bytes]) -> bytes:
-    """Return a node that links some chunks, to be fetched together.
+def build_batch(names: Iterable[bytes]) -> bytes:
+    """Build an IPFS directory block that links to some chunks, so that they
+    can be fetched in one request.
 
-    Their sizes are not known: it is no file that could be read.
+    A directory is used because a file would need the sizes of the chunks,
+    which are not known.
     """
     return unixfs.directory(
         (f'{number:06}', cids.of_chunk(name))

@@ -1,30 +1,34 @@
 # SPDX-License-Identifier: Apache-2.0
-"""*Holdings*: what each node reports to all others about an image's bits.
+"""Replica reports, in which each node publishes how much of an image it
+stores.
 
-Each change of it goes to every site. So that something is whole, or is not
-here any more, is told at once; how a transfer is getting on, in steps.
+Every change to a report is replicated to every site, so updates are throttled.
+Completion and removal of a replica are reported immediately, and the progress
+of a transfer is reported in steps.
 
-A holding has ``image``, ``site``, ``node``, ``manifest``; ``here`` of
-``total`` chunks (0 while that is not known) and the ``stored`` bytes that they
-take. These entries are optional:
+A report has the entries ``image``, ``site``, ``node`` and ``manifest``.
+``here`` is the number of chunks present, ``total`` is the number of all chunks
+(0 while unknown), and ``stored`` is the stored size in bytes of the chunks
+present. These entries are optional:
 
 ``source``
-  who gave some of it last
+  The source from which data was last received.
 ``data``
-  how many of the image's bytes are here, if it is not whole
+  The number of image bytes present, if the replica is incomplete.
 ``pull``
-  how the node fares with what placement wants there, until it is whole:
-  ``state``, and ``since`` when; ``error``, why it failed last, in few words;
-  ``next``, when it tries again, and ``pause``, the seconds between tries;
-  ``fill``, if placement does not want it there: the ``geo_fill`` by which the
-  rest comes of what was read.
-  Times are in microseconds since 1970.
+  The state of the download, until the replica is complete: ``state`` and
+  ``since``; ``error``, a short reason for the last failure; ``next``, the
+  time of the next retry; ``pause``, the seconds between retries; and
+  ``fill``, the ``geo_fill`` mode if the download completes a partially read
+  image that placement does not require. Times are in microseconds since the
+  Unix epoch.
 ``kept``
-  all is there that the site keeps of an image that is spread, by the decision
-  with this name (``core.placement.spread.mark``)
+  Present if the site has its entire shard of a spread image. The value
+  identifies the replica set (see ``core.placement.shards``).
 ``settled``
-  true: it was read in a page of many images (``core.records.replica_index``),
-  which does not tell how many chunks they are; never in a record
+  True if the report was derived from a replica index page
+  (``core.records.replica_index``), which contains no chunk counts. This
+  entry is never stored.
 """
 
 from collections.abc import Mapping
@@ -35,104 +39,119 @@ from glance_geo.core.placement import policy
 
 ReplicaReport = Mapping[str, Any]
 
-# A transfer under way is reported each time that another hundredth of the
-# image has come.
+# A running transfer is reported each time that another 1 % of the chunks has
+# arrived.
 _STEPS = 100
 ERROR_MAXIMUM = 160
-"""Longest reason in a holding, in characters."""
+'The maximum length of an error in a replica report, in characters.'
 
 
 class ReportUrgency(Enum):
-    """Importance of a change of a holding for other sites."""
+    """How urgently a change to a replica report must be published to other
+    sites.
+    """
 
     NOTHING = 0
-    A_STEP = 1
-    NEWS = 2
-    AT_ONCE = 3
+    PROGRESS = 1
+    STATE_CHANGE = 2
+    IMMEDIATE = 3
 
 
-def is_whole(holding: ReplicaReport) -> bool:
-    """Say whether a node has all of an image."""
-    return bool(holding['total']) and holding['here'] == holding['total']
+def is_complete_replica(report: ReplicaReport) -> bool:
+    """Return True if a replica report shows that the node has every chunk of
+    the image.
+    """
+    return bool(report['total']) and report['here'] == report['total']
 
 
-def is_good(holding: ReplicaReport) -> bool:
-    """Say whether a node has all of an image that it keeps: its share, if it
-    is spread."""
-    return is_whole(holding) or bool(holding.get('kept'))
+def is_healthy(report: ReplicaReport) -> bool:
+    """Return True if a replica report shows a complete replica, or a complete
+    shard of a spread image.
+    """
+    return is_complete_replica(report) or bool(report.get('kept'))
 
 
-def fill(holding: ReplicaReport) -> str | None:
-    """Return the ``geo_fill`` by which the rest of an image comes to a node;
-    None: it does not, or not by that."""
-    its = (holding.get('pull') or {}).get('fill')
-    return its if its in policy.FILLS else None
+def fill_mode(report: ReplicaReport) -> str | None:
+    """Return the ``geo_fill`` mode under which the reporting node is
+    downloading the rest of a partially read image, or None if it is not doing
+    so.
+    """
+    mode = (report.get('pull') or {}).get('fill')
+    return mode if mode in policy.FILLS else None
 
 
-def is_empty(holding: ReplicaReport) -> bool:
-    """Say whether there is nothing to tell of an image at a node."""
-    return not (holding['here'] or holding['total'] or holding.get('pull'))
+def is_empty(report: ReplicaReport) -> bool:
+    """Return True if a replica report shows neither data nor a pending
+    download.
+    """
+    return not (report['here'] or report['total'] or report.get('pull'))
 
 
-def ended(holding: ReplicaReport) -> dict[str, Any]:
-    """Return a holding of which nothing is here any more."""
-    kept = {
+def as_removed(report: ReplicaReport) -> dict[str, Any]:
+    """Return a copy of a replica report that states that the node no longer
+    has any of the image.
+    """
+    entries = {
         name: value
-        for name, value in holding.items()
+        for name, value in report.items()
         if name not in ('data', 'pull', 'kept', 'settled')
     }
-    return {**kept, 'here': 0, 'total': 0, 'stored': 0}
+    return {**entries, 'here': 0, 'total': 0, 'stored': 0}
 
 
-def few_words(text: str, most: int = ERROR_MAXIMUM) -> str:
-    """Return a reason so short, and so plain, that it may be told to all.
-
-    :param most: characters
+def shorten(text: str, max_length: int = ERROR_MAXIMUM) -> str:
+    """Reduce a text to one printable line of at most ``max_length``
+    characters, so that it can be sent to other sites.
     """
-    plain = ''.join(
+    line = ''.join(
         letter if letter.isprintable() else '?'
         for letter in ' '.join(text.split())
     )
-    return plain if len(plain) <= most else f'{plain[: most - 1]}…'
+    return line if len(line) <= max_length else f'{line[: max_length - 1]}…'
 
 
-def worth(told: ReplicaReport | None, holding: ReplicaReport) -> ReportUrgency:
-    """Return the importance of a change.
+def change_urgency(
+    previous: ReplicaReport | None, report: ReplicaReport
+) -> ReportUrgency:
+    """Return how urgently a changed replica report must be published.
 
-    :param told: what is written; None: nothing
+    :param previous: the report that was last published, or None
     """
-    told = ended(holding) if told is None else told
-    if told == holding or is_empty(told) and is_empty(holding):
+    previous = as_removed(report) if previous is None else previous
+    if previous == report or is_empty(previous) and is_empty(report):
         return ReportUrgency.NOTHING
     if (
-        is_whole(told)
-        or is_whole(holding)
+        is_complete_replica(previous)
+        or is_complete_replica(report)
         or any(
-            told.get(name) != holding.get(name)
+            previous.get(name) != report.get(name)
             for name in ('manifest', 'cid', 'store', 'site', 'node', 'kept')
         )
-        or told['here'] > holding['here']
+        or previous['here'] > report['here']
     ):
-        return ReportUrgency.AT_ONCE
-    if _is_news(told.get('pull') or {}, holding.get('pull') or {}):
-        return ReportUrgency.NEWS
+        return ReportUrgency.IMMEDIATE
+    if _has_state_changed(
+        previous.get('pull') or {}, report.get('pull') or {}
+    ):
+        return ReportUrgency.STATE_CHANGE
     return (
-        ReportUrgency.A_STEP
-        if _is_step(told, holding)
+        ReportUrgency.PROGRESS
+        if _has_progressed(previous, report)
         else ReportUrgency.NOTHING
     )
 
 
-def _is_step(told: ReplicaReport, holding: ReplicaReport) -> bool:
-    if told['total'] != holding['total']:
+def _has_progressed(previous: ReplicaReport, report: ReplicaReport) -> bool:
+    if previous['total'] != report['total']:
         return True
-    more = holding['here'] - told['here']
-    return bool(more > 0 and more * _STEPS >= holding['total'])
+    more = report['here'] - previous['here']
+    return bool(more > 0 and more * _STEPS >= report['total'])
 
 
-def _is_news(told: ReplicaReport, pull: ReplicaReport) -> bool:
-    """Say whether a pull goes otherwise than was told; that it will be tried
-    again is known, and told anew when the pauses have doubled."""
+def _has_state_changed(previous: ReplicaReport, pull: ReplicaReport) -> bool:
+    """Return True if a download's state or error has changed, or its backoff
+    has doubled. Individual retries are not reported.
+    """
     return any(
-        told.get(name) != pull.get(name) for name in ('state', 'error')
-    ) or pull.get('pause', 0) >= max(1, 2 * told.get('pause', 0))
+        previous.get(name) != pull.get(name) for name in ('state', 'error')
+    ) or pull.get('pause', 0) >= max(1, 2 * previous.get('pause', 0))

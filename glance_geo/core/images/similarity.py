@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How many chunks images have in common, by a few of their names (Broder,
-1997): the lowest ones of each stand for all."""
+"""Estimates how many chunks two images share, without comparing all chunks.
+
+Each image is represented by a MinHash sketch that contains its lowest chunk
+hashes (Broder, 1997).
+"""
 
 import heapq
 from collections.abc import Iterable
@@ -13,10 +16,10 @@ _LAST = b'\xff' * NAME_BYTES
 
 
 class Sketch(NamedTuple):
-    """Some of an image's chunks.
+    """A MinHash sample of an image's chunks, for estimating similarity.
 
-    :ivar names: the lowest ones
-    :ivar end: up to here these are all
+    :ivar names: the image's lowest chunk names (content hashes)
+    :ivar end: the sample contains every name up to and including this value
     """
 
     names: frozenset[bytes]
@@ -24,9 +27,10 @@ class Sketch(NamedTuple):
 
 
 def sketch(segments: Iterable[Iterable[bytes]]) -> Sketch:
-    """Return what stands for an image.
+    """Compute the MinHash sketch of an image from its chunk names.
 
-    :param segments: the names in each, so that not all are needed at once
+    :param segments: the chunk names in batches, so that they need not all be
+        in memory at once
     """
     lowest: list[bytes] = []
     for names in segments:
@@ -35,7 +39,13 @@ def sketch(segments: Iterable[Iterable[bytes]]) -> Sketch:
     return Sketch(frozenset(lowest), end)
 
 
-def shared(image: Sketch, other: Sketch) -> float:
-    """Return how much of an image's chunks another one has too, about."""
-    told = [name for name in image.names if name <= other.end]
-    return len(other.names.intersection(told)) / len(told) if told else 0.0
+def shared_fraction(image: Sketch, other: Sketch) -> float:
+    """Estimate the fraction of an image's chunks that another image also
+    contains, from 0 to 1.
+    """
+    comparable = [name for name in image.names if name <= other.end]
+    return (
+        len(other.names.intersection(comparable)) / len(comparable)
+        if comparable
+        else 0.0
+    )

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Locations in stores that are one site's own (``file``, ``rbd``, …).
+"""Image locations in site-local stores, such as ``file`` and ``rbd``.
 
-They mean nothing elsewhere: that site uses them, and frees them. Pure.
+Only one site can access such a store. That site alone reads the data, and must
+delete it when the image is deleted.
 """
 
 import dataclasses
@@ -18,10 +19,12 @@ _SUPERSEDED = 'geo_superseded'
 
 @dataclasses.dataclass(frozen=True, order=True)
 class SiteLocalLocation:
-    """One of an image's locations in a store that is a site's own.
+    """An image location in a store that only one site can access, such as
+    ``file`` or ``rbd``.
 
-    :ivar field: of the image's record
-    :ivar store: as ``enabled_backends`` of that site names it, if it does
+    :ivar store: the store's name in that site's ``enabled_backends``, or None
+        if unknown
+    :ivar field: the field of the image's record that contains the location
     """
 
     site: str
@@ -31,15 +34,18 @@ class SiteLocalLocation:
 
     @property
     def place(self) -> str:
+        """The site and the store, formatted for messages."""
         return f'site {self.site} (store {self.store or "unknown"})'
 
 
-def own_locations(values: Mapping[str, Any]) -> list[SiteLocalLocation]:
-    """Return an image's locations in sites' own stores that are not freed.
+def site_local_locations(values: Mapping[str, Any]) -> list[SiteLocalLocation]:
+    """Return an image's locations in site-local stores whose data has not been
+    deleted.
 
-    Of a deleted image: those that their sites still have to free.
+    For a deleted image, these are the locations that their sites must still
+    delete.
 
-    :param values: the record's shown values
+    :param values: the resolved field values of the image's record
     """
     return sorted(
         (
@@ -55,25 +61,38 @@ def own_locations(values: Mapping[str, Any]) -> list[SiteLocalLocation]:
             and not data['removed']
             and data['status'] == 'active'
         ),
-        key=lambda own: (own.site, own.store or '', own.field),
+        key=lambda location: (
+            location.site,
+            location.store or '',
+            location.field,
+        ),
     )
 
 
-def owing(record: Record, sites: Collection[str]) -> list[SiteLocalLocation]:
-    """Return the locations of a deleted image that some sites have still to
-    free."""
+def pending_deletions(
+    record: Record, sites: Collection[str]
+) -> list[SiteLocalLocation]:
+    """Return the site-local locations of a deleted image whose data one of
+    ``sites`` must still delete.
+    """
     if record.kind != 'image':
         return []
-    return [own for own in own_locations(shown(record)) if own.site in sites]
+    return [
+        location
+        for location in site_local_locations(shown(record))
+        if location.site in sites
+    ]
 
 
-def superseded(
+def mark_superseded(
     data: Mapping[str, Any], status: str, now: int
 ) -> dict[str, Any]:
-    """Return a location's value once the geo store has taken its place.
+    """Return a copy of a site-local location's value that is marked as
+    replaced by a location in the geo store.
 
-    :param status: ``pending_delete`` until its bits are gone, then ``deleted``
-    :param now: in microseconds since 1970
+    :param status: ``pending_delete`` until the old data has been deleted, and
+        then ``deleted``
+    :param now: current time in microseconds since the Unix epoch
     """
     metadata = {**json.loads(data['metadata']), _SUPERSEDED: True}
     return {
@@ -86,7 +105,9 @@ def superseded(
 
 
 def is_superseded(data: Mapping[str, Any]) -> bool:
-    """Say whether a location's value is one that ``superseded`` returned."""
+    """Return True if a site-local location's value is marked as replaced by a
+    location in the geo store.
+    """
     return bool(data['removed']) and _SUPERSEDED in json.loads(
         data['metadata']
     )

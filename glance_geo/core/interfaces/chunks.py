@@ -23,9 +23,9 @@ from collections.abc import (
 from typing import Any, Protocol
 
 from glance_geo.core.images.manifest import (
+    ChunkFilter,
     Coverage,
     Extent,
-    Keeps,
     Manifest,
     SegmentRef,
 )
@@ -118,7 +118,7 @@ class ChunkView(Protocol):
         :raises ManifestInvalid: the segment is malformed or inconsistent
         """
 
-    def chunk_counts(self, keeps: Keeps = ...) -> tuple[int, int, int]:
+    def chunk_counts(self, keeps: ChunkFilter = ...) -> tuple[int, int, int]:
         """Count the image's chunks according to the store's index.
 
         The disk is not examined; ``ChunkCounts.check_consistency`` does that.
@@ -134,7 +134,7 @@ class ChunkView(Protocol):
         are missing.
         """
 
-    def verify(self, keeps: Keeps = ...) -> bool:
+    def verify(self, keeps: ChunkFilter = ...) -> bool:
         """Read and verify the image's chunks, and return True if all are
         present and intact.
 
@@ -332,7 +332,7 @@ class ChunkMaintenance(Protocol):
         self,
         evictable: Container[tuple[str, bytes]],
         always: bool,
-        kept: Mapping[tuple[str, bytes], Keeps] = ...,
+        kept: Mapping[tuple[str, bytes], ChunkFilter] = ...,
     ) -> Any:
         """Garbage-collect the chunks that no image and no write session needs,
         and return statistics.

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Names and formats of IPFS: pure functions.
+"""The identifiers and data formats of IPFS.
 
-- ``cids``: names of blocks; ``unixfs``: files as trees of blocks; ``car``:
-  many blocks in one stream
+- ``cids``: content identifiers, which name blocks
+- ``unixfs``: files and directories as trees of blocks
+- ``car``: archives that carry many blocks in one stream
 """

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""CAR: many blocks of IPFS in one stream (Content Archive, version 1).
+"""Reads and writes CAR version 1, the format that carries many IPFS blocks in
+one stream.
 
-A stream is a header and then, for each block, a varint with the length of
-what follows, the block's CID and its bytes.
+A stream starts with a header. Each block follows as a varint length, the
+block's CID and the block's content.
 """
 
 from __future__ import annotations
@@ -14,14 +15,16 @@ from glance_geo.core.ipfs import cids
 from glance_geo.core.ipfs.cids import CID
 from glance_geo.core.ipfs.unixfs import varint
 
-# {"roots": [], "version": 1} in CBOR: what the blocks are for is not said.
+# {"roots": [], "version": 1} in CBOR. The archive declares no root blocks.
 _HEADER = b'\xa2\x65roots\x80\x67version\x01'
 _CID_BYTES = 36
 _HEADER_MAXIMUM = 4096
 
 
 def write(blocks: Iterable[tuple[CID, bytes]]) -> Iterator[bytes]:
-    """Yield the stream that carries some blocks."""
+    """Encode (CID, content) pairs of IPFS blocks as a CAR stream, and yield
+    the stream in pieces.
+    """
     yield varint(len(_HEADER)) + _HEADER
     for cid, block in blocks:
         yield varint(_CID_BYTES + len(block)) + cid.binary
@@ -29,14 +32,14 @@ def write(blocks: Iterable[tuple[CID, bytes]]) -> Iterator[bytes]:
 
 
 class _Stream:
-    """Exact reads from an iterator of byte pieces."""
+    """Reads exact numbers of bytes from an iterator of byte strings."""
 
     def __init__(self, pieces: Iterable[bytes]):
         self._pieces = iter(pieces)
         self._buffer = bytearray()
 
     def take(self, length: int) -> bytes:
-        """Return so many bytes; fewer only at the end of the stream."""
+        """Return the next ``length`` bytes, or fewer at the end of the stream."""
         while len(self._buffer) < length:
             piece = next(self._pieces, None)
             if piece is None:
@@ -47,27 +50,33 @@ class _Stream:
         return taken
 
     def varint(self) -> int | None:
-        """Return the next number; None at the end of the stream."""
+        """Read the next varint, or return None at the end of the stream."""
         value = shift = 0
         while True:
             byte = self.take(1)
             if not byte:
                 if shift:
-                    raise errors.PeerMisbehaved('CAR: cut short')
+                    raise errors.PeerMisbehaved(
+                        'the CAR stream from IPFS is truncated'
+                    )
                 return None
             value |= (byte[0] & 0x7F) << shift
             if not byte[0] & 0x80:
                 return value
             shift += 7
             if shift > 35:
-                raise errors.PeerMisbehaved('CAR: a length is too long')
+                raise errors.PeerMisbehaved(
+                    'the CAR stream from IPFS contains an oversized length '
+                    'field'
+                )
 
 
 def read(pieces: Iterable[bytes]) -> Iterator[tuple[CID, bytes]]:
-    """Yield the blocks of a stream, not checked against their CIDs.
+    """Decode a CAR stream, and yield (CID, content) of each IPFS block without
+    verifying the content.
 
-    :raises PeerMisbehaved: cut short within a block, or no CAR
-    :raises CIDInvalid: a block of another kind than this package writes
+    :raises PeerMisbehaved: the stream is truncated or is not in CAR format
+    :raises CIDInvalid: a block has an unsupported type of CID
     """
     stream = _Stream(pieces)
     header = stream.varint()
@@ -76,11 +85,18 @@ def read(pieces: Iterable[bytes]) -> Iterator[tuple[CID, bytes]]:
         or header > _HEADER_MAXIMUM
         or len(stream.take(header)) != header
     ):
-        raise errors.PeerMisbehaved('CAR: no header')
+        raise errors.PeerMisbehaved(
+            'the CAR stream from IPFS has no valid header'
+        )
     while (length := stream.varint()) is not None:
         if not _CID_BYTES <= length <= _CID_BYTES + cids.BLOCK_MAXIMUM:
-            raise errors.PeerMisbehaved(f'CAR: a block of {length} bytes')
+            raise errors.PeerMisbehaved(
+                'the CAR stream from IPFS contains a block with an invalid '
+                f'size of {length} bytes'
+            )
         data = stream.take(length)
         if len(data) != length:
-            raise errors.PeerMisbehaved('CAR: cut short')
+            raise errors.PeerMisbehaved(
+                'the CAR stream from IPFS is truncated'
+            )
         yield cids.from_binary(data[:_CID_BYTES]), data[_CID_BYTES:]

@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Content identifiers of IPFS: what names a block, and what a chunk is there.
+"""IPFS content identifiers (CIDs), which name blocks by their hash.
 
-A CID of version 1 is the byte 1, a codec (what the block is), a hash function
-and a digest; as text it is ``b`` and lower-case base32 (multiformats
-specification). Only what this package writes is read: raw blocks and dag-pb
-nodes, under SHA-256 or BLAKE3 of 32 bytes.
+A version 1 CID consists of the byte 1, a codec (the block's type), a hash
+function and a digest. Its text form is ``b`` followed by lower-case base32
+(see the multiformats specification). Only the types that this package writes
+are supported: raw blocks and dag-pb nodes, with a 32-byte SHA-256 or BLAKE3
+digest.
 
-A chunk's name is the BLAKE3 of its bytes, so its CID follows from the name
-alone: see ``of_chunk``.
+A chunk's name is the BLAKE3 hash of its content, so ``of_chunk`` can derive
+its CID from the name alone.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ DAG_PB = 0x70
 SHA2_256 = 0x12
 BLAKE3 = 0x1E
 BLOCK_MAXIMUM = 2 * 1024 * 1024
-"""Bytes of the largest block that nodes of IPFS give each other."""
+'The size in bytes of the largest block that IPFS nodes exchange.'
 _VERSION = 1
 _DIGEST_BYTES = 32
 _BINARY_BYTES = 4 + _DIGEST_BYTES
@@ -33,7 +34,11 @@ _BINARY_BYTES = 4 + _DIGEST_BYTES
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class CID:
-    """The name of a block."""
+    """An IPFS content identifier, which names a block by its type and hash.
+
+    :ivar codec: multicodec code of the block's type
+    :ivar hash: multihash code of the hash function
+    """
 
     codec: int
     hash: int
@@ -41,6 +46,7 @@ class CID:
 
     @property
     def binary(self) -> bytes:
+        """The 36-byte binary encoding of the CID."""
         return (
             bytes((_VERSION, self.codec, self.hash, _DIGEST_BYTES))
             + self.digest
@@ -51,9 +57,9 @@ class CID:
 
 
 def from_binary(data: bytes) -> CID:
-    """Return the CID that some bytes are.
+    """Parse the binary encoding of an IPFS content identifier (CID).
 
-    :raises CIDInvalid: of another form than this package writes
+    :raises CIDInvalid: the CID is malformed or of an unsupported type
     """
     if (
         len(data) != _BINARY_BYTES
@@ -63,55 +69,61 @@ def from_binary(data: bytes) -> CID:
         or data[3] != _DIGEST_BYTES
     ):
         raise errors.CIDInvalid(
-            'not a CID of version 1 of a raw or dag-pb block under SHA-256 '
-            'or BLAKE3'
+            'unsupported IPFS CID: expected version 1, a raw or dag-pb '
+            'block, and a SHA-256 or BLAKE3 hash'
         )
     return CID(data[1], data[2], data[4:])
 
 
 def parse(text: str) -> CID:
-    """Return the CID that a text is.
+    """Parse the base32 text form of an IPFS content identifier (CID).
 
-    :raises CIDInvalid: of another form than this package writes
+    :raises CIDInvalid: the CID is malformed or of an unsupported type
     """
     if not text.startswith('b') or len(text) > 100:
         raise errors.CIDInvalid(
-            f'{text[:100]!r} is no CID of version 1 in base32'
+            f'{text[:100]!r} is not a version 1 IPFS CID in base32'
         )
     try:
         data = base64.b32decode(
             text[1:].upper() + '=' * (-(len(text) - 1) % 8)
         )
     except ValueError as error:
-        raise errors.CIDInvalid(f'{text!r} is no CID: {error}') from error
-    found = from_binary(data)
-    if str(found) != text:  # one block, one text
-        raise errors.CIDInvalid(f'{text!r} is no CID in lower-case base32')
-    return found
+        raise errors.CIDInvalid(
+            f'{text!r} is not a valid IPFS CID: {error}'
+        ) from error
+    cid = from_binary(data)
+    if str(cid) != text:  # each block must have only one text form
+        raise errors.CIDInvalid(
+            f'{text!r} is not an IPFS CID in canonical lower-case base32'
+        )
+    return cid
 
 
 def of_chunk(name: bytes) -> CID:
-    """Return the CID of a chunk, or of a manifest's part.
+    """Return the IPFS CID of a chunk or of a part of a manifest.
 
-    :param name: 32 bytes, the BLAKE3 of the chunk's bytes
+    :param name: the 32-byte BLAKE3 hash of the content
     """
     return CID(RAW, BLAKE3, name)
 
 
 def of_node(block: bytes) -> CID:
-    """Return the CID of a dag-pb node."""
+    """Compute the IPFS CID of an encoded dag-pb node, using SHA-256."""
     return CID(DAG_PB, SHA2_256, hashlib.sha256(block).digest())
 
 
 def of_leaf(block: bytes) -> CID:
-    """Return the CID of a raw block as Kubo's ``add`` names it."""
+    """Compute the IPFS CID of a raw block using SHA-256, as Kubo's ``ipfs
+    add`` does.
+    """
     return CID(RAW, SHA2_256, hashlib.sha256(block).digest())
 
 
 def verify(cid: CID, block: bytes | bytearray | memoryview) -> None:
-    """Check a block's bytes against its name (P2).
+    """Verify that an IPFS block's content matches the hash in its CID.
 
-    :raises ChunkCorrupt: they are others
+    :raises ChunkCorrupt: the hash does not match
     """
     digest = (
         blake3.blake3(block).digest()
@@ -120,5 +132,5 @@ def verify(cid: CID, block: bytes | bytearray | memoryview) -> None:
     )
     if digest != cid.digest:
         raise errors.ChunkCorrupt(
-            f'the bytes of block {cid} are others than its name says'
+            f'IPFS block {cid} is corrupt: its content does not match its CID'
         )

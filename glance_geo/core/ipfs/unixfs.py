@@ -1,13 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""UnixFS: how IPFS keeps files, as nodes that link blocks.
+"""Reads and writes UnixFS, the format in which IPFS stores files as trees of
+blocks.
 
-A node is a dag-pb block: Protocol Buffers of ``PBNode {Data=1, Links=2}``,
-links first, with ``PBLink {Hash=1, Name=2, Tsize=3}``; its data is a UnixFS
-message ``{Type=1, Data=2, filesize=3, blocksizes=4}`` (the UnixFS
-specification). A raw block is a file of its own bytes.
+A node is a dag-pb block: the Protocol Buffers message ``PBNode {Data=1,
+Links=2}``, with the links encoded first, each as ``PBLink {Hash=1, Name=2,
+Tsize=3}``. The node's data is the UnixFS message ``{Type=1, Data=2,
+filesize=3, blocksizes=4}`` (see the UnixFS specification). A raw block is a
+file that consists of the block's content.
 
-What is parsed comes from elsewhere: nothing in it is believed before its
-block was checked against its CID, and sizes must add up.
+Blocks come from untrusted sources. Callers must verify a block against its CID
+before parsing it, and the parser checks that the sizes are consistent.
 """
 
 from __future__ import annotations
@@ -22,14 +24,14 @@ from glance_geo.core.ipfs.cids import CID
 _DIRECTORY, _FILE = 1, 2
 _RAW_TYPE = 0
 DEPTH_MAXIMUM = 32
-"""Levels of nodes below a file; real ones have less than ten."""
+("The maximum depth of a file's tree. Real files have fewer than ten levels.")
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Link:
-    """A part of a file, in order.
+    """A link from a UnixFS node to one part of a file.
 
-    :ivar size: bytes of the file that it holds
+    :ivar size: number of file bytes in the linked part
     """
 
     cid: CID
@@ -38,11 +40,12 @@ class Link:
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Node:
-    """A file, or a part of one.
+    """A parsed UnixFS node, which represents a file or a part of a file in
+    IPFS.
 
-    :ivar size: bytes of the file in it and below
-    :ivar data: the first of them, where the node holds some itself
-    :ivar links: where the others are
+    :ivar size: number of file bytes in this node and its descendants
+    :ivar data: the leading bytes, if the node contains any itself
+    :ivar links: the parts that contain the remaining bytes, in order
     """
 
     size: int
@@ -51,7 +54,9 @@ class Node:
 
 
 def varint(value: int) -> bytes:
-    """Return a number as Protocol Buffers and CAR write it."""
+    """Encode a non-negative integer as a varint, as used by Protocol Buffers
+    and CAR.
+    """
     out = bytearray()
     while value > 0x7F:
         out.append(value & 0x7F | 0x80)
@@ -60,61 +65,70 @@ def varint(value: int) -> bytes:
     return bytes(out)
 
 
-def _read_varint(data: bytes, at: int) -> tuple[int, int]:
+def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
     value = shift = 0
     while shift < 63:
-        byte = data[at]
-        at += 1
+        byte = data[offset]
+        offset += 1
         value |= (byte & 0x7F) << shift
         if not byte & 0x80:
-            return value, at
+            return value, offset
         shift += 7
-    raise errors.CIDInvalid('a number has too many digits')
+    raise errors.CIDInvalid('the IPFS block contains an oversized varint')
 
 
 def _fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
     """Yield (field number, value) of a Protocol Buffers message."""
-    at = 0
+    offset = 0
     try:
-        while at < len(data):
-            key, at = _read_varint(data, at)
+        while offset < len(data):
+            key, offset = _read_varint(data, offset)
             if key & 7 == 0:
-                value, at = _read_varint(data, at)
+                value, offset = _read_varint(data, offset)
                 yield key >> 3, value
             elif key & 7 == 2:
-                length, at = _read_varint(data, at)
-                if at + length > len(data):
+                length, offset = _read_varint(data, offset)
+                if offset + length > len(data):
                     raise IndexError
-                yield key >> 3, data[at : at + length]
-                at += length
+                yield key >> 3, data[offset : offset + length]
+                offset += length
             else:
-                raise errors.CIDInvalid('the block is no dag-pb node')
+                raise errors.CIDInvalid(
+                    'the IPFS block is not a valid dag-pb node: a field has '
+                    'an unsupported wire type'
+                )
     except IndexError:
         raise errors.CIDInvalid(
-            'the block is no dag-pb node: cut short'
+            'the IPFS block is not a valid dag-pb node: it is truncated'
         ) from None
 
 
 def _bytes(value: int | bytes) -> bytes:
     if not isinstance(value, bytes):
-        raise errors.CIDInvalid('the block is no dag-pb node')
+        raise errors.CIDInvalid(
+            'the IPFS block is not a valid dag-pb node: a bytes field '
+            'contains a number'
+        )
     return value
 
 
 def _number(value: int | bytes) -> int:
     if not isinstance(value, int):
-        raise errors.CIDInvalid('the block is no dag-pb node')
+        raise errors.CIDInvalid(
+            'the IPFS block is not a valid dag-pb node: a number field '
+            'contains bytes'
+        )
     return value
 
 
 def _numbers(value: int | bytes) -> Iterator[int]:
-    """Yield a repeated field's numbers, packed or not."""
+    """Yield the numbers of a repeated field, in packed or unpacked encoding."""
     if isinstance(value, int):
         yield value
         return
-    at = 0
-    while at < len(value):
-        number, at = _read_varint(value, at)
+    offset = 0
+    while offset < len(value):
+        number, offset = _read_varint(value, offset)
         yield number
 
 
@@ -122,13 +136,17 @@ def _link(data: bytes) -> CID:
     for number, value in _fields(data):
         if number == 1:
             return cids.from_binary(_bytes(value))
-    raise errors.CIDInvalid('the block is no dag-pb node: a link has no CID')
+    raise errors.CIDInvalid(
+        'the IPFS block is not a valid dag-pb node: a link has no CID'
+    )
 
 
 def parse_file(block: bytes) -> Node:
-    """Return a file's node; the block was checked against its CID.
+    """Parse a dag-pb block as a UnixFS file node. The caller must have
+    verified the block against its CID.
 
-    :raises CIDInvalid: no file, or its sizes do not add up
+    :raises CIDInvalid: the block is not a file node, or its sizes are
+        inconsistent
     """
     links: list[CID] = []
     message: bytes | None = None
@@ -138,7 +156,9 @@ def parse_file(block: bytes) -> Node:
         elif number == 2:
             links.append(_link(_bytes(value)))
     if message is None:
-        raise errors.CIDInvalid('the block is a node of IPFS, but no file')
+        raise errors.CIDInvalid(
+            'the IPFS block is not a file: it has no UnixFS data'
+        )
     kind, size, data, sizes = None, None, b'', []
     for number, value in _fields(message):
         if number == 1:
@@ -150,13 +170,18 @@ def parse_file(block: bytes) -> Node:
         elif number == 4:
             sizes += list(_numbers(value))
     if kind == _DIRECTORY:
-        raise errors.CIDInvalid('the block is a directory, no file')
+        raise errors.CIDInvalid('the IPFS block is a directory, not a file')
     if kind not in (_FILE, _RAW_TYPE):
-        raise errors.CIDInvalid('the block is a node of IPFS, but no file')
+        raise errors.CIDInvalid(
+            'the IPFS block is not a file: it has another UnixFS type'
+        )
     if len(sizes) != len(links) or (
         size is not None and size != sum(sizes) + len(data)
     ):
-        raise errors.CIDInvalid('the sizes of a file of IPFS do not add up')
+        raise errors.CIDInvalid(
+            'the IPFS file is invalid: its size does not match the sizes of '
+            'its parts'
+        )
     return Node(
         sum(sizes) + len(data),
         data,
@@ -175,9 +200,9 @@ def _pb_link(cid: CID, name: bytes, total: int) -> bytes:
 
 
 def file_node(links: Iterable[Link]) -> bytes:
-    """Return the block of a file that is made of others, in order.
+    """Encode a UnixFS file node that concatenates the linked parts in order.
 
-    :raises CIDInvalid: more links than a block may have
+    :raises CIDInvalid: the links do not fit in one block
     """
     links = list(links)
     message = (
@@ -187,18 +212,18 @@ def file_node(links: Iterable[Link]) -> bytes:
         + varint(sum(link.size for link in links))
         + b''.join(b'\x20' + varint(link.size) for link in links)
     )
-    return _bounded(
+    return _check_size(
         b''.join(_pb_link(link.cid, b'', link.size) for link in links)
         + _field(1, message)
     )
 
 
 def directory(entries: Iterable[tuple[str, CID]]) -> bytes:
-    """Return the block of a directory.
+    """Encode a UnixFS directory node from (name, CID) entries.
 
-    :raises CIDInvalid: more entries than a block may have
+    :raises CIDInvalid: the entries do not fit in one block
     """
-    return _bounded(
+    return _check_size(
         b''.join(
             _pb_link(cid, name, 0)
             for name, cid in sorted(
@@ -209,7 +234,10 @@ def directory(entries: Iterable[tuple[str, CID]]) -> bytes:
     )
 
 
-def _bounded(block: bytes) -> bytes:
+def _check_size(block: bytes) -> bytes:
     if len(block) > cids.BLOCK_MAXIMUM:
-        raise errors.CIDInvalid('too many links for one block')
+        raise errors.CIDInvalid(
+            'cannot build an IPFS block: too many links for the maximum '
+            'block size'
+        )
     return block

@@ -28,7 +28,7 @@ def record_success() -> None:
     """Record that a data API call succeeded, which ends any logged outage of
     the metadata backend.
     """
-    INCIDENTS.worked(_METADATA)
+    INCIDENTS.succeeded(_METADATA)
 
 
 def to_http_error(

@@ -141,7 +141,7 @@ class ImageListCalls(DataAPICalls):
 
         matches = [
             row
-            for record in green.giving_way(candidates())
+            for record in green.cooperative(candidates())
             if (row := accept(record)) is not None
             and (marker_row is None or order.is_after(row, marker_row))
         ]

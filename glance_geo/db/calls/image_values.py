@@ -68,7 +68,7 @@ def stored_locations(locations: list | None) -> list | None:
     return locations and [
         location
         for location in locations
-        if not geo_location.is_elsewhere(location['url'])
+        if not geo_location.is_remote(location['url'])
     ]
 
 

@@ -49,7 +49,7 @@ def check(
     :raises BadStoreUri: the location is invalid, or is a placeholder for data
         at other sites (HTTP 400)
     """
-    if location.is_elsewhere(url):
+    if location.is_remote(url):
         raise exception.BadStoreUri(
             message='this location cannot be set: it is only a placeholder '
             'for image data at other sites'

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from glance_geo.core.images.location import RemoteLocation
-from glance_geo.core.images.site_local_stores import own_locations
+from glance_geo.core.images.site_local_stores import site_local_locations
 from glance_geo.core.records.families import LOCATIONS, PROPERTIES
 from glance_geo.core.records.image_fields import (
     TIMES,
@@ -142,7 +142,7 @@ def placeholder_locations(
     :returns: a list with one location; empty if the image is not active or has
         no site-local locations
     """
-    site_local = own_locations(values)
+    site_local = site_local_locations(values)
     if not site_local or _status(values) != 'active':
         return []
     stores = dict.fromkeys(

@@ -92,7 +92,7 @@ def happened(
     """
     while True:
         try:
-            with forks.UNFORKED:
+            with forks.FORK_GUARD:
                 connection = connect(dsn)
             try:
                 connection.autocommit = True

@@ -127,7 +127,7 @@ class Connection(extensions.connection):
     certain = False
 
     def __init__(self, dsn: str, *arguments: Any, **options: Any):
-        with forks.UNFORKED:
+        with forks.FORK_GUARD:
             super().__init__(dsn, *arguments, **options)
             _open.add(self)
         _committing.__set__(self, True)

@@ -327,7 +327,7 @@ class ImageSearch:
 
     # -- rows -------------------------------------------------------------
     def _rows(self, records: Iterator[Record]) -> Iterator[Row]:
-        for record in green.giving_way(records):
+        for record in green.cooperative(records):
             row = self._accept(record)
             if row is not None and (
                 self._marker is None or self._order.is_after(row, self._marker)

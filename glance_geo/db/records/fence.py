@@ -44,7 +44,7 @@ def _folder(wanted: str) -> str:
         return wanted
     made = f'{_SHARED_MEMORY}/glance-geo-{os.geteuid()}'
     os.stat(_SHARED_MEMORY)  # made here, it would be on a disk
-    ownership.make_folder(made, 0o700)
+    ownership.make_directory(made, 0o700)
     found = os.lstat(made)
     if found.st_uid != os.geteuid() or not os.path.isdir(made):
         raise PermissionError(f"{made} is another user's")
@@ -65,13 +65,13 @@ class _File:
     def _locked(self) -> Iterator[int]:
         # Opened for each use: threads share no lock then, and a file that was
         # removed is made again.
-        with forks.UNFORKED:
+        with forks.FORK_GUARD:
             descriptor = ownership.opener(
                 self._path,
                 os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW,
                 0o640,
             )
-            forks.PRIVATE.add(descriptor)
+            forks.CLOSE_ON_FORK.add(descriptor)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
             try:
@@ -81,7 +81,7 @@ class _File:
                 # meanwhile, and untold, for as long as that lives.
                 fcntl.flock(descriptor, fcntl.LOCK_UN)
         finally:
-            forks.PRIVATE.discard(descriptor)
+            forks.CLOSE_ON_FORK.discard(descriptor)
             os.close(descriptor)
 
     def read(self) -> tuple[str, int]:
@@ -172,4 +172,4 @@ class Fence:
         if failed:
             INCIDENTS.failed(_NOTING, failed)
         else:
-            INCIDENTS.worked(_NOTING)
+            INCIDENTS.succeeded(_NOTING)

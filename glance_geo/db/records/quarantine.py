@@ -13,7 +13,7 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.images.replica_reports import few_words
+from glance_geo.core.images.replica_reports import shorten
 from glance_geo.core.interfaces.backend import Entry, MetadataBackend, Term
 from glance_geo.core.records.quarantine import REFUSED, TAKEN, QuarantineEntry
 from glance_geo.db.records import index_terms
@@ -87,7 +87,7 @@ class SetAside:
         INCIDENTS.failed(
             f'Set aside at site {self._site}'
             + (f', from site {peer}' if peer else ''),
-            f'{few_words(key)}: {few_words(why)}',
+            f'{shorten(key)}: {shorten(why)}',
             logging.ERROR,
         )
         longest = _LONGEST_OF_PEERS if what == REFUSED else _LONGEST

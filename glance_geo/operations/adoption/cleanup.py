@@ -180,7 +180,7 @@ class Deleter:
                     State.KEPT,
                     'the image was changed meanwhile; run the command again',
                 )
-            gone = site_local_stores.superseded(data, status, now_us())
+            gone = site_local_stores.mark_superseded(data, status, now_us())
             return acknowledged(present, {copy.field: gone})
 
         self.records.update('image', copy.image, change)

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import holdings, read_image_info
-from glance_geo.core.images.replica_reports import ended, few_words
+from glance_geo.core.images.image_info import live_reports, read_image_info
+from glance_geo.core.images.replica_reports import as_removed, shorten
 from glance_geo.core.interfaces.records import RecordReader, SiteRecords
 from glance_geo.core.records import replica_index, validation, vectors
 from glance_geo.core.records.record import REVOKED, Context, Record
@@ -69,7 +69,7 @@ def _only_copies(
     images = [
         bits
         for bits in map(read_image_info, records_of('image'))
-        if bits.ready and not bits.served_outside
+        if bits.ready and not bits.has_http_location
     ]
     copies = ReplicaMap(log, images, records_of('holding'))
     nodes = nodes_at(staying)
@@ -101,7 +101,7 @@ def also_holds(lost: Sequence[OnlyCopy]) -> str:
     if not lost:
         return ''
     named = ', '.join(
-        f'{copy.image} ({few_words(str(copy.name))})' for copy in lost[:_NAMED]
+        f'{copy.image} ({shorten(str(copy.name))})' for copy in lost[:_NAMED]
     )
     more = ', …' if len(lost) > _NAMED else ''
     return f'. It alone holds {len(lost)} images: {named}{more}'
@@ -199,7 +199,7 @@ def _is_held_by(record: Record, of: str, name: str) -> bool:
     """Say whether a record tells what a site holds, or a node."""
     page = replica_index.of(record)
     if page is None:
-        return any(holding[of] == name for holding in holdings([record]))
+        return any(holding[of] == name for holding in live_reports([record]))
     if of == 'site':
         return replica_index.site_of(page.owner) == name
     return page.owner.removesuffix(replica_index.FILES) == name
@@ -212,4 +212,4 @@ def _ended(present: Record | None) -> dict[str, Any] | None:
     holding = shown(present).get('holding') if present else None
     if not holding or not holding['total']:
         return None
-    return {'holding': ended(holding)}
+    return {'holding': as_removed(holding)}

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from glance_geo import logs
-from glance_geo.core.images.replica_reports import few_words
+from glance_geo.core.images.replica_reports import shorten
 from glance_geo.replication.monitoring.catalogue import View
 from glance_geo.replication.rpc.wsgi_call import Live
 from glance_geo.replication.runtime.worker import Worker
@@ -171,4 +171,4 @@ def _plain(value: Any) -> Any:
     text = str(value)
     if len(text) <= _TEXT_LENGTH and text.isprintable():
         return text
-    return few_words(text[: 2 * _TEXT_LENGTH], _TEXT_LENGTH)
+    return shorten(text[: 2 * _TEXT_LENGTH], _TEXT_LENGTH)

@@ -9,11 +9,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from glance_geo.core.images.image_info import ImageInfo
-from glance_geo.core.images.progress import PULLS, State
+from glance_geo.core.images.progress import PULL_STATES, State
 from glance_geo.core.images.replica_reports import (
     ReplicaReport,
-    is_good,
-    is_whole,
+    is_complete_replica,
+    is_healthy,
 )
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import conflicts
@@ -39,11 +39,11 @@ class Event(NamedTuple):
 
 
 def _state(holding: ReplicaReport) -> State:
-    if is_good(holding):
-        return State.COMPLETE if is_whole(holding) else State.SHARD
+    if is_healthy(holding):
+        return State.COMPLETE if is_complete_replica(holding) else State.SHARD
     told = (holding.get('pull') or {}).get('state')
     at_rest = State.PARTIAL if holding['here'] else State.NONE
-    return next((each for each in PULLS if each == told), at_rest)
+    return next((each for each in PULL_STATES if each == told), at_rest)
 
 
 class Events(Holder):

@@ -9,7 +9,7 @@ import webob.dec
 
 from glance_geo.core import errors, health
 from glance_geo.core.health import Readiness
-from glance_geo.core.images.replica_reports import few_words
+from glance_geo.core.images.replica_reports import shorten
 
 _REASONS = 20
 _REASON_LENGTH = 300
@@ -43,7 +43,7 @@ def _judged(
         found = health.find_problems(status())
     except errors.GeoError as error:
         return Readiness.FAILING, [str(error)]
-    reasons = [few_words(its.text, _REASON_LENGTH) for its in found[:_REASONS]]
+    reasons = [shorten(its.text, _REASON_LENGTH) for its in found[:_REASONS]]
     if len(found) > _REASONS:
         reasons.append(f'and {len(found) - _REASONS} more')
     return health.readiness(found), reasons

@@ -90,5 +90,5 @@ class Probe:
         finally:
             self._ended = time.monotonic()
         self.taken = time.time()
-        self._incidents.worked(_WORK)
+        self._incidents.succeeded(_WORK)
         return found

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.progress import PULLS, State
+from glance_geo.core.images.progress import PULL_STATES, State
 from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import image_fields
@@ -87,7 +87,9 @@ class Rows:
                 self._log, bits, self.nodes, self._live(image)
             )
         )
-        if found and not any(its.progress.state in PULLS for its in found):
+        if found and not any(
+            its.progress.state in PULL_STATES for its in found
+        ):
             self._catalogue.settled(image, news)
         cells: dict[tuple[Any, ...], list[str]] = {}
         for place in found:
@@ -127,8 +129,8 @@ class Rows:
 
     def _speed(self, image: str, place: Place) -> int | None:
         its = place.progress
-        if its.movement is not None:
-            return its.movement.speed or None
+        if its.stats is not None:
+            return its.stats.speed or None
         return self._paces.speed(
             (image, place.node, its.since),
             its.held,

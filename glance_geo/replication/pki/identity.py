@@ -32,7 +32,9 @@ _AUTHORITY_DAYS = 20 * 365
 def _write(path: Path, data: bytes, mode: int) -> None:
     """Write a new file that others never see half-written or readable."""
     temporary = path.with_name(f'.{path.name}.{os.getpid()}')
-    with open(temporary, 'xb', opener=ownership.with_mode(mode)) as file:
+    with open(
+        temporary, 'xb', opener=ownership.opener_with_mode(mode)
+    ) as file:
         file.write(data)
         file.flush()
         os.fsync(file.fileno())
@@ -89,7 +91,7 @@ def create_authority(folder: Path, replaces: Path | None = None) -> None:
     if replaces is not None:
         before = _Authority(replaces)
         location_keys, trusted = before.location_keys, before.trusted
-    ownership.make_folder(folder, 0o700)
+    ownership.make_directory(folder, 0o700)
     key = ec.generate_private_key(ec.SECP256R1())
     # By its name it is told from one that it replaces.
     name = f'glance-geo authority {secrets.token_hex(4)}'
@@ -293,7 +295,7 @@ def create_node(
             f'{folder} holds keys already; --overwrite replaces them'
         )
     made = signing.issue(site, node, addresses, days)
-    ownership.make_folder(folder)
+    ownership.make_directory(folder)
     _write(folder / 'ca.crt', signing.trusted, 0o644)
     _write(folder / 'location.keys', signing.location_keys, 0o640)
     _write_pair(folder, *made)
@@ -314,7 +316,7 @@ def renew_node(
     made = _Authority(authority).issue(
         its.site, its.node, before.addresses, days
     )
-    ownership.make_folder(folder)
+    ownership.make_directory(folder)
     _write_pair(folder, *made)
 
 
@@ -367,7 +369,7 @@ def write_keys(keys: NodeKeys, *paths: str) -> None:
     for path, data, mode in zip(
         map(Path, paths), keys, (0o644, 0o644, 0o640, 0o640), strict=True
     ):
-        ownership.make_folder(path.parent)
+        ownership.make_directory(path.parent)
         _write(path, data, mode)
 
 

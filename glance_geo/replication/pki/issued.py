@@ -51,7 +51,7 @@ def read(path: Path) -> Issued:
 def remember(authority: Path, encoded: bytes) -> None:
     """Keep a certificate in the place of the last one of its node."""
     folder = authority / _FOLDER
-    ownership.make_folder(folder, 0o700)
+    ownership.make_directory(folder, 0o700)
     made = folder / 'new'
     with open(made, 'wb', opener=ownership.opener) as file:
         file.write(encoded)

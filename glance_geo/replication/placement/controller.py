@@ -59,7 +59,7 @@ _NEAR_SECONDS = 0.02
 
 def _asks(bits: ImageInfo) -> bool:
     """Say whether sites are to be chosen for an image."""
-    return bits.asks_for_copies and not bits.deleted
+    return bits.needs_replica_set and not bits.deleted
 
 
 class Decider(Holder):

@@ -389,11 +389,11 @@ class Departure:
         )
         return size - max(
             (
-                progress.of(
+                progress.compute_progress(
                     size, placement.at(holding['site']), bits.ready, holding
                 ).held
                 for holding in held
-                if holding['site'] in staying and bits.is_of(holding)
+                if holding['site'] in staying and bits.matches_report(holding)
             ),
             default=0,
         )

@@ -20,9 +20,9 @@ from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.progress import State
 from glance_geo.core.images.replica_reports import (
     ReplicaReport,
-    fill,
-    is_good,
-    is_whole,
+    fill_mode,
+    is_complete_replica,
+    is_healthy,
 )
 from glance_geo.core.interfaces.chunks import ChunkCounts
 from glance_geo.core.interfaces.records import SiteRecords
@@ -115,7 +115,7 @@ class Heirs:
         if not bits.ready:
             self._give_home(bits)
             return []
-        if bits.served_outside:
+        if bits.has_http_location:
             return []
         found = spread(self._log, bits)
         if found is not None:
@@ -124,9 +124,9 @@ class Heirs:
         others = [
             holding
             for holding in held
-            if holding['site'] in members and bits.is_of(holding)
+            if holding['site'] in members and bits.matches_report(holding)
         ]
-        whole = [holding for holding in others if is_whole(holding)]
+        whole = [holding for holding in others if is_complete_replica(holding)]
         copies = []
         for manifest in bits.manifests:
             if not self._is_whole_here(bits, manifest, held):
@@ -154,7 +154,8 @@ class Heirs:
             having := {
                 holding['site']
                 for holding in held
-                if bits.is_of(holding) and is_whole(holding)
+                if bits.matches_report(holding)
+                and is_complete_replica(holding)
             }
         ):
             if having:
@@ -181,7 +182,7 @@ class Heirs:
         """
         if self._site in found.sites:
             raise Waits('other sites are to be chosen for its parts')
-        have = {its['site'] for its in held if is_good(its)}
+        have = {its['site'] for its in held if is_healthy(its)}
         if coming := sorted({*found.sites} - have):
             raise Waits(f'its parts are on their way to {", ".join(coming)}')
         # What they told may be of the decision before, or about to go.
@@ -205,7 +206,7 @@ class Heirs:
         return any(
             holding['site'] == self._site
             and holding['manifest'] == manifest.hex()
-            and is_whole(holding)
+            and is_complete_replica(holding)
             for holding in held
         )
 
@@ -283,7 +284,7 @@ class Heirs:
             holding['site']
             for holding in others
             if (holding.get('pull') or {}).get('state') == State.DOES_NOT_FIT
-            and not fill(holding)  # others would go for what is wanted
+            and not fill_mode(holding)  # others would go for what is wanted
         }
         until = self._full.setdefault(image, {})
         until.update(dict.fromkeys(said, now + _FULL_SECONDS))

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 
 from glance_geo.core import decisions, replicas
 from glance_geo.core.images.image_info import ImageInfo
-from glance_geo.core.images.replica_reports import is_whole
+from glance_geo.core.images.replica_reports import is_complete_replica
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.placement.planner import PlannerImage
 from glance_geo.core.placement.rules import parse_rule
@@ -55,7 +55,7 @@ class Planned:
             for told in replicas.read_reports(
                 log, self.bits, membership.nodes_at(sites)
             )
-            if is_whole(told.holding)
+            if is_complete_replica(told.holding)
         ]
         return dataclasses.replace(
             self._image,

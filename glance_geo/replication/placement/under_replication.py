@@ -12,8 +12,8 @@ from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.progress import State
 from glance_geo.core.images.replica_reports import (
     ReplicaReport,
-    few_words,
-    is_good,
+    is_healthy,
+    shorten,
 )
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
@@ -82,7 +82,7 @@ def missing(
     good = _good(told, absent)
     chosen = placement.chosen
     count = len(wanted)
-    if bits.asks_for_copies and not (chosen and chosen.each):
+    if bits.needs_replica_set and not (chosen and chosen.each):
         count = (
             policy.parse_replica_count(bits.properties.get('geo_replicas'))
             or count
@@ -145,7 +145,7 @@ def _told(
 
 
 def _rank(holding: ReplicaReport) -> tuple[bool, int]:
-    return is_good(holding), holding['here']
+    return is_healthy(holding), holding['here']
 
 
 def _good(
@@ -154,7 +154,7 @@ def _good(
     return {
         site
         for site, its in told.items()
-        if is_good(its.holding) and site not in absent
+        if is_healthy(its.holding) and site not in absent
     }
 
 
@@ -170,7 +170,7 @@ def _why(told: replicas.TimedReport | None, absent: float | None) -> str:
     pull = _pull(told)
     state = str(pull.get('state') or 'waiting')
     error = pull.get('error')
-    return few_words(f'{state} ({error})' if error else state)
+    return shorten(f'{state} ({error})' if error else state)
 
 
 def _since(

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from glance_geo.core.images.progress import State
-from glance_geo.core.images.replica_reports import few_words
+from glance_geo.core.images.replica_reports import shorten
 
 NextTry = Callable[[str], tuple[float, float] | None]
 """Returns in how many seconds an image is tried again, and the pause between
@@ -75,8 +75,8 @@ class Attempts:
             if found.state is not state:
                 found.state, found.since = state, _now()
             text = str(error) or type(error).__name__
-            found.error = few_words(text, _ERROR_MAXIMUM)
-            found.brief = few_words(getattr(error, 'plain', None) or text)
+            found.error = shorten(text, _ERROR_MAXIMUM)
+            found.brief = shorten(getattr(error, 'plain', None) or text)
 
     def has_failed(self, image: str) -> bool:
         with self._lock:

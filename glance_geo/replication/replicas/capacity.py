@@ -10,7 +10,7 @@ import time
 from glance_geo.core import errors, units
 from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.manifest import Coverage
-from glance_geo.core.images.replica_reports import is_whole
+from glance_geo.core.images.replica_reports import is_complete_replica
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement.capacity import Capacity, stored_size
@@ -101,7 +101,7 @@ class Fitting:
                     self._log, bits, membership.nodes_at(sites)
                 )
                 if told.holding['manifest'] == manifest.hex()
-                and is_whole(told.holding)
+                and is_complete_replica(told.holding)
             ),
             None,
         )

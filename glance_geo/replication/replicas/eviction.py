@@ -27,8 +27,8 @@ from glance_geo import logs
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
     ImageInfo,
+    find_by_manifest,
     read_image_info,
-    with_manifest,
 )
 from glance_geo.core.interfaces.chunks import LocalChunks, StoredReplica
 from glance_geo.core.interfaces.records import RecordReader
@@ -147,7 +147,7 @@ class Evictor:
         # What metadata does not know stays: it may come by a sync. So does
         # what it can't tell.
         try:
-            bits = with_manifest(
+            bits = find_by_manifest(
                 self._log.images_of(copy.image), copy.manifest
             )
         except (errors.RecordCorrupt, errors.RecordTooNew):
@@ -290,7 +290,7 @@ class Evictor:
 
         :raises BitsUnavailable: too few do
         """
-        bits = with_manifest(self._log.images_of(copy.image), copy.manifest)
+        bits = find_by_manifest(self._log.images_of(copy.image), copy.manifest)
         found = None if bits is None else spread(self._log, bits)
         if bits is not None and found is not None:
             if self._site in found.sites:
@@ -420,7 +420,7 @@ class Evictor:
     def _names(self, image: str, manifest: bytes) -> frozenset[str]:
         """Return the ids under which an image's data may be kept here."""
         try:
-            bits = with_manifest(self._log.images_of(image), manifest)
+            bits = find_by_manifest(self._log.images_of(image), manifest)
         except (errors.RecordCorrupt, errors.RecordTooNew):
             bits = None  # what is kept under its own id can be promised
         return frozenset([image]) if bits is None else bits.names

@@ -18,8 +18,8 @@ from glance_geo import logs
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
     ImageInfo,
+    find_by_manifest,
     read_image_info,
-    with_manifest,
 )
 from glance_geo.core.images.progress import State
 from glance_geo.core.interfaces.records import RecordReader
@@ -132,7 +132,7 @@ class Filler:
         """Begin with the images that nobody reads any more."""
         while (over := self._next_over()) is not None:
             name, manifest, is_of_all = over
-            bits = with_manifest(self._log.images_of(name), manifest)
+            bits = find_by_manifest(self._log.images_of(name), manifest)
             fill = bits and self._wanted(bits, manifest, is_of_all)
             if (
                 not bits

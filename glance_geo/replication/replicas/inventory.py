@@ -9,8 +9,8 @@ from typing import Any
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
     ImageInfo,
+    find_by_manifest,
     read_image_info,
-    with_manifest,
 )
 from glance_geo.core.images.manifest import NAME_BYTES
 from glance_geo.core.images.replica_reports import is_empty
@@ -224,7 +224,7 @@ class HeldImages:
         """Report the images whose chunks came since the last time."""
         touched, self._touched = self._touched, set()
         for image, manifest in touched:
-            bits = with_manifest(self.images_of(image), manifest)
+            bits = find_by_manifest(self.images_of(image), manifest)
             if bits is not None:
                 self.report(bits, manifest)
                 if not self._counts.is_exact(bits.names, manifest) or any(

@@ -175,5 +175,5 @@ def _probed(store: str, probe: Probe) -> dict[str, Any]:
             'reachable': False,
             'error': str(error) or type(error).__name__,
         }
-    INCIDENTS.worked(work)
+    INCIDENTS.succeeded(work)
     return {**found, 'probed': int(time.time())}

@@ -14,7 +14,10 @@ from typing import NamedTuple
 from glance_geo import logs
 from glance_geo.core import errors, replicas
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.replica_reports import ReplicaReport, is_whole
+from glance_geo.core.images.replica_reports import (
+    ReplicaReport,
+    is_complete_replica,
+)
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import shown
 from glance_geo.core.records.site_properties import is_locked
@@ -100,7 +103,7 @@ class Materializer(Holder):
             holding
             and holding['image'] in self._lacking
             and holding['site'] == self._site
-            and is_whole(holding)
+            and is_complete_replica(holding)
         ):
             self._queue.put(holding['image'], None)
 
@@ -131,7 +134,7 @@ class Materializer(Holder):
         site = self._log.get('site', self._site)
         nodes = membership.nodes_at([site] if site else [])
         return any(
-            is_whole(told.holding)
+            is_complete_replica(told.holding)
             for told in replicas.read_reports(self._log, bits, nodes)
         )
 

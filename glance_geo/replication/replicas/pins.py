@@ -17,14 +17,14 @@ from typing import Any
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
     ImageInfo,
-    bits_under_id,
-    holding_id,
     read_image_info,
+    read_images_under_id,
+    report_id,
 )
 from glance_geo.core.images.location import IPFSLocation
 from glance_geo.core.images.progress import State
-from glance_geo.core.images.replica_reports import is_whole
-from glance_geo.core.images.unreferenced import COPY, unwanted_references
+from glance_geo.core.images.replica_reports import is_complete_replica
+from glance_geo.core.images.unreferenced import COPY, obsolete_references
 from glance_geo.core.interfaces.pins import FilePins, PinReference
 from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records.record import Record
@@ -151,7 +151,7 @@ class PinHolder(Holder):
         asked = self._asked.get(name, set())
         if not kept and not asked:
             return
-        found, deleted = bits_under_id(
+        found, deleted = read_images_under_id(
             self._log.images_of(name), time.time_ns() // 1000 - self._trash_us
         )
         deleted |= not found and is_forgotten(self._log, name)
@@ -165,7 +165,7 @@ class PinHolder(Holder):
             for bits in found
             for each in self._ours(bits.removed)
         }
-        gone = unwanted_references(
+        gone = obsolete_references(
             [(ref.cid, ref.nonce) for ref in kept],
             listed,
             removed | {(ref.cid, ref.nonce) for ref in asked},
@@ -262,7 +262,8 @@ class PinHolder(Holder):
             self._log.get('site', bits.home), bits.home
         )
         return any(
-            told.holding.get('cid') == cid and is_whole(told.holding)
+            told.holding.get('cid') == cid
+            and is_complete_replica(told.holding)
             for told in read_reports(self._log, bits, nodes)
         )
 
@@ -299,9 +300,7 @@ class PinHolder(Holder):
 
     def holdings(self, image: str) -> list[dict[str, Any]]:
         """Return what is on its way of an image at this moment."""
-        record = self._log.get(
-            'holding', holding_id(image, self._node) + FILES
-        )
+        record = self._log.get('holding', report_id(image, self._node) + FILES)
         told = None if record is None else shown(record).get('holding')
         pull = self.attempts.pull(image)
         return [{**told, 'pull': pull}] if told and pull else []

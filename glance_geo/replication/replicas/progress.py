@@ -78,7 +78,8 @@ class Underway:
         before = time.time_ns() // 1000 - _LONG_SECONDS * 1_000_000
         return {
             'pulls': {
-                str(state): states[str(state)] for state in progress.PULLS
+                str(state): states[str(state)]
+                for state in progress.PULL_STATES
             },
             'pulls_failing': sum(
                 each.state is State.FAILED and each.since < before
@@ -188,7 +189,7 @@ class Underway:
                 if holding.get('pull'):
                     told[image] = {
                         **progress.as_fields(
-                            progress.of(
+                            progress.compute_progress(
                                 bits.size,
                                 decisions.decide(self._log, bits, self._site),
                                 bits.ready,

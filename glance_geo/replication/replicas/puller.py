@@ -9,9 +9,12 @@ from collections.abc import Callable
 from glance_geo import logs
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.manifest import all_of
+from glance_geo.core.images.manifest import all_chunks
 from glance_geo.core.images.progress import State
-from glance_geo.core.images.replica_reports import ReplicaReport, is_whole
+from glance_geo.core.images.replica_reports import (
+    ReplicaReport,
+    is_complete_replica,
+)
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement.policy import Decision
 from glance_geo.core.placement.shards import Shard
@@ -43,7 +46,10 @@ def _work(image: str) -> str:
 def _is_over(holding: ReplicaReport) -> bool:
     """Say whether a node has an image, or does not get it."""
     state = (holding.get('pull') or {}).get('state')
-    return is_whole(holding) or state in (State.FAILED, State.DOES_NOT_FIT)
+    return is_complete_replica(holding) or state in (
+        State.FAILED,
+        State.DOES_NOT_FIT,
+    )
 
 
 class Puller:
@@ -272,7 +278,7 @@ class Puller:
                 manifest,
                 lambda: self.queue.stopping or manifest not in self._pulled,
                 check,
-                keeps=share.has if share else all_of,
+                keeps=share.has if share else all_chunks,
             )
         except errors.InsufficientSpace:
             raise

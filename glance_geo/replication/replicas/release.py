@@ -12,9 +12,9 @@ from collections.abc import Collection, Iterable, Iterator
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import (
     ImageInfo,
-    bits_under_id,
-    listed_under,
+    listed_locations,
     read_image_info,
+    read_images_under_id,
 )
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
@@ -75,11 +75,13 @@ class Releaser:
         :raises RecordCorrupt, RecordTooNew: what it lists is not known
         """
         records = self._log.images_of(name)
-        found, deleted = bits_under_id(
+        found, deleted = read_images_under_id(
             records, time.time_ns() // 1000 - self._trash_us
         )
         deleted |= not records and is_forgotten(self._log, name)
-        if self._store.release_obsolete(name, listed_under(found), deleted):
+        if self._store.release_obsolete(
+            name, listed_locations(found), deleted
+        ):
             LOG.info(
                 'Image %s %s: the next collection frees what this node '
                 'has of it',

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.progress import PULLS, State
+from glance_geo.core.images.progress import PULL_STATES, State
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records import fields
 from glance_geo.core.transfer.stats import TransferStats
@@ -156,7 +156,7 @@ class Watching:
         ):
             its = place.progress
             if place.site != self._site and (
-                its.state in (*PULLS, State.PARTIAL)
+                its.state in (*PULL_STATES, State.PARTIAL)
                 or its.state is State.COMPLETE
                 and its.source
                 and (its.since or 0) > lately

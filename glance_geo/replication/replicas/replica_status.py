@@ -120,14 +120,14 @@ def _place(
 ) -> Place:
     # What a node told before placement wanted it there counts no more.
     fill = (
-        replica_reports.fill(holding)
+        replica_reports.fill_mode(holding)
         if holding and not decision.wanted
         else None
     )
     return Place(
         site,
         store,
-        progress.of(
+        progress.compute_progress(
             bits.size,
             decision,
             bits.ready and store is not None,

@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import holding_id
+from glance_geo.core.images.image_info import report_id
 from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import replica_index, report_compaction
@@ -230,11 +230,11 @@ class Gatherer:
         found = {
             each.key: each
             for each in self._log.states(
-                [f'holding/{holding_id(image, owner)}' for image in images]
+                [f'holding/{report_id(image, owner)}' for image in images]
             )
         }
         for image in images:
-            if f'holding/{holding_id(image, owner)}' not in found:
+            if f'holding/{report_id(image, owner)}' not in found:
                 del self._singles[owner][image]
         singles = [each for each in found.values() if isinstance(each, Record)]
         id = replica_index.page_id(owner, part)

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from glance_geo.core import replicas
 from glance_geo.core.images import replica_reports
-from glance_geo.core.images.image_info import holding_id
+from glance_geo.core.images.image_info import report_id
 from glance_geo.core.images.replica_reports import ReportUrgency
 from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records import replica_index
@@ -21,7 +21,7 @@ from glance_geo.replication.replicas.chunk_counts import Budget
 _BURST = 30
 _SECONDS = 30.0
 # What steps of a transfer leave of that to what becomes of others.
-_KEPT = {ReportUrgency.A_STEP: 10, ReportUrgency.NEWS: 0}
+_KEPT = {ReportUrgency.PROGRESS: 10, ReportUrgency.STATE_CHANGE: 0}
 # Each step is an exchange at every site, and takes the processors and links
 # that a crowd needs for the image. Who watches a transfer asks its agent; so a
 # step is told now and then, and when the transfer rests.
@@ -56,7 +56,7 @@ class Telling:
         self._next_step: dict[str, float] = {}
 
     def _id(self, image: str) -> str:
-        return holding_id(image, self._owner)
+        return report_id(image, self._owner)
 
     def tell(self, holding: dict[str, Any]) -> None:
         """Write a holding, if others should know of what changed: now, or when
@@ -72,12 +72,12 @@ class Telling:
             if (
                 told
                 and told.get('settled')
-                and replica_reports.is_whole(holding)
+                and replica_reports.is_complete_replica(holding)
                 and its.items() <= told.items()
             ):
                 return None
             new = _with_source(holding, told)
-            worth = replica_reports.worth(told, new)
+            worth = replica_reports.change_urgency(told, new)
             if worth is ReportUrgency.NOTHING:
                 return None
             if worth in _KEPT and not self._takes_turn(image, worth, since):
@@ -91,7 +91,7 @@ class Telling:
         self, image: str, worth: ReportUrgency, since: float
     ) -> bool:
         """Say whether a change may be told now; then it counts as told."""
-        if worth is not ReportUrgency.A_STEP:
+        if worth is not ReportUrgency.PROGRESS:
             return self._budget.take(_KEPT[worth])
         now = time.monotonic()
         if now < min(self._next_step.get(image, now), since + _REST_SECONDS):
@@ -153,7 +153,7 @@ class Telling:
                 return None
             if manifest is not None and told['manifest'] != manifest.hex():
                 return None
-            return {'holding': replica_reports.ended(told)}
+            return {'holding': replica_reports.as_removed(told)}
 
         if change(self._log.get('holding', self._id(image))) is None:
             return False

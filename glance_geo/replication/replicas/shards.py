@@ -17,8 +17,8 @@ from typing import Any
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
     ImageInfo,
+    find_by_manifest,
     read_image_info,
-    with_manifest,
 )
 from glance_geo.core.interfaces.chunks import ChunkView, LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
@@ -209,7 +209,7 @@ class Shares:
         :raises PeerRefused: it is not here, or about to go
         """
         image, manifest, sites, each = _checked(asked)
-        bits = with_manifest(self._log.images_of(image), manifest)
+        bits = find_by_manifest(self._log.images_of(image), manifest)
         if bits is None:
             raise errors.PeerRefused(
                 f'site {self._site} does not list that data'

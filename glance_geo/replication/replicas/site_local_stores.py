@@ -15,7 +15,10 @@ from typing import Any
 from glance_geo import logs
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.site_local_stores import SiteLocalLocation, owing
+from glance_geo.core.images.site_local_stores import (
+    SiteLocalLocation,
+    pending_deletions,
+)
 from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import acknowledged, shown
@@ -80,7 +83,7 @@ class OwnStores(Holder):
                 self._queue_if_due(record)
 
     def _due(self, record: Record) -> list[SiteLocalLocation]:
-        owed = owing(record, (self._site,))
+        owed = pending_deletions(record, (self._site,))
         if not owed:
             return []
         since = time.time_ns() // 1000 - self._trash_us
@@ -109,7 +112,7 @@ class OwnStores(Holder):
             self.failed[image] = str(error)
             INCIDENTS.failed(work, error)
             return False
-        INCIDENTS.worked(work)
+        INCIDENTS.succeeded(work)
         self.failed.pop(image, None)
         return True
 

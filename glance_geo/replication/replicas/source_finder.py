@@ -11,9 +11,9 @@ from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.progress import State
 from glance_geo.core.images.replica_reports import (
     ReplicaReport,
-    fill,
-    is_good,
-    is_whole,
+    fill_mode,
+    is_complete_replica,
+    is_healthy,
 )
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.interfaces.sources import Candidate
@@ -117,7 +117,7 @@ class Holders:
         for node, held in self._held(rank, bits, manifest).items():
             if node in rank and held['total']:
                 # What it lacks of an image that is spread it says at once.
-                rank[node] = _WHOLE if is_good(held) else _PART
+                rank[node] = _WHOLE if is_healthy(held) else _PART
         return rank
 
     def _recent_rank(
@@ -241,7 +241,7 @@ class Holders:
         """Say whether another node of this site has all of an image."""
         return any(
             map(
-                is_whole,
+                is_complete_replica,
                 self._held(self._nodes.beside(), bits, manifest).values(),
             )
         )
@@ -252,9 +252,9 @@ class Holders:
         its name does."""
         beside = self._nodes.beside()
         return any(
-            is_whole(its)
+            is_complete_replica(its)
             or (
-                fill(its)
+                fill_mode(its)
                 and its['pull'].get('state') not in _STUCK
                 and node < self._node
                 and beside[node].last_error is None

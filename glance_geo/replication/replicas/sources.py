@@ -5,7 +5,7 @@ from glance_geo.core import decisions, errors, user_messages
 from glance_geo.core.images.image_info import (
     ImageInfo,
     chunk_project,
-    with_manifest,
+    find_by_manifest,
 )
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.interfaces.sources import Candidate
@@ -30,7 +30,7 @@ class Sources:
         self._site_wide = site_wide
 
     def _bits(self, image: str, manifest: bytes) -> ImageInfo:
-        bits = with_manifest(self._log.images_of(image), manifest)
+        bits = find_by_manifest(self._log.images_of(image), manifest)
         if bits is None:
             raise errors.ImageDataUnavailable(
                 f'image {image} lists no such data at site {self._site}',

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 from concurrent.futures import TimeoutError as FutureTimeout
 
-from glance_geo.core.images.manifest import all_of
+from glance_geo.core.images.manifest import all_chunks
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.placement.shards import Shard
 
@@ -74,7 +74,7 @@ class Verifier:
         whole = self._store.find_image_id(
             names, manifest
         ) is not None and self._store.view(names, manifest).verify(
-            share.has if share else all_of
+            share.has if share else all_chunks
         )
         if whole:
             # What was not whole is read again when somebody asks again.

@@ -18,7 +18,7 @@ import webob
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images import chunker
-from glance_geo.core.images.image_info import ImageInfo, with_manifest
+from glance_geo.core.images.image_info import ImageInfo, find_by_manifest
 from glance_geo.core.interfaces.chunks import ChunkReader, ChunkView
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.topology import site_of
@@ -254,7 +254,9 @@ class Bits:
 
     def _may_go_on(self, asked: _Asked) -> bool:
         """Say whether a site may still have what it is being given."""
-        bits = with_manifest(self._log.images_of(asked.image), asked.manifest)
+        bits = find_by_manifest(
+            self._log.images_of(asked.image), asked.manifest
+        )
         return (
             bits is not None
             and decisions.decide(
@@ -283,7 +285,7 @@ class Bits:
         """
         image = messages.text(document, 'image')
         manifest = messages.name(document, 'manifest')
-        bits = with_manifest(self._log.images_of(image), manifest)
+        bits = find_by_manifest(self._log.images_of(image), manifest)
         if bits is None:
             raise errors.PeerRefused(
                 f'site {self._site} does not list that data'

@@ -189,7 +189,7 @@ def _frame(
     places = [(numbers[its], table, at) for its, table, at in found]
     if places:
         with contextlib.suppress(errors.ChunkMissing):
-            delta = deltas.difference(
+            delta = deltas.encode_delta(
                 data, [bases[which].read(*at) for which, *at in places]
             )
             if len(delta) < len(data) * _WORTHWHILE:

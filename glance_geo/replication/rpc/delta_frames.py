@@ -59,7 +59,7 @@ class Joined:
             return frame[1:]
         if count > deltas.BASES or len(frame) < end:
             raise errors.PeerMisbehaved('a difference from too many chunks')
-        return deltas.joined(
+        return deltas.decode_delta(
             frame[end:],
             [self._read(place) for place in _PLACE.iter_unpack(frame[1:end])],
         )

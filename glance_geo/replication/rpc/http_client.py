@@ -12,7 +12,7 @@ from typing import Any
 import httpx
 
 from glance_geo.core import errors
-from glance_geo.core.images.replica_reports import few_words
+from glance_geo.core.images.replica_reports import shorten
 from glance_geo.core.topology import Address, NodeName, node_name
 from glance_geo.replication.pki import certificates, tls_errors
 from glance_geo.replication.pki.certificates import Certificate
@@ -237,7 +237,7 @@ class Exchanges:
         self._check_peer(shown)
         if answer.status_code >= 400:
             # It goes into logs and onto terminals.
-            text = few_words(
+            text = shorten(
                 self._body(answer, TEXT_MAXIMUM).decode(errors='replace'),
                 _TEXT_SHOWN,
             )

@@ -176,7 +176,7 @@ def serve_local(
     lanes['/holdings'] = lanes['/latest'] = lanes['/reach']
     tell = Lane('status', _TELL_THREADS)
     try:
-        ownership.make_folder(os.path.dirname(path))
+        ownership.make_directory(os.path.dirname(path))
         _remove_stale(path)
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         listener.is_enabled(path)

@@ -258,7 +258,7 @@ class LocalServer:
             document = framing.unpack(request.body)
             answer = self._answer(request.path_info, document)
             if image := document.get('image'):
-                INCIDENTS.worked(_work(request.path_info, image))
+                INCIDENTS.succeeded(_work(request.path_info, image))
             return webob.Response(
                 framing.pack(answer),
                 charset=None,

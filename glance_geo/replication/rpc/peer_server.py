@@ -20,7 +20,7 @@ import webob.exc
 
 from glance_geo import logs
 from glance_geo.core import errors, topology
-from glance_geo.core.images.replica_reports import few_words
+from glance_geo.core.images.replica_reports import shorten
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import codec, stability_rounds, validation
@@ -222,13 +222,13 @@ class PeerServer:
                 else caller.site,
                 document,
             )
-            INCIDENTS.worked(f'Call {request.path_info}')
+            INCIDENTS.succeeded(f'Call {request.path_info}')
             answer.headers[clock_skew.HEADER] = clock_skew.text(time.time())
             return answer
         except errors.PeerMisbehaved as error:
             if caller is not None:
                 self.refusals.note(
-                    caller.site, few_words(f'{request.path_info}: {error}')
+                    caller.site, shorten(f'{request.path_info}: {error}')
                 )
             answer = webob.exc.HTTPBadRequest(str(error))
         except errors.SiteRetired as error:
@@ -254,7 +254,7 @@ class PeerServer:
         except errors.PeerRefused as error:
             # Somebody may have another one's token.
             self.refusals.note(
-                caller.site, few_words(f'{invitations.CALL}: {error}')
+                caller.site, shorten(f'{invitations.CALL}: {error}')
             )
             raise
 

@@ -75,7 +75,7 @@ class Refusals:
             }
             over = {who for who, _ in self._found} - going_on
         for who in over:
-            self._incidents.worked(self._work(who))
+            self._incidents.succeeded(self._work(who))
 
     def state(self) -> list[dict[str, Any]]:
         """Return what was refused since the start, the newest first."""

@@ -334,7 +334,7 @@ class WorkQueue(Generic[Key, Value]):
                 description: str(error) or type(error).__name__
             }
             return False
-        self._incidents.worked(self._name)
-        self._incidents.worked(description)
+        self._incidents.succeeded(self._name)
+        self._incidents.succeeded(description)
         self.workers[0].errors.clear()
         return done

@@ -128,7 +128,7 @@ class Worker:
             self._incidents.failed(step, error)
             return False
         self.errors.pop(step, None)
-        self._incidents.worked(step)
+        self._incidents.succeeded(step)
         return True
 
     def _run(self) -> None:

@@ -228,7 +228,7 @@ class PeerSync:
             self._incidents.failed(work, error)
         else:
             self.error = None
-            self._incidents.worked(work)
+            self._incidents.succeeded(work)
             was_away = not self.reachable or self._silence.is_doubtful
             self._silence.answered()
             self.reachable = True

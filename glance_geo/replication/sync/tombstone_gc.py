@@ -12,7 +12,7 @@ import logging
 import time
 from collections.abc import Iterable
 
-from glance_geo.core.images.site_local_stores import owing
+from glance_geo.core.images.site_local_stores import pending_deletions
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import includes
 
@@ -49,7 +49,7 @@ def collect(
     waiting, blocked, forgotten = 0, collections.Counter[str](), 0
     for record, token in log.tombstones(before_us):
         # A site that has still to free its own store's bits needs it too.
-        owes = {own.site for own in owing(record, sites)}
+        owes = {own.site for own in pending_deletions(record, sites)}
         if passed is None or not includes(passed, record.seen):
             waiting += 1
             blocked.update(owes.union(awaited))

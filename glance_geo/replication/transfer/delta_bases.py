@@ -137,7 +137,9 @@ class DeltaBaseFinder:
             )
             scores = [
                 (
-                    similarity.shared(target_sketch, self._sketch(replica)),
+                    similarity.shared_fraction(
+                        target_sketch, self._sketch(replica)
+                    ),
                     replica,
                 )
                 for replica in self._store.shareable(project, _CANDIDATES)

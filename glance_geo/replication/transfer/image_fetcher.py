@@ -4,7 +4,7 @@
 from collections import deque
 from collections.abc import Callable
 
-from glance_geo.core.images.manifest import Keeps, all_of
+from glance_geo.core.images.manifest import ChunkFilter, all_chunks
 from glance_geo.core.interfaces.chunks import ChunkView
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.transfer.fetcher import Fetcher
@@ -27,7 +27,7 @@ class ImageFetcher(Fetcher):
         stopped: Callable[[], bool] = lambda: False,
         check_capacity: Callable[[], None] = lambda: None,
         purpose: Priority = Priority.PLACEMENT,
-        keeps: Keeps = all_of,
+        keeps: ChunkFilter = all_chunks,
     ) -> None:
         """Download an image's manifest and chunks, and block until they are
         stored.
@@ -91,7 +91,7 @@ class ImageFetcher(Fetcher):
         view: ChunkView,
         number: int,
         purpose: Priority,
-        keeps: Keeps,
+        keeps: ChunkFilter,
     ) -> Waiter:
         """Schedule the missing chunks of one segment as background work."""
         positions = {

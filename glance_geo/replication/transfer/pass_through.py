@@ -139,7 +139,7 @@ class PassThroughReader:
                 INCIDENTS.failed(description, error)
                 time.sleep(_RETRY_SECONDS)
             else:
-                INCIDENTS.worked(description)
+                INCIDENTS.succeeded(description)
                 return chunks
 
     def _ensure(

@@ -14,7 +14,7 @@ from contextlib import suppress
 from glance_geo.core import errors
 from glance_geo.core.images import chunker
 from glance_geo.core.images.chunker import Data
-from glance_geo.core.images.manifest import Keeps, name_of
+from glance_geo.core.images.manifest import ChunkFilter, name_of
 from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.placement.capacity import UPLOAD_RESERVE_FRACTION
 from glance_geo.store.chunks import (
@@ -275,7 +275,7 @@ class ChunkStore(StoreState):
         self,
         evictable: Container[tuple[str, bytes]] = (),
         always: bool = True,
-        kept: Mapping[tuple[str, bytes], Keeps] = NOTHING,
+        kept: Mapping[tuple[str, bytes], ChunkFilter] = NOTHING,
     ) -> gc.ChunkGCResult:
         """Remove the chunks that no image and no running transfer needs.
 

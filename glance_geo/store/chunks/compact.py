@@ -362,7 +362,7 @@ def compact(
                     pack, path, live, stopped
                 ):
                     continue
-                INCIDENTS.worked(work)
+                INCIDENTS.succeeded(work)
                 copied.append((pack, path, size))
                 if len(copied) >= _PACKS_PER_REMOVAL:
                     _remove(store, rewriter, copied, result)

@@ -46,8 +46,8 @@ class IndexDatabase:
 
     def __init__(self, path: Path):
         self.path = path
-        self._connections = sqlite.Connections(path, self._connect)
-        self._readers = sqlite.Connections(path, self._connect_reader)
+        self._connections = sqlite.ConnectionPool(path, self._connect)
+        self._readers = sqlite.ConnectionPool(path, self._connect_reader)
         self._readers.close()  # Do not pool: the disk may be writable soon.
         # All connections of a process share the WAL index. A connection opened
         # while a read-only one is active would stay read-only permanently.
@@ -57,7 +57,7 @@ class IndexDatabase:
         connection = sqlite.connect(self.path)
         try:
             with self._opening:
-                sqlite.use(connection)
+                sqlite.enable_wal(connection)
             connection.execute(f'PRAGMA journal_size_limit={_WAL_SIZE_LIMIT}')
         except BaseException:
             connection.close()
@@ -80,7 +80,7 @@ class IndexDatabase:
             raise self._translate(error) from error
 
     def _translate(self, error: sqlite3.Error) -> errors.GeoError:
-        if isinstance(error, sqlite.Inherited):
+        if isinstance(error, sqlite.InheritedConnectionError):
             return errors.StoreUnusable(str(error))
         name = getattr(error, 'sqlite_errorname', '')
         if name in _FULL:

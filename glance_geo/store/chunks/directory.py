@@ -68,7 +68,7 @@ def disk_errors(subject: str) -> Iterator[None]:
         if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
             raise errors.StoreFull(f'{subject}: {error.strerror}') from error
         advice = (
-            ownership.advice(error.filename)
+            ownership.permission_hint(error.filename)
             if isinstance(error, PermissionError) and error.filename
             else ''
         )
@@ -105,7 +105,7 @@ class StoreDirectory:
         self.index = self.path / 'index.db'
         with disk_errors(f'geo_store_datadir {self.path}'):
             for directory in (self.path, self.packs, self.sessions):
-                ownership.make_folder(directory)
+                ownership.make_directory(directory)
             kind = file_system_type(self.path)
             if kind in _NETWORK:
                 raise errors.StoreUnusable(

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.images.manifest import Keeps
+from glance_geo.core.images.manifest import ChunkFilter
 from glance_geo.core.images.unreferenced import COPY
 from glance_geo.store.chunks import consistency, packs, readers
 from glance_geo.store.chunks.directory import sync_directory
@@ -75,7 +75,7 @@ def collect(
     store: StoreState,
     evictable: Container[tuple[str, bytes]] = (),
     always: bool = True,
-    kept: Mapping[tuple[str, bytes], Keeps] = NOTHING,
+    kept: Mapping[tuple[str, bytes], ChunkFilter] = NOTHING,
 ) -> ChunkGCResult:
     """Remove the chunks and packs that no image and no running transfer needs.
 
@@ -125,7 +125,7 @@ def collect(
                 logging.ERROR,
             )
         else:
-            INCIDENTS.worked(work)
+            INCIDENTS.succeeded(work)
             # This commit also makes the row deletions durable. Otherwise a
             # crash could bring back rows whose packs have been removed.
             counts.save(store, start.garbage)

@@ -10,12 +10,12 @@ import types
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from glance_geo.core.images.manifest import Keeps, all_of
+from glance_geo.core.images.manifest import ChunkFilter, all_chunks
 from glance_geo.store.chunks.marks import MarkSet
 from glance_geo.store.chunks.shared_state import StoreState
 from glance_geo.store.chunks.view import SnapshotView
 
-NOTHING: Mapping[tuple[str, bytes], Keeps] = types.MappingProxyType({})
+NOTHING: Mapping[tuple[str, bytes], ChunkFilter] = types.MappingProxyType({})
 
 
 class GCRoot(NamedTuple):
@@ -89,12 +89,14 @@ def _summarize_usage(
 def _combine_filters(
     manifest: bytes,
     images: Iterable[str],
-    partial: Mapping[tuple[str, bytes], Keeps],
-) -> Keeps:
+    partial: Mapping[tuple[str, bytes], ChunkFilter],
+) -> ChunkFilter:
     """Return a predicate that selects the chunks that any of the images needs."""
-    predicates = {partial.get((image, manifest), all_of) for image in images}
-    if all_of in predicates:
-        return all_of
+    predicates = {
+        partial.get((image, manifest), all_chunks) for image in images
+    }
+    if all_chunks in predicates:
+        return all_chunks
     return lambda chunk: any(keeps(chunk) for keeps in predicates)
 
 
@@ -104,7 +106,7 @@ def mark(
     low: bytes,
     high: bytes,
     evictable: Container[tuple[str, bytes]],
-    partial: Mapping[tuple[str, bytes], Keeps] = NOTHING,
+    partial: Mapping[tuple[str, bytes], ChunkFilter] = NOTHING,
 ) -> tuple[MarkSet, MarkSet]:
     """Mark the chunks in use whose hashes are in the range [low, high).
 

@@ -15,12 +15,12 @@ from typing import Any, NoReturn
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import (
+    ChunkFilter,
     Coverage,
     Extent,
-    Keeps,
     Manifest,
     SegmentRef,
-    all_of,
+    all_chunks,
 )
 from glance_geo.core.interfaces.chunks import ChunkView, StoredReplica
 from glance_geo.core.placement.capacity import Capacity
@@ -64,13 +64,15 @@ class _NullView:
             'geo store'
         )
 
-    def chunk_counts(self, keeps: Keeps = all_of) -> tuple[int, int, int]:
+    def chunk_counts(
+        self, keeps: ChunkFilter = all_chunks
+    ) -> tuple[int, int, int]:
         return 0, 0, 0
 
     def coverage(self) -> Coverage:
         return Coverage()
 
-    def verify(self, keeps: Keeps = all_of) -> bool:
+    def verify(self, keeps: ChunkFilter = all_chunks) -> bool:
         return False
 
 
@@ -164,7 +166,7 @@ class NullChunkStore:
         self,
         evictable: Container[tuple[str, bytes]],
         always: bool,
-        kept: Mapping[tuple[str, bytes], Keeps] = NOTHING,
+        kept: Mapping[tuple[str, bytes], ChunkFilter] = NOTHING,
     ) -> ChunkGCResult:
         return ChunkGCResult(ran=True)
 

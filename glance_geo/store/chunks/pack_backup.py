@@ -84,7 +84,7 @@ def _copy(source: IO[bytes], length: int, target: Path, mode: int) -> str:
 
     part = target.with_name(f'{target.name}{packs.TEMPORARY_SUFFIX}')
     try:
-        with open(part, 'wb', opener=ownership.with_mode(mode)) as file:
+        with open(part, 'wb', opener=ownership.opener_with_mode(mode)) as file:
             free_space.write(hashed(), file, str(target.parent))
             file.flush()
             os.fsync(file.fileno())

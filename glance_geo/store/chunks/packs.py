@@ -193,7 +193,7 @@ class PackWriter:
         :raises StoreUnusable: the file was removed or truncated
         """
         self.flush()
-        green.blocking(os.fdatasync, self._stream.fileno())
+        green.run_blocking(os.fdatasync, self._stream.fileno())
         if not self.is_intact:
             raise errors.StoreUnusable(
                 f'pack {self._path} was removed or truncated while it was '

@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.unreferenced import COPY, unwanted_references
+from glance_geo.core.images.unreferenced import COPY, obsolete_references
 from glance_geo.store.chunks.epochs import Epochs
 from glance_geo.store.chunks.index import ChunkIndex
 from glance_geo.store.chunks.packs import PackEntry
@@ -371,7 +371,7 @@ class References:
                 )
                 for table in ('refs', 'checks')
             )
-            return unwanted_references(
+            return obsolete_references(
                 references, listed, set(requested), deleted
             )
 

@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Any
 
 from glance_geo.core import errors, progress_context
-from glance_geo.core.images.manifest import Keeps
+from glance_geo.core.images.manifest import ChunkFilter
 from glance_geo.store.chunks import packs
 from glance_geo.store.chunks.mark import GCRoot, group_by_manifest, mark
 from glance_geo.store.chunks.marks import MarkSet, ranges
@@ -127,7 +127,7 @@ def sweep(
     refs: Sequence[GCRoot],
     min_epoch: int,
     evictable: Container[tuple[str, bytes]],
-    partial: Mapping[tuple[str, bytes], Keeps],
+    partial: Mapping[tuple[str, bytes], ChunkFilter],
     counts: SweepCounts,
 ) -> None:
     """Remove the index rows of chunks that no image and no running writer

@@ -15,12 +15,12 @@ from glance_geo import logs
 from glance_geo.core import errors
 from glance_geo.core.images import manifest
 from glance_geo.core.images.manifest import (
+    ChunkFilter,
     Coverage,
     Extent,
-    Keeps,
     Manifest,
     SegmentRef,
-    all_of,
+    all_chunks,
 )
 from glance_geo.store.chunks import compression, readers
 from glance_geo.store.chunks.packs import ChunkLocation, PackReader
@@ -212,7 +212,7 @@ class LocalChunkView:
         return manifest.parse_segment(ref, self.read(ref.name))
 
     def walk(
-        self, keeps: Keeps = all_of
+        self, keeps: ChunkFilter = all_chunks
     ) -> Iterator[tuple[list[bytes], bool]]:
         """Yield (hashes, is_readable) for the manifest's root and then for
         each segment.
@@ -237,7 +237,9 @@ class LocalChunkView:
             else:
                 yield [ref.name, *dict.fromkeys(filter(keeps, names))], True
 
-    def chunk_counts(self, keeps: Keeps = all_of) -> tuple[int, int, int]:
+    def chunk_counts(
+        self, keeps: ChunkFilter = all_chunks
+    ) -> tuple[int, int, int]:
         """Count the image's chunks that the local index lists, without reading
         them.
 
@@ -304,7 +306,7 @@ class LocalChunkView:
                 missing += missing_bytes
         return Coverage(root.size, covered_bytes, data, missing)
 
-    def verify(self, keeps: Keeps = all_of) -> bool:
+    def verify(self, keeps: ChunkFilter = all_chunks) -> bool:
         """Read and verify the image's chunks, and return True if all are
         intact.
 

@@ -112,11 +112,11 @@ class IPFSChunkPublisher:
                 if stopped():
                     return
                 links[ref] = yield from self._segment(ref, view, resend_all)
-            image, nodes = publication.file(
+            image, nodes = publication.build_file(
                 [links[ref] for ref in parsed_manifest.segments]
             )
             yield from nodes
-            directory = publication.directory(
+            directory = publication.build_directory(
                 name, parsed_manifest.segments, image
             )
             root.append(directory[0])
@@ -129,7 +129,7 @@ class IPFSChunkPublisher:
         self, ref: SegmentRef, view: ChunkView, resend_all: bool
     ) -> Generator[Block, None, Link]:
         extents = view.segment(ref)
-        link, nodes = publication.segment(extents)
+        link, nodes = publication.build_segment(extents)
         if not resend_all and self._has(link.cid):
             return link
         yield cids.of_chunk(ref.name), view.read(ref.name)
@@ -210,14 +210,14 @@ class IPFSChunkProvider:
         """
         # IPFS requests a block by its hash alone.
         del image, manifest, purpose
-        batch = self._node.put_node(publication.batch(names))
+        batch = self._node.put_node(publication.build_batch(names))
         with self._lock:
             FETCHING.add(str(batch))
         try:
             try:
                 self._node.pin(batch, _FETCH_PIN)
                 is_complete = True
-                INCIDENTS.worked(_DOWNLOAD_TASK)
+                INCIDENTS.succeeded(_DOWNLOAD_TASK)
             except errors.ChunkMissing as error:
                 # Reconnect to lost peers, then return the chunks that arrived.
                 INCIDENTS.failed(_DOWNLOAD_TASK, error, logging.INFO)

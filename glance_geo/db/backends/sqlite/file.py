@@ -60,7 +60,7 @@ class SQLiteFile:
         self.file: str | None = os.path.realpath(path)
         self.place: str | None = f'sqlite:{self.file}'
         self._closed = False
-        self._connections = sqlite.Connections(path, self._connect)
+        self._connections = sqlite.ConnectionPool(path, self._connect)
         self._puts = puts.Puts(path, self._connections)
         if fixed:
             LOG.error(
@@ -76,20 +76,20 @@ class SQLiteFile:
                 with self._told(), self._connections.lend() as connection:
                     self._check(connection)
                 return
-            ownership.make_folder(os.path.dirname(path) or '.')
+            ownership.make_directory(os.path.dirname(path) or '.')
             self._refuse_others()
             self._create(node)
         except (errors.BackendUnavailable, OSError) as error:
             raise errors.ConfigurationInvalid(
                 f'metadata_backend: cannot open {error}'
-                f'{ownership.advice(path)}'
+                f'{ownership.permission_hint(path)}'
             ) from error
 
     def _connect(self) -> sqlite3.Connection:
         if self._read_only:
             return sqlite.read_only(self._path)
         connection = sqlite.connect(self._path)
-        sqlite.use(connection)
+        sqlite.enable_wal(connection)
         # The file is not mapped: each connection would map all of it for
         # itself, and anew after each write of another one, which costs more
         # than reading does. Nor does a larger cache save anything among
@@ -128,7 +128,7 @@ class SQLiteFile:
             try:
                 return connection.execute(sql, arguments).fetchall()
             finally:
-                self._connections.give_back(connection)
+                self._connections.release(connection)
         except sqlite3.Error as error:
             raise self._failure(error) from error
 

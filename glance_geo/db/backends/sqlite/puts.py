@@ -131,7 +131,7 @@ def unindex(
 class Puts:
     """Makes the puts of all threads and processes that share a file."""
 
-    def __init__(self, path: str, connections: sqlite.Connections):
+    def __init__(self, path: str, connections: sqlite.ConnectionPool):
         self._connections = connections
         self._wanted = WantedWrites(f'{path}-queue')
 
@@ -154,7 +154,7 @@ class Puts:
                 ):
                     mine.append(wanted)
 
-            with self._connections.turn(waits=waits) as connection:
+            with self._connections.turn(on_wait=waits) as connection:
                 return self._write(connection, put, mine)
 
     def _write(
