@@ -70,7 +70,7 @@ def nothing_was_told():
     """Let the log say again what it has said in another test."""
     for name, module in list(sys.modules.items()):
         if name.startswith('glance_geo.') and hasattr(module, 'INCIDENTS'):
-            module.INCIDENTS._matches.clear()
+            module.INCIDENTS._incidents.clear()
 
 
 @pytest.fixture
