@@ -191,18 +191,18 @@ class _SiteWritesCommand(output.Lister):
             (
                 write.key,
                 write.owner,
-                limits.called(write.field),
+                limits.display_name(write.field),
                 write.value,
                 _format_timestamp(write.at),
-                write.becomes,
-                write.then,
+                write.effect,
+                write.new_value,
             )
             for write in writes
         ]
 
 
 def _format_notes(records, writes):
-    remaining = sum(write.becomes == revert.STAYS for write in writes)
+    remaining = sum(write.effect == revert.STAYS for write in writes)
     if remaining:
         yield (
             f'{format_count(remaining, "value")} cannot be reverted: no '
@@ -321,10 +321,10 @@ class SiteRevert(_SiteWritesCommand):
         return self._make_result(records, writes)
 
     def _confirm(self, parsed_args, writes):
-        reverted = [write for write in writes if write.becomes != revert.STAYS]
+        reverted = [write for write in writes if write.effect != revert.STAYS]
         if parsed_args.yes or not reverted:
             return
-        deleted = sum(write.becomes == revert.DELETED for write in reverted)
+        deleted = sum(write.effect == revert.DELETED for write in reverted)
         self.app.stderr.write(
             f'At all sites, this deletes {format_count(deleted, "record")} '
             f'that only site {parsed_args.site} wrote, and removes '

@@ -10,7 +10,7 @@ from glance_geo.cmd import cells, output
 from glance_geo.cmd.output import Column
 from glance_geo.conf import options
 from glance_geo.core import errors, units
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.operations import trash
 
 _COLUMNS = (
@@ -105,5 +105,5 @@ class TrashRestore(output.ShowOne):
         return ('ID', 'Previous ID', 'Name'), (
             restored.id,
             previous_id,
-            shown(restored).get('name'),
+            resolved_values(restored).get('name'),
         )

@@ -206,7 +206,7 @@ def _parse_backup(body: dict[str, Any]) -> Backup:
             if packs is None
             else tuple(_parse_file(p, _PACK) for p in packs)
         ),
-        vector=validation.vector(body.pop('vector')),
+        vector=validation.parse_vector(body.pop('vector')),
         **body,
     )
 

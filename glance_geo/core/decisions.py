@@ -27,15 +27,17 @@ from glance_geo.core.placement.policy import Decision
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.placement.quota import ReplicaDemand
 from glance_geo.core.placement.replica_set import ReplicaSet
-from glance_geo.core.records.families import PROPERTIES, STAGED
+from glance_geo.core.records.families import PREFETCHES, PROPERTIES
 from glance_geo.core.records.image_fields import present_properties
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 
 
 def zone_of(record: Record | None) -> str:
     """Return the zone that a site record declares, or '' if it declares none."""
-    site_fields = {} if record is None else shown(record).get('site') or {}
+    site_fields = (
+        {} if record is None else resolved_values(record).get('site') or {}
+    )
     return site_fields.get('zone') or ''
 
 
@@ -44,7 +46,9 @@ def replica_set_of(record: Record | None) -> ReplicaSet | None:
     replicas, or None if there is no selection.
     """
     return replica_set.from_document(
-        None if record is None else shown(record).get(replica_set.FIELD)
+        None
+        if record is None
+        else resolved_values(record).get(replica_set.FIELD)
     )
 
 
@@ -73,10 +77,10 @@ def prefetch_requests(record: Record | None) -> dict[str, PrefetchRequest]:
     """Return the prefetch requests in an image's placement record, by site
     name.
     """
-    values = {} if record is None else shown(record)
+    values = {} if record is None else resolved_values(record)
     return {
         site: prefetch.from_document(request)
-        for site, request in STAGED.of(values)
+        for site, request in PREFETCHES.of(values)
     }
 
 
@@ -85,7 +89,7 @@ def member_zones(site_records: Iterable[Record]) -> dict[str, str]:
     return {
         record.id: zone_of(record)
         for record in site_records
-        if not shown(record).get('retired')
+        if not resolved_values(record).get('retired')
     }
 
 

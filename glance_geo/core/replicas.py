@@ -24,11 +24,11 @@ from glance_geo.core.placement import shards
 from glance_geo.core.records import clock, replica_index
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.replica_index import (
-    FILES,
+    IPFS_SUFFIX,
     CompleteReplica,
     IndexPage,
 )
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 
 
 @dataclasses.dataclass(frozen=True)
@@ -55,7 +55,7 @@ def read_reports(
     """
     suffixes = [
         *([''] if image_info.locations else []),
-        *([FILES] if image_info.files else []),
+        *([IPFS_SUFFIX] if image_info.files else []),
     ]
     owners = [f'{node}{suffix}' for node in nodes for suffix in suffixes]
     for _, single, page in _read(records, image_info.image, owners):
@@ -142,16 +142,20 @@ def _read(
     }
     for owner, (report_key, pages) in keys.items():
         single = records_by_key.get(report_key)
-        page = replica_index.latest(
+        page = replica_index.authoritative_page(
             records_by_key[key] for key in pages if key in records_by_key
         )
-        if single is not None and page is not None and page.has_taken(single):
+        if (
+            single is not None
+            and page is not None
+            and page.includes_report(single)
+        ):
             single = None
         yield owner, single, page
 
 
 def _individual_report(single: Record) -> TimedReport | None:
-    report = shown(single).get('holding')
+    report = resolved_values(single).get('holding')
     return (
         TimedReport(
             report,
@@ -171,10 +175,12 @@ def _reports_in_page(
 ) -> Iterator[TimedReport]:
     for content in (
         _files(image_info)
-        if page.owner.endswith(FILES)
+        if page.owner.endswith(IPFS_SUFFIX)
         else _chunks(image_info)
     ):
-        replica = page.find(image_info.image, replica_index.bits_of(content))
+        replica = page.find(
+            image_info.image, replica_index.data_id_of(content)
+        )
         if replica is not None:
             yield TimedReport(
                 report_from_page(
@@ -218,7 +224,7 @@ def report_from_page(
     return {
         'image': image,
         'site': replica_index.site_of(owner),
-        'node': owner.removesuffix(FILES),
+        'node': owner.removesuffix(IPFS_SUFFIX),
         'manifest': '',
         'here': 1,
         'total': 1,
@@ -238,7 +244,7 @@ def read_page(
     :param owner: name of the node, with the suffix ``FILES`` for its ipfs
         store
     """
-    return replica_index.latest(
+    return replica_index.authoritative_page(
         record
         for record in records.states(replica_index.keys(owner, image))
         if isinstance(record, Record)
@@ -260,7 +266,7 @@ def read_report_and_page(
     ((_, single, page),) = _read(records, image, [owner])
     if single is None:
         return None, page
-    return shown(single).get('holding') or {}, page
+    return resolved_values(single).get('holding') or {}, page
 
 
 class ReplicaMap:
@@ -297,15 +303,15 @@ class ReplicaMap:
         self._present: dict[str, int] = {}
         self._sites_by_mask: dict[int, frozenset[str]] = {}
         marks = {
-            replica_index.mark(
-                image_info.image, replica_index.bits_of(content)
+            replica_index.fingerprint(
+                image_info.image, replica_index.data_id_of(content)
             ): image
             for image, image_info in images_by_id.items()
             for content in (*_chunks(image_info), *_files(image_info))
         }
         singles, paged = list[Record](), set[str]()
         for record in report_records:
-            page = replica_index.of(record)
+            page = replica_index.read_page(record)
             if page is not None:
                 paged.add(page.owner)
                 self._add_page(page, marks)
@@ -322,7 +328,7 @@ class ReplicaMap:
 
     def _add_page(self, page: IndexPage, marks: Mapping[bytes, str]) -> None:
         bit = self._bit(page.owner)
-        for mark in page.marks():
+        for mark in page.fingerprints():
             image = marks.get(mark)
             if image is not None:
                 self._set(image, bit, True, True)
@@ -338,7 +344,7 @@ class ReplicaMap:
                 return  # already compacted into a page
             # The individual report supersedes the page's entry.
             self._set(image, self._bit(owner), False, False)
-        report = shown(single).get('holding')
+        report = resolved_values(single).get('holding')
         if report and report['total'] and self._counts(report):
             self._set(
                 report['image'],

@@ -8,7 +8,7 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records import deletion_markers, validation
 from glance_geo.core.records.record import GONE, Context, Record, includes
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 
 
 def version(image: Record) -> str:
@@ -25,7 +25,7 @@ def writes(token: str, image: str) -> Context:
     try:
         named, seen = json.loads(base64.urlsafe_b64decode(token))
         if named == image:
-            return dict(validation.vector(seen))
+            return dict(validation.parse_vector(seen))
     except (TypeError, RecursionError, errors.GeoError) as error:
         raise ValueError('malformed') from error
     raise ValueError('of another image')
@@ -49,7 +49,7 @@ def is_deleted(records: RecordReader, image: str, owner: str | None) -> bool:
         return owner is None or record.extra[
             GONE
         ] == deletion_markers.owner_hash(owner)
-    values = shown(record)
+    values = resolved_values(record)
     return owner in (None, values.get('owner')) and bool(
         (values.get('deletion') or {}).get('deleted')
     )

@@ -258,8 +258,8 @@ def _bundle(found: Mapping[str, Any]) -> Bundle:
     return Bundle(
         found['site'],
         found['made'],
-        validation.vector(found['base']),
-        validation.vector(found['vector']),
+        validation.parse_vector(found['base']),
+        validation.parse_vector(found['vector']),
         found['records'],
         [
             Carried(

@@ -173,7 +173,7 @@ class _Records:
         bundle would bring back what all sites have forgotten since."""
         for frame in bundle_files.records(self._file) if self._file else ():
             try:
-                found = codec.received(frame)
+                found = codec.decode_frame(frame)
             except (errors.RecordCorrupt, errors.RecordTooNew):
                 yield frame  # it is set aside
                 continue
@@ -198,7 +198,7 @@ def _of_images(
         with contextlib.suppress(
             errors.RecordCorrupt, errors.RecordTooNew, errors.RecordInvalid
         ):
-            record = codec.received(frame)
+            record = codec.decode_frame(frame)
             if isinstance(record, Record) and record.key in found:
                 ingest.validate(record)
                 found[record.key].append(frame)
@@ -220,7 +220,7 @@ def _preview(
         if isinstance(record, Record):
             found.merge(record)
     for frame in itertools.chain(*(came[key] for key in keys)):
-        record = codec.received(frame)
+        record = codec.decode_frame(frame)
         assert isinstance(record, Record)
         with contextlib.suppress(errors.RecordInvalid):
             found.merge(record)

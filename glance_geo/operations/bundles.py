@@ -251,7 +251,7 @@ class Maker:
             else listed.vector
         )
         # What is closed here may not be there, and comes in full then.
-        base = vectors.without_marks(base)
+        base = vectors.without_seals(base)
         mine = records.vector()
         page = records.newer_page(
             base,

@@ -11,11 +11,11 @@ from glance_geo.core.placement import policy
 from glance_geo.core.records import clock, collisions, fields, image_fields
 from glance_geo.core.records.families import PROPERTIES
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import conflicts, outcome
+from glance_geo.core.records.resolution import conflicts, visible_content
 from glance_geo.core.topology import incarnation_site
 from glance_geo.db.records import index_terms
 
-KINDS = collisions.CLAIMED
+KINDS = collisions.USER_KEYED_KINDS
 """The kinds of records that may have conflicts."""
 
 
@@ -41,7 +41,7 @@ class Value:
 def values_of(record: Record) -> Iterator[Value]:
     """Yield the values of a record's conflicts, the shown one of each field
     first."""
-    if image_fields.is_aside(record):
+    if image_fields.is_displaced(record):
         assert record.creation is not None
         yield Value(
             record.kind,
@@ -49,7 +49,7 @@ def values_of(record: Record) -> Iterator[Value]:
             'id',
             record.creation.site,
             record.extra['moved_from'],
-            clock.milliseconds(collisions.reading(record.creation)),
+            clock.milliseconds(collisions.creation_hlc(record.creation)),
             'displaced',
         )
     for field, values in conflicts(record).items():
@@ -59,7 +59,7 @@ def values_of(record: Record) -> Iterator[Value]:
                 record.id,
                 PROPERTIES.name(field),
                 incarnation_site(value['incarnation']),
-                outcome(value['value']),
+                visible_content(value['value']),
                 clock.milliseconds(value['hlc']),
                 'current' if value['shown'] else 'alternative',
             )
@@ -111,7 +111,7 @@ def resolve(
     """
     record = find(records, kind, id)
     change: Mapping[str, Any]
-    if field == 'id' and image_fields.is_aside(record):
+    if field == 'id' and image_fields.is_displaced(record):
         change = {'accepted': True}  # it stays under its new id
     else:
         change = _change(

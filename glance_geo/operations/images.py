@@ -148,7 +148,7 @@ def whereabouts(
         record.id,
         places_of(records, record, known, live),
         away,
-        codec.not_understood(record),
+        codec.unknown_parts(record),
         silent,
         missing,
     )

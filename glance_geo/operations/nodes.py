@@ -8,7 +8,7 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.agent import AgentCalls
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import is_complete, read_reports
 from glance_geo.db.records import node_registry
 from glance_geo.db.records.record_store import RecordStore
@@ -71,7 +71,7 @@ def remove(
 
 
 def _without(present: Any, node: str) -> dict[str, Any] | None:
-    said = (shown(present).get('site') if present else None) or {}
+    said = (resolved_values(present).get('site') if present else None) or {}
     if node not in said.get('nodes', {}):
         return None
     left = {

@@ -10,7 +10,7 @@ from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.records import RecordReader, RecordWriter
 from glance_geo.core.placement import policy, prefetch
 from glance_geo.core.placement.prefetch import PrefetchRequest
-from glance_geo.core.records.families import STAGED
+from glance_geo.core.records.families import PREFETCHES
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.operations.images import find
 
@@ -168,7 +168,7 @@ def _ask(
     def change(present: Record | None) -> dict[str, Any] | None:
         before = decisions.prefetch_requests(present)
         return {
-            STAGED.field(site): prefetch.to_document(request)
+            PREFETCHES.field(site): prefetch.to_document(request)
             for site in sites
             if request.replaces(before.get(site))
         } or None
@@ -195,7 +195,7 @@ def cancel(
             for site in decisions.prefetch_requests(present)
             if sites is None or site in sites
         ]
-        return {STAGED.field(site): REMOVED for site in its} or None
+        return {PREFETCHES.field(site): REMOVED for site in its} or None
 
     for image, requests in list(requested(records, images)):
         its = [site for site in requests if sites is None or site in sites]

@@ -19,11 +19,11 @@ from glance_geo.core.records import (
 from glance_geo.core.records.quarantine import (
     DAMAGED,
     REFUSED,
-    TAKEN,
+    TAKEN_OUT,
     QuarantineEntry,
 )
 from glance_geo.core.records.record import Record, Unreadable
-from glance_geo.core.records.resolution import outcome, shown
+from glance_geo.core.records.resolution import resolved_values, visible_content
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 
@@ -82,7 +82,7 @@ def values_of(one: QuarantineEntry) -> dict[str, Any] | None:
     """Return field -> shown value of what was set aside; None if it can't be
     read."""
     record = record_of(one)
-    return None if record is None or record.sealed else shown(record)
+    return None if record is None or record.sealed else resolved_values(record)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -111,7 +111,10 @@ def details(records: RecordStore, id: str) -> Details:
         advice(one),
         None
         if values is None
-        else {name: outcome(value) for name, value in sorted(values.items())},
+        else {
+            name: visible_content(value)
+            for name, value in sorted(values.items())
+        },
     )
 
 
@@ -133,7 +136,7 @@ def restore(records: RecordStore, id: str) -> Record:
             f'{one.key} can not be read ({one.why}), and so not be restored; '
             f'"glance-geo audit" brings it if another site has it'
         )
-    validation.record(record)
+    validation.check_record(record)
     if index_terms.gone_since(record) is not None:
         raise errors.RecordInvalid(
             f'{one.key} is a deletion: there is nothing to restore'
@@ -152,7 +155,8 @@ def restore(records: RecordStore, id: str) -> Record:
         return {
             name: data
             for name, data in values.items()
-            if fields.writer(record, name, data) in (None, records.site)
+            if fields.exclusive_writer(record, name, data)
+            in (None, records.site)
         }
 
     kind, _, name = target.partition('/')
@@ -165,7 +169,7 @@ def _target(
     records: RecordStore, record: Record
 ) -> tuple[str, dict[str, Any]]:
     """Return under which key a record is restored, and with what entries."""
-    if record.kind not in deletion_markers.NEVER_AGAIN:
+    if record.kind not in deletion_markers.KINDS_WITH_UNIQUE_IDS:
         return record.key, {}
     present = records.get(record.kind, record.id)
     deleted = (
@@ -222,6 +226,6 @@ def advice(one: QuarantineEntry) -> str:
         return 'audit, or discard'
     if one.what == REFUSED:
         return 'discard, to pass it over'
-    if one.what == TAKEN:
+    if one.what == TAKEN_OUT:
         return 'show, set again what is wanted, discard'
     return 'restore, or discard' if values_of(one) else 'discard'

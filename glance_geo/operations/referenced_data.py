@@ -21,7 +21,7 @@ from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records import replica_index
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.replica_index import FILES
+from glance_geo.core.records.replica_index import IPFS_SUFFIX
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.store.chunks.check import ExpectedReplica
 from glance_geo.store.chunks.rebuild import ListedLocation
@@ -101,7 +101,8 @@ def expected(
     nodes = {
         owner
         for owner in owners
-        if replica_index.site_of(owner) == site and not owner.endswith(FILES)
+        if replica_index.site_of(owner) == site
+        and not owner.endswith(IPFS_SUFFIX)
     }
     for record in records.list('image'):
         bits = read_image_info(record)

@@ -125,7 +125,9 @@ def read(path: Path, site: str) -> SiteChunks:
             f'{path} says what site {head["site"]} has, and not {site}'
         )
     try:
-        return SiteChunks(site, validation.vector(head.get('vector')), path)
+        return SiteChunks(
+            site, validation.parse_vector(head.get('vector')), path
+        )
     except errors.PeerMisbehaved as error:
         raise errors.BundleInvalid(f'{path} is damaged: {error}') from error
 

@@ -12,7 +12,7 @@ from glance_geo.core.interfaces.progress import (
 )
 from glance_geo.core.records import revert
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.revert import SiteWrite
 from glance_geo.core.topology import incarnation_site
 from glance_geo.db.records.local_state import wall_ms
@@ -87,7 +87,9 @@ def check_site(records: RecordStore, site: str, ends: bool) -> None:
             f'no site {site} is known at site {records.site}; there are: '
             f'{", ".join(sorted(known))}'
         )
-    if ends and not (site in present and shown(present[site]).get('retired')):
+    if ends and not (
+        site in present and resolved_values(present[site]).get('retired')
+    ):
         raise errors.ConfigurationInvalid(
             f'site {site} takes part, and would write on: retire it first '
             f'("glance-geo site retire {site}"). If it is to stay, since '
@@ -101,10 +103,10 @@ def in_record(record: Record, site: str, since_ms: int = 0) -> list[SiteWrite]:
     writes are dropped."""
     if record.key == f'site/{site}':
         return []  # what it says of itself counts no more
-    return revert.tell(
+    return revert.describe_writes(
         record,
         site,
-        revert.without(record, site, wall_ms() * 1000, since_ms),
+        revert.revert_changes(record, site, wall_ms() * 1000, since_ms),
         since_ms,
     )
 
@@ -123,12 +125,14 @@ def drop_from(
         changes = (
             {}
             if present is None
-            else revert.without(present, site, wall_ms() * 1000, since_ms)
+            else revert.revert_changes(
+                present, site, wall_ms() * 1000, since_ms
+            )
         )
         told[:] = (
             []
             if present is None
-            else revert.tell(present, site, changes, since_ms)
+            else revert.describe_writes(present, site, changes, since_ms)
         )
         return changes or None
 

@@ -117,7 +117,7 @@ def retire(
     if peer is not None:
         try:
             # The site is asked first, so that its latest writes count too.
-            has = validation.vector(peer().digest({}).get('vector'))
+            has = validation.parse_vector(peer().digest({}).get('vector'))
         except errors.Unreachable as error:
             raise errors.Unreachable(
                 f'{error}. It may have writes that are at no other site: '

@@ -16,7 +16,7 @@ from glance_geo.core.records import clock, image_fields, resolution
 from glance_geo.core.records.collisions import MOVED_FROM
 from glance_geo.core.records.families import LOCATIONS, PROPERTIES
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership
 
@@ -47,7 +47,7 @@ class Trashed:
 
 def _goes_at(record: Record, days: float) -> float | None:
     """Return when an image goes for good; None: it is not in the trash."""
-    deleted_us = resolution.overtaken(record)
+    deleted_us = resolution.conflicting_deletion_time(record)
     if deleted_us is None:
         return None
     due = deleted_us / 1e6 + days * _DAY_SECONDS
@@ -62,7 +62,7 @@ def trashed(records: RecordStore, days: float) -> Iterator[Trashed]:
     for record in records.walk('image.deleted'):
         due = _goes_at(record, days)
         if due is not None:
-            values = shown(record)
+            values = resolved_values(record)
             yield Trashed(
                 record.id,
                 values.get('name'),
@@ -96,7 +96,9 @@ def restore(
             f'no image {image} is in the trash; "trash list" shows those that '
             f'are'
         )
-    bits = read_image_info(record, (resolution.overtaken(record) or 0) - 1)
+    bits = read_image_info(
+        record, (resolution.conflicting_deletion_time(record) or 0) - 1
+    )
     if not bits.manifests and not bits.files:
         raise errors.ConfigurationInvalid(
             f'image {image} has no bits in a store of ours'
@@ -180,7 +182,8 @@ def _fresh_id(records: RecordStore, record: Record) -> str:
     that it is given back once."""
     fresh = str(
         uuid.uuid5(
-            uuid.NAMESPACE_OID, f'{record.id} {resolution.overtaken(record)}'
+            uuid.NAMESPACE_OID,
+            f'{record.id} {resolution.conflicting_deletion_time(record)}',
         )
     )
     if records.get('image', fresh) is not None:
@@ -194,7 +197,7 @@ def _restored_fields(
     records: RecordStore, deleted: Record, bits: ImageInfo, home: str
 ) -> dict[str, Any]:
     """Return the fields of the image that replaces a deleted one."""
-    values, now_us = shown(deleted), time.time_ns() // 1000
+    values, now_us = resolved_values(deleted), time.time_ns() // 1000
     columns = image_fields.image_columns(deleted.id, values)
     fields = image_fields.image_changes(
         {},
@@ -231,7 +234,9 @@ def _restored_fields(
 def _properties(records: RecordStore, record: Record) -> dict[str, str]:
     """Return an image's properties as they were before its deletion: Glance
     takes them away just before the image."""
-    since_ms = (resolution.overtaken(record) or 0) / 1000 - _DELETION_MS
+    since_ms = (
+        resolution.conflicting_deletion_time(record) or 0
+    ) / 1000 - _DELETION_MS
     found = {}
     for name, siblings in PROPERTIES.of(record.fields):
         last = max(siblings.values(), key=lambda sibling: sibling.hlc)
@@ -242,7 +247,9 @@ def _properties(records: RecordStore, record: Record) -> dict[str, str]:
             found[name] = last.data['value']
     # Another site may have other defaults, or none.
     found = {
-        **defaults.apply_default(shown(record).get(defaults.FIELD), found)
+        **defaults.apply_default(
+            resolved_values(record).get(defaults.FIELD), found
+        )
     }
     if found.get('geo_sites'):
         # Sites that have left since are dropped: Glance refuses users their
@@ -250,7 +257,7 @@ def _properties(records: RecordStore, record: Record) -> dict[str, str]:
         known = {
             site.id
             for site in records.list('site')
-            if not shown(site).get('retired')
+            if not resolved_values(site).get('retired')
         }
         found['geo_sites'] = ','.join(
             site

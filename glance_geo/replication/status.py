@@ -9,7 +9,7 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.nodes import Node
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.topology import NodeName
 from glance_geo.replication.cluster import membership
 
@@ -25,7 +25,7 @@ def of_records(log: SiteRecords) -> dict[str, Any]:
         'incarnation': log.incarnation,
         'stale_reason': log.stale_reason or None,
         'metadata_free_bytes': log.free_bytes,
-        'vector': vectors.without_marks(log.vector()),
+        'vector': vectors.without_seals(log.vector()),
         'retired': sorted(membership.retired_sites(sites)),
         'leaving': sorted(
             record.id for record in sites if membership.leaving(record)
@@ -34,7 +34,9 @@ def of_records(log: SiteRecords) -> dict[str, Any]:
         'releases': {
             record.id: said['release']
             for record in sites
-            if (said := shown(record).get('site') or {}).get('release')
+            if (said := resolved_values(record).get('site') or {}).get(
+                'release'
+            )
         },
         'unreadable': dict(sorted(log.unreadable.items())[:_TOLD]),
         'large_records': sorted(log.large)[:_TOLD],

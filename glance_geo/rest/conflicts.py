@@ -5,7 +5,7 @@ import itertools
 from collections.abc import Iterable, Iterator
 
 from glance_geo.core import errors, units
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.api import DataAPI
 from glance_geo.operations import conflicts, trash
 from glance_geo.rest import policies
@@ -191,5 +191,5 @@ def restore_image(call: Call) -> Document:
     return {
         'id': fresh.id,
         'previous_id': call.named,
-        'name': shown(fresh).get('name'),
+        'name': resolved_values(fresh).get('name'),
     }

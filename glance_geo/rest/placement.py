@@ -7,7 +7,7 @@ from typing import Any
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import policy
 from glance_geo.core.records.image_fields import present_properties
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.operations import placement
 from glance_geo.rest import policies
 from glance_geo.rest.calls import Call, Document, Image, Routes
@@ -83,7 +83,7 @@ _PATH = '/images/{image_id}/placement'
 def protected(image: Image) -> set[str]:
     """Return the properties of placement that an image has, and that Glance's
     property protections hide from the caller."""
-    its = present_properties(shown(image.record))
+    its = present_properties(resolved_values(image.record))
     return {*policy.PROPERTIES}.intersection(its).difference(image.shown)
 
 

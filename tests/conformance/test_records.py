@@ -12,7 +12,7 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Trait
 from glance_geo.core.records.quarantine import REFUSED
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends import open_engine
 from glance_geo.db.glance_sql.records import SQLRecords
 from glance_geo.db.glance_sql.source import SQLSource
@@ -48,7 +48,7 @@ def test_what_is_written_is_read(log):
     assert log.get('site', 'paris') is None
     assert write(log, node='a').id == 'paris'
     write(log, 'rennes', node='b')
-    assert shown(log.get('site', 'paris')) == {'node': 'a'}
+    assert resolved_values(log.get('site', 'paris')) == {'node': 'a'}
     for found in (log.list('site'), log.list_strict('site'), log.sites()):
         assert {each.id for each in found} == {'paris', 'rennes'}
     keys = ['site/rennes', 'site/nantes', 'site/paris']
@@ -64,13 +64,17 @@ def test_nothing_is_written_without_a_change(log):
     write(log, node='a')
     before = log.seen_at('site/paris')
     same = log.update('site', 'paris', lambda present: None)
-    assert shown(same) == {'node': 'a'}
+    assert resolved_values(same) == {'node': 'a'}
     assert log.seen_at('site/paris') == before
 
 
 def test_p1_no_change_is_lost_to_another(log):
     def count(present):
-        return {'count': shown(present).get('count', 0) + 1 if present else 1}
+        return {
+            'count': resolved_values(present).get('count', 0) + 1
+            if present
+            else 1
+        }
 
     with ThreadPoolExecutor(4) as pool:
         for done in [
@@ -80,7 +84,7 @@ def test_p1_no_change_is_lost_to_another(log):
     found = log.get('site', 'paris')
     if log.replicates and len(found.fields['count']) > 1:
         return  # an engine without compare-and-set keeps all as siblings
-    assert shown(found) == {'count': 40}
+    assert resolved_values(found) == {'count': 40}
 
 
 def test_p4_what_comes_again_changes_nothing(log):
@@ -90,7 +94,10 @@ def test_p4_what_comes_again_changes_nothing(log):
     incoming = with_peer.get('site', 'rennes')
     assert log.merge(incoming)
     assert not log.merge(incoming)
-    assert shown(log.get('site', 'rennes')) == {'node': 'b', 'region': 'west'}
+    assert resolved_values(log.get('site', 'rennes')) == {
+        'node': 'b',
+        'region': 'west',
+    }
 
 
 def test_what_changed_since_it_was_read_is_not_forgotten(log):
@@ -101,7 +108,7 @@ def test_what_changed_since_it_was_read_is_not_forgotten(log):
         forgotten = log.purge('site/paris', stale)
         # Where writes meet as siblings, only what was read goes.
         assert not forgotten or Trait.SIBLINGS in log.engine.traits
-        assert shown(log.get('site', 'paris')) == {'node': 'b'}
+        assert resolved_values(log.get('site', 'paris')) == {'node': 'b'}
     assert log.purge('site/paris', log.engine.get('site/paris').token)
     assert log.get('site', 'paris') is None
     assert not log.drop('site/paris')
@@ -136,7 +143,7 @@ def test_p1_an_image_is_written_where_it_is_read_or_refused(log, call):
         assert isinstance(log, SQLRecords) and 'Glance' in str(error)
         assert log.engine.get(f'image/{IMAGE}') is None
     else:
-        assert shown(log.get('image', IMAGE))['name'] == 'x'
+        assert resolved_values(log.get('image', IMAGE))['name'] == 'x'
 
 
 def _elsewhere():

@@ -9,7 +9,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Trait
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends import open_engine
 from glance_geo.db.records import node_registry
 from glance_geo.db.records.local_state import Notes
@@ -194,7 +194,9 @@ class Work:
     @property
     def said(self):
         """The node that the site's record names."""
-        return shown(self.records.get('site', 'paris'))['site']['node']
+        return resolved_values(self.records.get('site', 'paris'))['site'][
+            'node'
+        ]
 
 
 def test_a_leader_that_stood_still_changes_nothing(site):

@@ -10,7 +10,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records import codec
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends import open_engine
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
@@ -52,7 +52,10 @@ def check(store, other, readable):
     :param readable: whether it must be read all the same
     """
     if readable:
-        assert shown(store.get('image', HURT))['name'] == f'name of {HURT}'
+        assert (
+            resolved_values(store.get('image', HURT))['name']
+            == f'name of {HURT}'
+        )
     else:
         with pytest.raises(errors.RecordCorrupt, match=f'image {HURT}'):
             store.get('image', HURT)
@@ -60,12 +63,15 @@ def check(store, other, readable):
         assert KEY in store.engine.get_many([KEY])  # it is not absent
     for id in IDS:
         if id != HURT:
-            assert shown(store.get('image', id))['name'] == f'name of {id}'
+            assert (
+                resolved_values(store.get('image', id))['name']
+                == f'name of {id}'
+            )
     listed = {record.id for record in store.list('image')}
     assert listed >= set(IDS) - {HURT}
     store.merge(other)
     store.update('image', HURT, lambda present: {'name': 'new'})
-    assert shown(store.get('image', HURT))['name'] == 'new'
+    assert resolved_values(store.get('image', HURT))['name'] == 'new'
     assert [record.id for record in store.list('image')] == IDS
     # Of its former terms none is left.
     store.engine.delete(KEY)
@@ -92,7 +98,9 @@ def check_lists(store, hidden=True):
     }
     assert set(store.engine.postings()) == due
     for id in IDS:
-        assert shown(store.get('image', id))['name'] == f'name of {id}'
+        assert (
+            resolved_values(store.get('image', id))['name'] == f'name of {id}'
+        )
     for index in ('image.name', 'image.created_at', 'kind/image'):
         assert sorted(key for _, key in store.engine.scan(index)) == [
             f'image/{id}' for id in IDS
@@ -323,10 +331,15 @@ def test_p4_a_record_that_the_index_hides_is_passed_on_and_kept(store, path):
     for _ in range(2):
         anti_entropy.audit(other, Peer(store))
         anti_entropy.audit(store, Peer(other))
-        assert shown(store.get('image', HURT))['name'] == f'name of {HURT}'
+        assert (
+            resolved_values(store.get('image', HURT))['name']
+            == f'name of {HURT}'
+        )
     assert store.check_index().missing_entries == [KEY]
     anti_entropy.audit(other, Peer(store))
-    assert shown(other.get('image', HURT))['name'] == f'name of {HURT}'
+    assert (
+        resolved_values(other.get('image', HURT))['name'] == f'name of {HURT}'
+    )
     assert other.digests() == store.digests()
     check_lists(store, hidden=False)
 
@@ -383,7 +396,10 @@ def test_p4_a_damaged_page_hides_no_record_on_others(store, path):
     read, hurt = [], []
     for id in IDS:
         try:
-            assert shown(again.get('image', id))['name'] == f'name of {id}'
+            assert (
+                resolved_values(again.get('image', id))['name']
+                == f'name of {id}'
+            )
             read.append(id)
         except errors.RecordCorrupt as error:
             assert f'image {id}' in str(error)

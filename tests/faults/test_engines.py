@@ -12,7 +12,7 @@ import pytest
 import webob.exc
 
 from glance_geo.core import errors
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
 from glance_geo.db.backends import open_engine
 from glance_geo.db.records.record_store import RecordStore
@@ -279,7 +279,7 @@ def test_p7_an_acl_user_with_the_rights_of_the_guide_is_enough(tmp_path):
         address = f'redis://glance_geo:secret@127.0.0.1:{server.port}'
         store = RecordStore(open_engine(address), 'paris')
         store.update('image', 'i', lambda present: {'name': 'x'})
-        assert shown(store.get('image', 'i'))['name'] == 'x'
+        assert resolved_values(store.get('image', 'i'))['name'] == 'x'
         assert store.engine.wait(0, 5) == 1
         with pytest.raises(errors.BackendRefused):
             RecordStore(open_engine(f'{address}?prefix=nova'), 'paris')

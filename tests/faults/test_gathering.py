@@ -62,7 +62,7 @@ class Node:
         )
 
     def gather(self):
-        vector = vectors.without_marks(self.log.vector())
+        vector = vectors.without_seals(self.log.vector())
         for record in self.log.newer(self.cursor):
             if record.kind == 'holding':
                 list(self.gatherer.told(record))
@@ -90,7 +90,7 @@ _SOME, _ALL = [(8, 3), (1, 59)], [(8, 1), (1, 7)]
 def test_p9_a_disk_that_is_full_at_any_write_loses_no_holding(
     monkeypatch, restarts, split, step
 ):
-    monkeypatch.setattr(report_compaction, 'SPLIT', split)
+    monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', split)
     for room in itertools.count(0, step):
         node = Node()
         for image in IMAGES[:6]:

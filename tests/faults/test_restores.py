@@ -13,7 +13,7 @@ import webob.exc
 from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
 from glance_geo.db.backends import open_engine
 from glance_geo.db.backends.memory import MemoryEngine
@@ -405,7 +405,7 @@ def test_p4_a_peer_that_only_asks_is_evidence_enough():
         write(made['paris'])
     pull(made['paris'], Wire(made['paris'], made['rennes']))
     assert not made['paris'].stale_reason
-    assert shown(made['paris'].get('image', 'i'))['name'] == 'x'
+    assert resolved_values(made['paris'].get('image', 'i'))['name'] == 'x'
 
 
 # -- syncing in ---------------------------------------------------------------

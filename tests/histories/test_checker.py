@@ -102,7 +102,7 @@ def keep_the_first_seen(monkeypatch):
         return (
             found[:1]
             if len(found) == 1
-            else [local, collisions.displaced(incoming)]
+            else [local, collisions.displace(incoming)]
         )
 
     monkeypatch.setattr(collisions, 'reconcile', reconciled)
@@ -111,7 +111,9 @@ def keep_the_first_seen(monkeypatch):
 def forget_early(monkeypatch):
     """A tombstone goes before all sites have passed it."""
     monkeypatch.setattr(
-        stability_rounds, 'passed', lambda done, going, mine, sites: dict(mine)
+        stability_rounds,
+        'stable_vector',
+        lambda done, going, mine, sites: dict(mine),
     )
 
 
@@ -141,7 +143,7 @@ def close_early(monkeypatch):
         names = self._ended_with_gaps(
             RoundEntry(self.site, self.vector(), self._beyond())
         )
-        self.advance(dict.fromkeys(names, vectors.CLOSED))
+        self.advance(dict.fromkeys(names, vectors.SEALED))
         return meet(self, *arguments, **options)
 
     monkeypatch.setattr(RecordStore, 'join_round', hasty)

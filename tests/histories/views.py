@@ -5,7 +5,7 @@ import dataclasses
 import json
 from typing import Any
 
-from glance_geo.core.records.site_properties import is_own
+from glance_geo.core.records.site_properties import is_site_local
 from glance_geo.operations import conflicts
 from tests.histories.world import ADMIN, Site
 
@@ -42,7 +42,7 @@ def image(site: Site, row: Any) -> Seen:
     properties = {
         p['name']: p['value']
         for p in row['properties']
-        if not p['deleted'] and not is_own(p['name'])
+        if not p['deleted'] and not is_site_local(p['name'])
     }
     listed = json.loads(properties.pop('geo_conflicts', '{}'))
     members = {

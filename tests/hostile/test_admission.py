@@ -18,7 +18,7 @@ from glance_geo.core.records.record import (
     Sibling,
     write,
 )
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.cluster import admission, membership, retirement
 from glance_geo.replication.rpc import connection_limiter, framing
 from glance_geo.replication.rpc.limits import Limits
@@ -377,9 +377,9 @@ def test_p7_only_what_those_say_counts_who_are_let_in(says, named, lies):
         assert (
             name in named | {'a'}
             or name
-            in shown(next(each for each in found if each.id == teller))[
-                'site'
-            ]['peers']
+            in resolved_values(
+                next(each for each in found if each.id == teller)
+            )['site']['peers']
         )
     others = [
         each

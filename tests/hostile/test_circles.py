@@ -113,7 +113,9 @@ def test_p4_circles_do_not_grow_a_record(circle):
         assert sizes[-1][0] <= sizes[-2][0] + 10
         # Of what a namespace replaced a part is kept.
         assert all(
-            len(collisions.line(site.records.get('namespace', NAMESPACE)))
+            len(
+                collisions.lineage_of(site.records.get('namespace', NAMESPACE))
+            )
             <= 60
             for site in world.sites.values()
         )

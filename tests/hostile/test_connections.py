@@ -7,7 +7,7 @@ import time
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.rpc import connection, connection_limiter
 from glance_geo.replication.rpc.deadlines import Pace
 from glance_geo.replication.rpc.limits import Limits
@@ -71,7 +71,7 @@ def go_on(victim, honest, data, manifest, number):
     victim.agent.exchange.written()
     wait(
         lambda: (
-            shown(honest.records.get('image', IMAGE))['name']
+            resolved_values(honest.records.get('image', IMAGE))['name']
             == f'by paris {number}'
         )
     )
@@ -81,7 +81,7 @@ def go_on(victim, honest, data, manifest, number):
     honest.agent.exchange.written()
     wait(
         lambda: (
-            shown(victim.records.get('image', IMAGE))['name']
+            resolved_values(victim.records.get('image', IMAGE))['name']
             == f'by rennes {number}'
         )
     )

@@ -40,10 +40,12 @@ def hold(site):
     """Let a site's node tell of thousands of images, most of them in pages."""
     node = f'{site.name}/{site.name}'
     for digit in report_compaction.DIGITS:
-        told = [i for i in HELD if replica_index.part_of(i).startswith(digit)]
-        value = report_compaction.value_of(
+        told = [
+            i for i in HELD if replica_index.image_prefix(i).startswith(digit)
+        ]
+        value = report_compaction.encode_page(
             {
-                replica_index.mark(image, 'ab' * 32): CompleteReplica(
+                replica_index.fingerprint(image, 'ab' * 32): CompleteReplica(
                     1, 1, None
                 )
                 for image in told[100:]

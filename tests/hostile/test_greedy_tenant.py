@@ -9,8 +9,8 @@ import pytest
 import webob.exc
 
 from glance_geo.core.records import codec, limits, resolution
-from glance_geo.core.records.quarantine import TAKEN
-from glance_geo.core.records.resolution import conflicts, shown
+from glance_geo.core.records.quarantine import TAKEN_OUT
+from glance_geo.core.records.resolution import conflicts, resolved_values
 from glance_geo.db import api
 from glance_geo.db.calls import rows
 from glance_geo.db.migration import read_only
@@ -235,7 +235,7 @@ def test_p4_what_many_sites_wrote_at_once_is_made_smaller_and_kept(scaled):
         assert len(codec.encode(big)) > codec.MAX_RECORD_BYTES
         assert len(conflicts(big)) == 16
         assert world.sites['nantes'].records.large == {f'image/{id}'}
-        before = shown(big)
+        before = resolved_values(big)
         # Shown with the image in every list: not whole.
         assert len(rows.conflicts_text(big)) < 40_000
         settle(world)
@@ -244,7 +244,7 @@ def test_p4_what_many_sites_wrote_at_once_is_made_smaller_and_kept(scaled):
             assert len(codec.encode(small)) <= codec.MAX_RECORD_BYTES
             assert {
                 name: value
-                for name, value in shown(small).items()
+                for name, value in resolved_values(small).items()
                 if name.startswith('prop:')
             } == {
                 name: value
@@ -255,7 +255,7 @@ def test_p4_what_many_sites_wrote_at_once_is_made_smaller_and_kept(scaled):
         assert equal(world)
         # Its home made it smaller, and has the others.
         kept = list(world.sites['paris'].records.list_quarantine())
-        assert [one.what for one in kept] == [TAKEN]
+        assert [one.what for one in kept] == [TAKEN_OUT]
         assert 'made way' in kept[0].why
         settled = quarantine.record_of(kept[0])
         assert all(len(settled.fields[name]) == 5 for name in settled.fields)
@@ -325,7 +325,7 @@ def test_p4_an_oversized_record_that_is_there_holds_up_nothing(
                 one
                 for site in world.sites.values()
                 for one in site.records.list_quarantine()
-                if one.what == TAKEN
+                if one.what == TAKEN_OUT
             ]
             assert kept and all(quarantine.record_of(one) for one in kept)
 
@@ -375,7 +375,7 @@ def test_p4_what_makes_a_deleted_image_smaller_is_no_change_it_met(scaled):
         assert record_compaction.relieve(site.records, 'paris', SITES) == 1
         left = site.records.get('image', id)
         assert len(codec.encode(left)) < PART
-        assert resolution.overtaken(left) is None
+        assert resolution.conflicting_deletion_time(left) is None
 
 
 def test_an_oversized_record_is_read_by_commands_too(tmp_path):
@@ -511,7 +511,7 @@ def _one_greedy_day(seed, steps):
             # Each site may have come to the limit before it heard of others.
             assert sum(sizes) <= len(SITES) * given.project + MIB
             assert not list(site.records.list_quarantine(1)) or all(
-                one.what == TAKEN for one in site.records.list_quarantine()
+                one.what == TAKEN_OUT for one in site.records.list_quarantine()
             )
 
 

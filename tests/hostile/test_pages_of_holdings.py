@@ -17,17 +17,17 @@ IMAGES = [f'{number:08x}{OWN[8:]}' for number in range(2000)]
 
 def page(liar, part, told, taken, owner='nantes/nantes'):
     """A page of the liar's that any site takes."""
-    value = report_compaction.value_of(
+    value = report_compaction.encode_page(
         {
-            replica_index.mark(image, '7' * 64): CompleteReplica(
+            replica_index.fingerprint(image, '7' * 64): CompleteReplica(
                 1, 1 << 30, 'paris'
             )
             for image in told
         },
         {liar.records.incarnation: 1 << 50},
-        taken=taken,
+        compacted=taken,
     )
-    assert replica_index.is_sound(value)
+    assert replica_index.is_valid_page(value)
     return written(
         liar,
         'holding',

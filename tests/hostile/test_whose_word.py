@@ -6,7 +6,7 @@ import pytest
 from glance_geo.core.images import image_info
 from glance_geo.core.records import codec, replica_index, report_compaction
 from glance_geo.core.records.record import REVOKED, Sibling, write
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.records import restores
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import attestations
@@ -321,7 +321,7 @@ def test_p1_a_write_is_what_its_site_wrote(met):
     forged.fields['name'] = {dot: Sibling(1 << 60, 'forged')}
     tells(nantes, codec.encode(forged))
     pull(paris.records, paris.agent.syncs['nantes'].peer)
-    assert shown(paris.records.get('image', OWN))['name'] == 'own'
+    assert resolved_values(paris.records.get('image', OWN))['name'] == 'own'
     future = write(
         record,
         paris.records.incarnation,
@@ -335,7 +335,9 @@ def test_p1_a_write_is_what_its_site_wrote(met):
     paris.records.update('image', OWN, lambda present: {'name': 'mine'})
     for site in (rennes, paris):
         exchange(site.agent.syncs['paris' if site is rennes else 'rennes'])
-        assert shown(site.records.get('image', OWN))['name'] == 'mine'
+        assert (
+            resolved_values(site.records.get('image', OWN))['name'] == 'mine'
+        )
 
 
 FILE = {
@@ -370,7 +372,7 @@ OF_OTHERS = {
     'many images that another site holds': (
         'holding',
         replica_index.page_id('rennes/rennes', ''),
-        {replica_index.FIELD: report_compaction.value_of({}, {})},
+        {replica_index.FIELD: report_compaction.encode_page({}, {})},
     ),
     'whom another site lets in': (
         'site',

@@ -18,7 +18,7 @@ from glance_geo.core.images import progress
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import codec
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.operations import images
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas.leases import Copy, Promises
@@ -267,4 +267,4 @@ def test_p4_no_record_of_a_member_does_harm(met, share, rng):
     found = list(paris.records.list_quarantine())
     assert found and {each.peer for each in found} == {'nantes'}
     assert all(each.key and each.why for each in found)
-    assert shown(paris.records.get('image', OWN))['name'] == 'own'
+    assert resolved_values(paris.records.get('image', OWN))['name'] == 'own'

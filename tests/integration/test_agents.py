@@ -11,7 +11,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Entry
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.pki import identity
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.peer_client import PeerClient
@@ -35,8 +35,9 @@ def test_a_remote_image_is_read_and_kept(sites, monkeypatch):
     assert paris.agent.peer_server.chunks_sent == sent
     wait(
         lambda: any(
-            shown(r)['holding']['site'] == 'rennes'
-            and shown(r)['holding']['here'] == shown(r)['holding']['total']
+            resolved_values(r)['holding']['site'] == 'rennes'
+            and resolved_values(r)['holding']['here']
+            == resolved_values(r)['holding']['total']
             for r in paris.records.list('holding')
         )
     )
@@ -286,8 +287,15 @@ def test_home_moves_only_while_queued(sites):
         )
     )
     rennes.agent.claim_home(IMAGE)
-    assert shown(rennes.records.get('image', IMAGE))['home'] == 'rennes'
-    wait(lambda: shown(nantes.records.get('image', IMAGE))['home'] == 'rennes')
+    assert (
+        resolved_values(rennes.records.get('image', IMAGE))['home'] == 'rennes'
+    )
+    wait(
+        lambda: (
+            resolved_values(nantes.records.get('image', IMAGE))['home']
+            == 'rennes'
+        )
+    )
     rennes.records.update(
         'image',
         IMAGE,

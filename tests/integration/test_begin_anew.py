@@ -12,7 +12,7 @@ import pytest
 import webob
 
 from glance_geo.core import errors
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine, record_files
@@ -141,7 +141,7 @@ def test_p1_a_link_that_is_cut_after_that_leaves_all_of_it(sites):
     )
     with pytest.raises(errors.Unreachable, match='Repeat'):
         bootstrap.run(*run)
-    assert shown(nantes.get('image', 'i'))['name'] == 'x'
+    assert resolved_values(nantes.get('image', 'i'))['name'] == 'x'
     mend()
     bootstrap.run(*run)
     assert nantes.digests() == paris.records.digests()
@@ -204,7 +204,7 @@ def test_p1_the_command_keeps_what_it_can_not_put_aside(sites, tmp_path):
     done = json.loads(nantes.bootstrap())
     assert done['differing'] == 0 and done['set_aside'] == 1
     made = nantes.open()
-    assert shown(made.get('image', 'i'))['name'] == 'x'
+    assert resolved_values(made.get('image', 'i'))['name'] == 'x'
     assert made.get('image', 'alone') is None
     assert [one.key for one in quarantine.found(made)] == ['image/z']
     (kept,) = record_files.read(str(there))[1]

@@ -7,7 +7,11 @@ import json
 import pytest
 
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.records.resolution import conflicts, overtaken, shown
+from glance_geo.core.records.resolution import (
+    conflicting_deletion_time,
+    conflicts,
+    resolved_values,
+)
 from glance_geo.db import api
 from glance_geo.db.calls import rows
 from tests.support.callers import ADMIN, caller
@@ -153,13 +157,13 @@ def test_a_deletion_that_met_a_change_leaves_the_bits_in_the_trash(sites):
     (location,) = paris.image_get(ADMIN, ID)['locations']
     paris.image_location_delete(ADMIN, ID, location['id'], 'deleted')
     paris.image_destroy(ADMIN, ID)
-    assert overtaken(paris.records.get('image', ID)) is None
+    assert conflicting_deletion_time(paris.records.get('image', ID)) is None
     rennes.image_update(ADMIN, ID, {'name': 'still in use'})
     meet(paris, rennes)
     for data_api in sites:
         record = data_api.records.get('image', ID)
-        assert shown(record)['deletion']['deleted']  # deletion wins
-        at = overtaken(record)
+        assert resolved_values(record)['deletion']['deleted']  # deletion wins
+        at = conflicting_deletion_time(record)
         assert at is not None
         assert read_image_info(record, at - 1).manifests
         assert not read_image_info(record, at - 1).deleted

@@ -6,7 +6,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas import replica_status
 from tests.support import agents
@@ -156,7 +156,9 @@ def test_sites_tell_their_room_in_steps(start):
     def told(free):
         standing.free = lambda: free
         standing.announce()
-        return shown(paris.records.get('site', 'paris'))['site']['free']
+        return resolved_values(paris.records.get('site', 'paris'))['site'][
+            'free'
+        ]
 
     vector = paris.records.vector()
     assert told((1 << 40) - (1 << 36)) == 1 << 40

@@ -13,7 +13,7 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.transfer import concurrency
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.db.backends.sqlite import backend
@@ -389,7 +389,7 @@ def test_p8_what_was_heard_of_late_is_settled_all_the_same(
         image_id(3),
         lambda present: {
             'loc:1': {
-                **shown(present)['loc:1'],
+                **resolved_values(present)['loc:1'],
                 'removed': True,
                 'status': 'deleted',
                 'deleted_at': 5,
@@ -608,7 +608,7 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
         kept.held.report_touched()
         record = node.records.get('holding', f'{image_id(1)}.rennes/rennes')
         if record is not None:
-            held = shown(record)['holding']
+            held = resolved_values(record)['holding']
             if held['total']:
                 told.append((held['here'], held['total']))
 
@@ -650,7 +650,7 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
     assert (
         counted
         and told[-1][0] == told[-1][1]
-        and not shown(
+        and not resolved_values(
             node.records.get('holding', f'{image_id(1)}.rennes/rennes')
         )['holding']['total']
     ), 'what is lost is withdrawn at once'

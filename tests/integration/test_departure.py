@@ -11,7 +11,7 @@ from geolab import uploads
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import ignore_progress
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.operations import drain
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement import drain as handing_on
@@ -67,7 +67,9 @@ def test_p8_what_a_site_alone_has_goes_to_another_before_it_leaves(sites):
     assert (done.images, done.handed_on, done.safe) == (1, 1, True)
     (heir,) = [site for site in (rennes, nantes) if whole(site, manifest)]
     assert keeps(heir, manifest)
-    assert shown(heir.records.get('image', IMAGE))['home'] == heir.name
+    assert (
+        resolved_values(heir.records.get('image', IMAGE))['home'] == heir.name
+    )
     # It is said again at once, and still true.
     assert drain.drain(agent, ignore_progress, True) == done
 
@@ -279,7 +281,9 @@ def test_an_image_without_data_can_be_uploaded_elsewhere(sites):
     paris.agent.exchange.written()
     paris.agent.storage.departure.begin()
     wait(lambda: is_safe(paris), 60)
-    assert shown(paris.records.get('image', IMAGE))['home'] != 'paris'
+    assert (
+        resolved_values(paris.records.get('image', IMAGE))['home'] != 'paris'
+    )
     paris.records.update(
         'image',
         IMAGE,

@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.topology import Address
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
@@ -114,7 +114,10 @@ def test_a_site_that_advertises_no_address_is_not_contacted(make):
             rennes.agent.exchange.discovery.worker.status()['runs'] > looks + 1
         )
     )
-    assert 'address' not in shown(rennes.records.get('site', 'old'))['site']
+    assert (
+        'address'
+        not in resolved_values(rennes.records.get('site', 'old'))['site']
+    )
     assert 'old' not in rennes.agent.peers
     assert rennes.agent.contacts.admission.lets_in('old')
     assert not old.agent.peers

@@ -23,7 +23,7 @@ from glance.db.sqlalchemy import models, models_metadef
 from glance_geo.core import errors
 from glance_geo.core.records import codec, image_fields
 from glance_geo.core.records.quarantine import DROPPED
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
 from glance_geo.db.migration.copy import RecordSource
 from glance_geo.db.migration.sources import open_source
@@ -89,7 +89,7 @@ class World:
 
     def has(self, offer):
         record = self.site.records.get(offer.kind, offer.id)
-        values = {} if record is None else shown(record)
+        values = {} if record is None else resolved_values(record)
         return values.get('owner') == 'offering' and all(
             values.get(name) == offer.fields[name] for name in offer.values
         )

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from glance_geo.core import errors
 from glance_geo.core.records import codec, collisions, deletion_markers
 from glance_geo.core.records.record import GONE, Creation, Record, write
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
 from glance_geo.db.backends import open_engine
 from glance_geo.db.backends.memory import MemoryEngine
@@ -120,8 +120,8 @@ def test_p7_who_never_heard_of_it_gives_way(sites, tmp_path):
         sites[name].records.merge(record)
         assert sites[name].records.get('image', ID) is None
         (moved,) = sites[name].records.list('image')
-        assert shown(moved)['visibility'] == 'private'
-        assert shown(moved)['owner'] == 'another project'
+        assert resolved_values(moved)['visibility'] == 'private'
+        assert resolved_values(moved)['owner'] == 'another project'
         assert moved.extra['moved_from'] == ID
     marker = next(
         one for one in sites['paris'].records.markers() if one.id == ID
@@ -210,7 +210,7 @@ def test_a_namespaces_name_is_free_again_but_not_its_past(sites):
     meet(sites)
     for site in sites.values():
         (found,) = site.records.list('namespace')
-        assert shown(found)['display_name'] == 'second'
+        assert resolved_values(found)['display_name'] == 'second'
 
 
 # -- carried everywhere -------------------------------------------------------
@@ -332,11 +332,11 @@ def test_a_marker_tells_no_owner():
         {'owner': 'project', 'name': 'x'},
         1,
     )
-    left = deletion_markers.marker(record)
+    left = deletion_markers.make_marker(record)
     assert left.extra == {GONE: deletion_markers.owner_hash('project')}
     assert b'project' not in codec.encode(left)
     assert codec.decode(codec.encode(left)) == left
-    assert not codec.not_understood(left)
+    assert not codec.unknown_parts(left)
 
 
 # -- the rule -----------------------------------------------------------------
@@ -350,7 +350,7 @@ def state(kind, hlc, site, dead, counter, replaces=()):
     record = write(
         record, f'{site}.1', hlc, {'name': f'{site}{counter}'}, counter
     )
-    return deletion_markers.marker(record) if dead else record
+    return deletion_markers.make_marker(record) if dead else record
 
 
 def absorbed(found):

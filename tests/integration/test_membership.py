@@ -7,7 +7,7 @@ from prometheus_client import CollectorRegistry
 from glance_geo.core import errors
 from glance_geo.core.records import codec, digests
 from glance_geo.core.records.record import REMOVED, includes
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
@@ -142,7 +142,7 @@ def test_p4_a_restored_backup_does_not_bring_back_what_was_forgotten(sites):
     assert rennes.get('image', 'other') == other
     (kept,) = rennes.list_quarantine()
     assert (kept.what, kept.key) == ('dropped', 'image/i')  # for review
-    assert shown(rennes.get('image', 'k'))['name'] == 'stays'
+    assert resolved_values(rennes.get('image', 'k'))['name'] == 'stays'
 
 
 def test_p4_an_audit_does_not_take_an_unsynced_record_for_a_deletion(sites):
@@ -305,11 +305,11 @@ def test_bucket_digests_do_not_depend_on_order():
     for number in range(40):
         store.create('image', f'i{number}', lambda present: {'name': 'x'})
     found = list(store.list('image'))
-    assert digests.of(found) == digests.of(found[::-1])
+    assert digests.summarize(found) == digests.summarize(found[::-1])
     store.update('image', 'i3', lambda present: {'name': REMOVED})
-    assert digests.of(found).differing(digests.of(store.list('image'))) == [
-        digests.bucket('image/i3')
-    ]
+    assert digests.summarize(found).differing(
+        digests.summarize(store.list('image'))
+    ) == [digests.bucket('image/i3')]
 
 
 def test_p4_over_the_wire_a_damaged_record_is_named_and_healed(sites):
@@ -341,9 +341,9 @@ def test_p4_a_site_whose_record_is_damaged_is_the_one_that_has_it(sites):
     sync = paris.agent.syncs['rennes']
     sync.once()
     assert sync.upkeep.audit()
-    assert shown(paris.records.get('site', 'rennes'))['site']['name'] == (
-        'rennes'
-    )
+    assert resolved_values(paris.records.get('site', 'rennes'))['site'][
+        'name'
+    ] == ('rennes')
 
 
 def test_p4_tombstones_wait_while_a_sites_record_is_damaged(sites):

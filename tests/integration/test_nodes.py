@@ -8,7 +8,7 @@ import sqlalchemy as sa
 from glance.db.sqlalchemy import models
 
 from glance_geo.core import errors
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.operations import nodes
 from glance_geo.replication.cluster.membership import nodes_of
 from glance_geo.replication.replicas import replica_status
@@ -76,7 +76,12 @@ def test_one_leads_and_another_takes_over(make, redis):
     until(lambda: first.is_leader, 60, 'the first one leads again')
     assert states(first) == {first.name: 'leader', second.name: 'down'}
     rennes.records.update('task', 'x', lambda present: {'message': 'newer'})
-    until(lambda: shown(first.records.get('task', 'x'))['message'] == 'newer')
+    until(
+        lambda: (
+            resolved_values(first.records.get('task', 'x'))['message']
+            == 'newer'
+        )
+    )
 
 
 def test_an_agent_that_stops_hands_over_at_once(make, redis):
@@ -135,7 +140,7 @@ def named(node):
     """Return the node that the record of paris names, as another one reads
     it."""
     record = node.records.get('site', 'paris')
-    return record and shown(record)['site']['node']
+    return record and resolved_values(record)['site']['node']
 
 
 def nodes_of_paris(node):

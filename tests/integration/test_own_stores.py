@@ -14,7 +14,7 @@ from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.replica_reports import is_complete_replica
 from glance_geo.core.images.site_local_stores import pending_deletions
 from glance_geo.core.records import families
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
 from glance_geo.plugins.signed_store import SignedLocation
 from glance_geo.replication.replicas import site_local_stores
@@ -87,7 +87,7 @@ def test_what_stands_for_bits_elsewhere_is_never_stored(sites):
     paris, rennes = sites
     create(paris, FILE)
     meet(*sites)
-    before = shown(rennes.records.get('image', ID))
+    before = resolved_values(rennes.records.get('image', ID))
     (there,) = seen(rennes)
     rennes.image_update(ADMIN, ID, {'name': 'y', 'locations': [there]})
     rennes.image_update(ADMIN, ID, {'locations': [{**there, 'id': None}]})
@@ -96,7 +96,7 @@ def test_what_stands_for_bits_elsewhere_is_never_stored(sites):
 
     with pytest.raises(BadStoreUri):
         rennes.image_location_add(ADMIN, ID, there)
-    after = shown(rennes.records.get('image', ID))
+    after = resolved_values(rennes.records.get('image', ID))
     assert {
         name: value
         for name, value in after.items()

@@ -21,7 +21,7 @@ from glance_geo.core.images.replica_reports import ReportUrgency
 from glance_geo.core.placement.policy import Decision
 from glance_geo.core.records import codec, fields, replica_index, validation
 from glance_geo.core.records.record import Record, Sibling
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
@@ -179,7 +179,10 @@ def test_p9_many_failures_are_few_writes_and_all_are_told_in_the_end(
     tells = reporter.Telling(log, 'paris/paris')
 
     def written():
-        found = [shown(record)['holding'] for record in log.list('holding')]
+        found = [
+            resolved_values(record)['holding']
+            for record in log.list('holding')
+        ]
         return {holding['image']: holding for holding in found}
 
     for number in range(200):
@@ -211,7 +214,10 @@ def test_p9_a_transfer_is_few_writes_and_its_last_step_is_told(monkeypatch):
     tells = reporter.Telling(log, 'paris/paris')
 
     def told():
-        found = [shown(record)['holding'] for record in log.list('holding')]
+        found = [
+            resolved_values(record)['holding']
+            for record in log.list('holding')
+        ]
         return {holding['image']: holding['here'] for holding in found}
 
     for here in range(1, 36):
@@ -334,15 +340,14 @@ def test_p7_what_peers_tell_of_a_pull_can_be_shown(changes, is_fine):
         {'holding': {('paris.1', 1): Sibling(1, {**MINIMAL, **changes})}},
     )
     if is_fine:
-        validation.record(record)
+        validation.check_record(record)
         # What this release does not know stays as it is.
-        assert shown(codec.decode(codec.encode(record)))['holding'] == {
-            **MINIMAL,
-            **changes,
-        }
+        assert resolved_values(codec.decode(codec.encode(record)))[
+            'holding'
+        ] == {**MINIMAL, **changes}
     else:
         with pytest.raises(errors.RecordInvalid):
-            validation.record(record)
+            validation.check_record(record)
 
 
 @given(st.text())

@@ -8,7 +8,7 @@ import webob.exc
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import live_reports, report_id
 from glance_geo.core.records import codec
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.rpc.local import LocalAgent, retired_path
@@ -282,7 +282,7 @@ def test_p7_only_the_sites_own_record_is_learnt(sites, sent):
     with pytest.raises(errors.PeerMisbehaved):
         membership.learn(nantes, sent)
     assert nantes.vector() == before
-    assert shown(nantes.get('site', 'nantes')).keys() == {'site'}
+    assert resolved_values(nantes.get('site', 'nantes')).keys() == {'site'}
 
 
 def test_an_agent_marks_what_its_record_says(sites, tmp_path):

@@ -8,7 +8,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Creation, Record, Sibling
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
 from glance_geo.db.backends import open_engine
 from glance_geo.db.backends.memory import MemoryEngine
@@ -54,7 +54,7 @@ def test_p4_what_was_dropped_is_restored_as_a_new_write(store):
     store.is_marked = lambda key, creation: False
     seen = store.vector()
     made = quarantine.restore(store, one.id)
-    assert shown(store.get('namespace', 'i')) == {'name': 'x'}
+    assert resolved_values(store.get('namespace', 'i')) == {'name': 'x'}
     assert list(store.newer(seen)) == [made]  # so that it spreads
     there = RecordStore(MemoryEngine(), 'rennes')
     there.advance(seen)
@@ -71,7 +71,7 @@ def test_p4_a_deleted_image_is_restored_under_another_id(store, how):
         store.is_marked = lambda key, creation: False
         store.create('image', 'i', lambda present: {'deletion': DELETED})
     made = quarantine.restore(store, one.id)
-    assert made.id != 'i' and shown(made)['name'] == 'x'
+    assert made.id != 'i' and resolved_values(made)['name'] == 'x'
     assert made.id in [record.id for record in store.images_of('i')]
 
 
@@ -80,7 +80,7 @@ def test_nothing_is_restored_over_what_is_there(store):
     store.create('namespace', 'i', lambda present: {'name': 'new'})
     with pytest.raises(errors.RecordInvalid, match='not deleted'):
         quarantine.restore(store, one.id)
-    assert shown(store.get('namespace', 'i'))['name'] == 'new'
+    assert resolved_values(store.get('namespace', 'i'))['name'] == 'new'
     assert quarantine.find(store, one.id) == one
     assert quarantine.discard(store, one.id) == one
     with pytest.raises(
@@ -154,7 +154,8 @@ def test_the_commands_show_and_settle_what_is_kept(tmp_path):
     )
     assert json.loads(done) == {'kind': 'namespace', 'id': 'k'}
     assert (
-        shown(made.records.get('namespace', 'k'))['description'] == 'about k'
+        resolved_values(made.records.get('namespace', 'k'))['description']
+        == 'about k'
     )
     command(config, 'quarantine', 'discard', listed['unreadable']['id'])
     assert made.records.get('namespace', 'i') is None

@@ -11,7 +11,7 @@ from glance_geo.cmd import images
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info, report_id
 from glance_geo.core.images.replica_reports import is_complete_replica
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.topology import Address
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.db.backends.memory import MemoryEngine
@@ -158,7 +158,9 @@ def copy_at(node, manifest, *others):
 
     def is_told(site):
         record = site.records.get('holding', id)
-        return record and is_complete_replica(shown(record)['holding'])
+        return record and is_complete_replica(
+            resolved_values(record)['holding']
+        )
 
     for site in others:
         wait(lambda s=site: is_told(s), 60)
@@ -259,7 +261,7 @@ def test_a_second_node_is_refused_where_the_metadata_is_a_file(make):
 
 def test_a_site_of_one_node_says_what_it_said_before(make):
     (paris,) = make('paris')
-    said = shown(paris.records.get('site', 'paris'))['site']
+    said = resolved_values(paris.records.get('site', 'paris'))['site']
     assert 'nodes' not in said and said['node'] == 'paris/paris'
     assert said['address'] == str(Address('127.0.0.1', paris.port))
 
@@ -285,7 +287,7 @@ def test_a_node_that_will_not_return_is_removed(make):
 def _told(site, node):
     """Say whether a node is known to have all of the image."""
     record = site.records.get('holding', report_id(IMAGE, node))
-    held = record and shown(record)['holding']
+    held = record and resolved_values(record)['holding']
     return bool(held and held['total'] and held['here'] == held['total'])
 
 

@@ -16,7 +16,7 @@ from glance_geo.core.records.record import (
     Unreadable,
     includes,
 )
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends import open_engine
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.migration import copy
@@ -98,7 +98,7 @@ def test_p4_nobody_counts_as_seen_what_a_damaged_site_did_not_send(how):
         ('image/i', (paris.incarnation, last - 1))
     ]
     # What is behind it came; the vector does not say that it did too.
-    assert shown(nantes.get('image', 'last'))['name'] == 'x'
+    assert resolved_values(nantes.get('image', 'last'))['name'] == 'x'
     assert nantes.vector()[paris.incarnation] == last - 2
     assert list(rennes.newer(nantes.vector()))
     pull(nantes, Peer(rennes))
@@ -264,7 +264,7 @@ def test_a_record_too_long_to_be_sent_holds_up_no_other(monkeypatch):
     paris.create('image', 'last', lambda present: {'name': 'x'})
     monkeypatch.setattr(framing, 'RECORD_MAXIMUM', 2000)
     sent = [
-        codec.received(frame)
+        codec.decode_frame(frame)
         for frame in peer_server.sendable(
             paris.newer(rennes.vector()), rennes.vector()
         )

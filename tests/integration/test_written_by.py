@@ -9,7 +9,7 @@ import pytest
 from glance_geo.assembly import metadata
 from glance_geo.core import errors
 from glance_geo.core.records.record import write
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.revert import ALL
 from glance_geo.db import api
 from glance_geo.db.records import index_terms
@@ -146,19 +146,19 @@ def test_p7_what_a_removed_site_wrote_is_dropped_and_nothing_else(sites):
         for row in site_writes.in_record(record, 'nantes')
     }
     done = drop_all(paris)
-    assert {place: row.becomes for place, row in done.items()} == {
-        place: row.becomes for place, row in told.items()
+    assert {place: row.effect for place, row in done.items()} == {
+        place: row.effect for place, row in told.items()
     }
     ours = f'image/{HONEST}'
-    assert (told[ours, 'name'].value, told[ours, 'name'].then) == (
+    assert (told[ours, 'name'].value, told[ours, 'name'].new_value) == (
         'evil',
         'good',
     )
-    assert told[ours, 'visibility'].then == 'private'
+    assert told[ours, 'visibility'].new_value == 'private'
     assert told[ours, 'prop:os'].owner == 'one'
-    assert told[f'image/{DELETED}', 'deletion'].becomes == 'stays'
-    assert told[f'image/{HOSTILE}', ALL].becomes == 'deleted'
-    assert told['namespace/evil', ALL].becomes == 'deleted'
+    assert told[f'image/{DELETED}', 'deletion'].effect == 'stays'
+    assert told[f'image/{HOSTILE}', ALL].effect == 'deleted'
+    assert told['namespace/evil', ALL].effect == 'deleted'
 
     image = paris.image_get(ADMIN, HONEST)
     assert (
@@ -178,7 +178,7 @@ def test_p7_what_a_removed_site_wrote_is_dropped_and_nothing_else(sites):
     # Another site wrote in it: nobody sees it but its owner.
     assert paris.image_get(ADMIN, BOTH)['visibility'] == 'private'
     assert paris.image_tag_get_all(ADMIN, BOTH) == ['good']
-    assert told[f'image/{BOTH}', 'owner'].becomes == 'stays'
+    assert told[f'image/{BOTH}', 'owner'].effect == 'stays'
     assert {
         each['id'] for each in paris.image_get_all(ADMIN, {'deleted': False})
     } == {HONEST, BOTH}
@@ -203,7 +203,7 @@ def test_p4_what_was_dropped_does_not_come_back_with_who_was_away(sites):
     }
     pull(rennes.records, paris.records)
     assert rennes.image_get(ADMIN, HONEST)['name'] == 'good'
-    assert {row.becomes for row in drop_all(rennes).values()} == {'stays'}
+    assert {row.effect for row in drop_all(rennes).values()} == {'stays'}
     rennes.close()
 
 
@@ -289,7 +289,7 @@ def test_p2_no_image_keeps_a_location_that_a_removed_site_gave_it(sites):
         ADMIN, HONEST, {**location, 'url': f'{URL}.evil'}
     )
     meet(*sites)
-    assert [row.becomes for row in drop_all(paris).values()] == ['stays']
+    assert [row.effect for row in drop_all(paris).values()] == ['stays']
 
 
 def test_a_resource_type_stays_that_others_may_name(sites):
@@ -298,7 +298,7 @@ def test_a_resource_type_stays_that_others_may_name(sites):
     meet(*sites)
     paris.metadef_namespace_create(ADMIN, {'namespace': 'n', 'owner': 'one'})
     paris.metadef_resource_type_association_create(ADMIN, 'n', {'name': 't'})
-    assert [row.becomes for row in drop_all(paris).values()] == ['stays']
+    assert [row.effect for row in drop_all(paris).values()] == ['stays']
     assert paris.metadef_resource_type_association_get(ADMIN, 'n', 't')
 
 
@@ -354,7 +354,7 @@ def test_p3_all_is_readable_without_whatever_a_site_wrote(sites):
                 id,
                 lambda present, field=field: {
                     name: value
-                    for name, value in shown(present).items()
+                    for name, value in resolved_values(present).items()
                     if field in (None, name)
                 },
             )
@@ -389,7 +389,11 @@ def test_p3_what_can_not_be_meant_goes_too(kind, beside):
             if beside:
                 paris.records.merge(
                     write(
-                        good, 'lyon.1', 1 << 49, {field: shown(good)[field]}, 7
+                        good,
+                        'lyon.1',
+                        1 << 49,
+                        {field: resolved_values(good)[field]},
+                        7,
                     )
                 )
             paris.records.merge(

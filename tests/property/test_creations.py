@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from glance_geo.core.records import codec, collisions
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.core.records.record import Creation, Record, Sibling
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from tests.property import sync
@@ -36,7 +36,7 @@ def families(draw):
     """Return records as they were created at sites that met now and then:
     for one key, where another was deleted, and, by somebody who had no
     reason to, for a key that is kept for another."""
-    kind = draw(st.sampled_from(collisions.CLAIMED))
+    kind = draw(st.sampled_from(collisions.USER_KEYED_KINDS))
     key = 'k' * draw(st.sampled_from((1, 80)))
     sites = [{}, {}, {}]
     made = []
@@ -51,7 +51,7 @@ def families(draw):
             )
         )
         if draw(st.integers(0, 7)) == 0 and made:
-            id = collisions.displaced(made[-1]).id
+            id = collisions.displace(made[-1]).id
         present = store.get(f'{kind}/{id}')
         # Later than what it replaces, at least by the clock of its site.
         creation = Creation(
@@ -59,7 +59,7 @@ def families(draw):
             + (
                 present.creation.hlc
                 if present
-                else draw(st.sampled_from((0, 0, collisions.UNMET)))
+                else draw(st.sampled_from((0, 0, collisions.ISOLATED_OFFSET)))
             ),
             draw(st.sampled_from(('paris', 'rennes'))),
             f'n{number}',
@@ -71,7 +71,7 @@ def families(draw):
             creation,
             {dot[0]: 1},
             {'name': {dot: Sibling(1, f'n{number}')}},
-            collisions.creating(present, lambda record: False),
+            collisions.replacement_entries(present, lambda record: False),
         )
         store[record.key] = record
         made.append(record)
@@ -142,7 +142,7 @@ def test_p4_only_what_was_replaced_goes(made):
     replaced = {
         creation.nonce
         for record in made
-        for creation in collisions.line(record)[:-1]
+        for creation in collisions.lineage_of(record)[:-1]
     }
     found = absorbed(made)
     assert {record.creation.nonce for record in made} - replaced <= {
@@ -174,7 +174,7 @@ def history(rng, count, steps):
         present = site.get('namespace', id)
         if rng.random() < 0.45:
             sync.pull(site, rng.choice([s for s in sites if s is not site]))
-        elif present is None or shown(present).get('deleted'):
+        elif present is None or resolved_values(present).get('deleted'):
             site.create(
                 'namespace',
                 id,

@@ -13,7 +13,7 @@ from glance_geo.core.records.digest_tree import (
     DEPTH,
     DIGITS,
     DigestTree,
-    place,
+    key_hash,
 )
 
 keys = st.integers(0, 400).map(lambda number: f'image/{number}')
@@ -86,13 +86,13 @@ def test_a_tree_tells_only_what_is_in_it(found, changes):
             found[key] = digest
     anew = tree_of(found)
     assert made.records('') == found and len(made) == len(found)
-    for name in ('', *DIGITS, *(place(key)[:3] for key in found)):
+    for name in ('', *DIGITS, *(key_hash(key)[:3] for key in found)):
         assert made.sums(name) == anew.sums(name)
         assert made.count(name) == anew.count(name)
         assert made.records(name) == {
             key: digest
             for key, digest in found.items()
-            if place(key).startswith(name)
+            if key_hash(key).startswith(name)
         }
 
 
@@ -114,8 +114,8 @@ def test_keys_whose_hashes_begin_alike_make_no_large_range(rng):
     alike = {}
     while len(alike) < 300:
         key = f'image/{rng.getrandbits(128):032x}'
-        if place(key).startswith('0'):
+        if key_hash(key).startswith('0'):
             alike[key] = rng.randbytes(16)
     made = tree_of(alike)
     assert made.records('0') == alike
-    assert all(len(path.records) <= 64 for path in made._path(place(key)))
+    assert all(len(path.records) <= 64 for path in made._path(key_hash(key)))

@@ -16,7 +16,7 @@ from hypothesis.stateful import (
 
 from glance_geo.core.records import codec, revert
 from glance_geo.core.records.record import NO_SITE, REMOVED
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
@@ -60,7 +60,7 @@ GIVEN = {
 
 def is_deleted(record):
     """Say whether it is, or waits for a scrubber."""
-    values = shown(record)
+    values = resolved_values(record)
     return bool(
         values.get('deleted') or (values.get('deletion') or {}).get('deleted')
     )
@@ -168,7 +168,7 @@ class Disowning(RuleBasedStateMachine):
             after = store.get(record.kind, record.id)
             # Once more does no harm, and nothing.
             again = site_writes.drop_from(store, record.key, EVIL)
-            assert all(row.becomes == revert.STAYS for row in again)
+            assert all(row.effect == revert.STAYS for row in again)
             assert len(again) <= len(done)
             assert store.get(record.kind, record.id) == after
 
@@ -194,7 +194,7 @@ class Disowning(RuleBasedStateMachine):
                 if not dot[0].startswith(NO_SITE)
             }
             assert all(
-                row.becomes == revert.STAYS
+                row.effect == revert.STAYS
                 for row in site_writes.in_record(record, EVIL)
             ), record
             assert is_deleted(record) or not any(

@@ -55,11 +55,11 @@ wholes = st.dictionaries(
 
 @given(wholes, st.sets(st.binary(min_size=5, max_size=5), max_size=5))
 def test_a_page_tells_what_was_put_in(told, apart):
-    value = report_compaction.value_of(told, {'paris.1': 5}, apart, IMAGES)
+    value = report_compaction.encode_page(told, {'paris.1': 5}, apart, IMAGES)
     assert fields.is_value('holding', FIELD, value)
     page = IndexPage(NODE, value)
     assert len(page) == len(told)
-    found = page.wholes()
+    found = page.replicas()
     assert found.keys() == told.keys()
     for mark, whole in told.items():
         its = found[mark]
@@ -72,28 +72,28 @@ def test_a_page_tells_what_was_put_in(told, apart):
 
 @given(wholes)
 def test_a_page_that_is_split_tells_the_same(told):
-    page = IndexPage(NODE, report_compaction.value_of(told, {'paris.1': 5}))
-    parts = report_compaction.parted(page, '')
+    page = IndexPage(NODE, report_compaction.encode_page(told, {'paris.1': 5}))
+    parts = report_compaction.split_page(page, '')
     assert len(parts) == 16
     found = {}
     for part, value in parts.items():
-        its = IndexPage(NODE, value).wholes()
+        its = IndexPage(NODE, value).replicas()
         assert all(mark.hex().startswith(part) for mark in its)
         assert not found.keys() & its.keys()
         found |= its
-    assert found == page.wholes()
+    assert found == page.replicas()
 
 
 @given(st.uuids() | st.text(min_size=1))
 def test_an_image_is_in_the_page_of_its_part(image):
     image = str(image)
-    mark = replica_index.mark(image, MANIFESTS[0])
-    assert mark.hex().startswith(replica_index.part_of(image))
-    assert mark.startswith(replica_index.image_mark(image))
+    mark = replica_index.fingerprint(image, MANIFESTS[0])
+    assert mark.hex().startswith(replica_index.image_prefix(image))
+    assert mark.startswith(replica_index.image_hash(image))
     assert len({*replica_index.keys(NODE, image)}) == 1 + replica_index.DEPTH
 
 
-GOOD = report_compaction.value_of(
+GOOD = report_compaction.encode_page(
     {bytes([n]) * 8: CompleteReplica(n, n, 'paris') for n in range(3)},
     {'paris.1': 5},
     [b'aaaaa', b'bbbbb'],
@@ -136,7 +136,7 @@ def test_p7_a_page_has_a_bound():
     most = replica_index.IMAGES_MAXIMUM
 
     def of(count):
-        return report_compaction.value_of(
+        return report_compaction.encode_page(
             {
                 n.to_bytes(8, 'big'): CompleteReplica(0, 0)
                 for n in range(count)
@@ -167,7 +167,7 @@ class Site:
         self.cursor = {}
 
     def follow(self):
-        vector = vectors.without_marks(self.log.vector())
+        vector = vectors.without_seals(self.log.vector())
         for record in self.log.newer(self.cursor):
             if record.kind == 'holding':
                 list(self.gatherer.told(record))
@@ -309,7 +309,7 @@ def test_p9_pages_tell_what_was_told(history):
             paris.gather()
         elif step == 'split':
             for part in list(paris.gatherer._parts.get(NODE, ())):
-                page = replica_index.of(
+                page = replica_index.read_page(
                     paris.log.get('holding', replica_index.page_id(NODE, part))
                 )
                 if page and len(part) < replica_index.DEPTH:
@@ -341,5 +341,5 @@ def test_p9_pages_tell_what_was_told(history):
 def test_a_record_of_a_page_is_one_like_any_other():
     record = Record('holding', replica_index.page_id(NODE, 'a3'))
     assert replica_index.owner_of(record.id) == NODE
-    assert replica_index.part_told(record.id) == 'a3'
+    assert replica_index.page_prefix(record.id) == 'a3'
     assert codec.decode(codec.encode(record)) == record

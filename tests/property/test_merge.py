@@ -23,7 +23,7 @@ from glance_geo.core.records.record import (
     includes,
     join,
     merge,
-    unite,
+    merge_all,
     write,
 )
 from glance_geo.db.backends.memory import MemoryEngine
@@ -33,7 +33,7 @@ from tests.support.record_histories import FIELDS, SITES, histories
 
 def same(a, b):
     assert codec.decode(codec.encode(a)) == codec.decode(codec.encode(b))
-    assert resolution.shown(a) == resolution.shown(b)
+    assert resolution.resolved_values(a) == resolution.resolved_values(b)
 
 
 @st.composite
@@ -77,7 +77,9 @@ KINDS = (
 def test_p4_every_kind_of_record_merges_alike(states, kind):
     for state in states:
         state.kind = kind
-        state.creation = state.creation if kind in collisions.CLAIMED else None
+        state.creation = (
+            state.creation if kind in collisions.USER_KEYED_KINDS else None
+        )
     a, b, c = states
     (here,), (there,) = collisions.reconcile(a, b), collisions.reconcile(b, a)
     same(here, there)
@@ -121,11 +123,12 @@ def test_p4_merge_keeps_every_value_that_no_write_saw(states):
 def test_p4_equal_outcomes_are_no_conflict(states):
     """Found by copying an image at both sides of a cut: both took the lock
     of their import away, and nobody could settle null against null."""
-    merged = unite(states)
+    merged = merge_all(states)
     found = resolution.conflicts(merged)
     for field, siblings in merged.fields.items():
         outcomes = [
-            resolution.outcome(value.data) for value in siblings.values()
+            resolution.visible_content(value.data)
+            for value in siblings.values()
         ]
         if all(outcome == outcomes[0] for outcome in outcomes):
             assert field not in found
@@ -136,7 +139,7 @@ def test_p4_equal_outcomes_are_no_conflict(states):
             ]
     # Whatever the order in which the sites met.
     for order in itertools.permutations(states):
-        assert resolution.conflicts(unite(order)) == found
+        assert resolution.conflicts(merge_all(order)) == found
 
 
 @given(
@@ -176,8 +179,8 @@ def test_equal_records_have_equal_bytes():
 def test_p4_moving_aside_and_merging_commute(states):
     a, b, _ = states
     same(
-        collisions.displaced(merge(a, b)),
-        merge(collisions.displaced(a), collisions.displaced(b)),
+        collisions.displace(merge(a, b)),
+        merge(collisions.displace(a), collisions.displace(b)),
     )
 
 
@@ -201,7 +204,7 @@ def test_p4_two_creations_of_one_id_end_the_same_everywhere(one, two):
     kept, moved = here
     assert kept.creation == first.creation and kept.id == 'i'
     assert moved.id != 'i'
-    assert resolution.shown(moved)['visibility'] == 'private'
+    assert resolution.resolved_values(moved)['visibility'] == 'private'
 
 
 def test_p4_news_spread_between_sites_that_never_meet():
@@ -212,7 +215,7 @@ def test_p4_news_spread_between_sites_that_never_meet():
         for record in list(origin.newer(target.vector())):
             target.merge(record)
         target.advance(vector)
-    assert resolution.shown(c.get('image', 'i'))['name'] == 'x'
+    assert resolution.resolved_values(c.get('image', 'i'))['name'] == 'x'
     assert c.vector()[a.incarnation] == a.vector()[a.incarnation]
 
 
@@ -242,7 +245,7 @@ def test_p4_a_namespace_deleted_and_created_again_replaces_the_old():
             target.merge(record)
     for store in (a, b):
         (record,) = store.list('namespace')
-        assert resolution.shown(record) == {'owner': 'two'}
+        assert resolution.resolved_values(record) == {'owner': 'two'}
 
 
 def test_p4_a_key_written_after_its_first_holder_moved_aside():
@@ -273,7 +276,8 @@ def test_p4_a_key_written_after_its_first_holder_moved_aside():
         pull(to, source)
     for store in stores.values():
         assert sorted(
-            resolution.shown(record)['name'] for record in store.list('image')
+            resolution.resolved_values(record)['name']
+            for record in store.list('image')
         ) == ['both', 'nantes']
 
 
@@ -321,7 +325,9 @@ def test_p4_a_deletion_is_overtaken_by_what_no_deletion_knew(steps):
         else:
             changes[number] = set(knows[site])
             in_trash |= (
-                resolution.overtaken(stores[site].get('image', 'i'))
+                resolution.conflicting_deletion_time(
+                    stores[site].get('image', 'i')
+                )
                 is not None
             )
             field = 'name' if step == 'change' else f'tag:{number}'
@@ -329,7 +335,7 @@ def test_p4_a_deletion_is_overtaken_by_what_no_deletion_knew(steps):
             stores[site].update(
                 'image',
                 'i',
-                lambda present, write=write: resolution.acknowledged(
+                lambda present, write=write: resolution.acknowledge_deletion(
                     present, write
                 ),
             )
@@ -342,7 +348,9 @@ def test_p4_a_deletion_is_overtaken_by_what_no_deletion_knew(steps):
         if not before & deletions.keys()
         and not any(change in known for known in deletions.values())
     ]
-    found = resolution.overtaken(stores['paris'].get('image', 'i'))
+    found = resolution.conflicting_deletion_time(
+        stores['paris'].get('image', 'i')
+    )
     if deletions and unknown:
         assert found is not None
     elif not in_trash:
@@ -374,10 +382,12 @@ ANYTHING = (
 
 def can_be_meant(kind, field, data):
     creation = (
-        Creation(1, 'paris', 'n') if kind in collisions.CLAIMED else None
+        Creation(1, 'paris', 'n')
+        if kind in collisions.USER_KEYED_KINDS
+        else None
     )
     try:
-        validation.record(
+        validation.check_record(
             Record(
                 kind,
                 'i',

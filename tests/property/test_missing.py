@@ -12,7 +12,7 @@ from glance_geo.core.images.image_info import read_image_info, report_id
 from glance_geo.core.placement import prefetch, replica_set
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.placement.replica_set import ReplicaSet
-from glance_geo.core.records.families import STAGED
+from glance_geo.core.records.families import PREFETCHES
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.placement.health import CopyKeeper
@@ -106,7 +106,7 @@ def test_a_site_that_is_to_have_it_early_stands_in_for_none():
         ID,
         lambda _: {
             replica_set.FIELD: replica_set.to_document(decision),
-            STAGED.field('lyon'): prefetch.to_document(
+            PREFETCHES.field('lyon'): prefetch.to_document(
                 PrefetchRequest(2 * NOW)
             ),
         },

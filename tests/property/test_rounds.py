@@ -40,9 +40,9 @@ def test_copies_unite_in_any_order(one, two, three):
         of([entry for entry in each if entry.site in SITES[place:]])
         for place, each in enumerate((one, two, three))
     )
-    assert a.united(a) == a
-    assert a.united(b) == b.united(a)
-    assert a.united(b).united(c) == a.united(b.united(c))
+    assert a.merge(a) == a
+    assert a.merge(b) == b.merge(a)
+    assert a.merge(b).merge(c) == a.merge(b.merge(c))
 
 
 @given(st.data())
@@ -53,10 +53,10 @@ def test_p4_nothing_counts_as_passed_that_a_site_lacks(data):
     kept = dict.fromkeys(SITES, RoundHistory())
 
     def enter(site, theirs, begins=False):
-        kept[site] = stability_rounds.advanced(
+        kept[site] = stability_rounds.advance(
             kept[site], theirs, RoundEntry(site, has[site], {}), SITES, begins
         )
-        return kept[site].going
+        return kept[site].current
 
     for _ in range(data.draw(st.integers(0, 60))):
         act = data.draw(st.sampled_from(['write', 'read', 'talk', 'talk']))
@@ -74,8 +74,8 @@ def test_p4_nothing_counts_as_passed_that_a_site_lacks(data):
         if act == 'talk':
             enter(site, enter(other, enter(site, None, begins=True)))
         for each in SITES:
-            passed = stability_rounds.passed(
-                kept[each].done, kept[each].going, has[each], SITES
+            passed = stability_rounds.stable_vector(
+                kept[each].done, kept[each].current, has[each], SITES
             )
             assert passed is None or all(
                 includes(vector, passed) for vector in has.values()
@@ -83,7 +83,7 @@ def test_p4_nothing_counts_as_passed_that_a_site_lacks(data):
         # No round overtakes the news of the one before, however much is
         # written.
         newest = max(
-            its.going.number if its.going else 0 for its in kept.values()
+            its.current.number if its.current else 0 for its in kept.values()
         )
         assert all(
             newest <= 1 + (its.done.number if its.done else 0)
@@ -100,8 +100,8 @@ def test_p4_nothing_counts_as_passed_that_a_site_lacks(data):
             enter(site, enter(other, enter(site, None, begins=begins)))
     for each in SITES:
         assert (
-            stability_rounds.passed(
-                kept[each].done, kept[each].going, has[each], SITES
+            stability_rounds.stable_vector(
+                kept[each].done, kept[each].current, has[each], SITES
             )
             == everything
         )
@@ -110,8 +110,8 @@ def test_p4_nothing_counts_as_passed_that_a_site_lacks(data):
 @given(vectors, st.builds(of, copies))
 def test_a_round_is_read_as_it_was_sent(base, its):
     assert (
-        stability_rounds.of_document(
-            stability_rounds.document(its, base), base
+        stability_rounds.from_document(
+            stability_rounds.to_document(its, base), base
         )
         == its
     )

@@ -45,7 +45,7 @@ def check_settled(made):
             for record in other.everything():
                 here = seen.get(identity(record), {})
                 for name, number in record.seen.items():
-                    if mine.get(name) != vectors.SETTLED:
+                    if mine.get(name) != vectors.PRUNED:
                         continue
                     assert name not in incarnations
                     assert here.get(name, 0) >= number, (
@@ -191,16 +191,16 @@ def test_p4_the_present_name_is_never_settled():
     for store in made.values():
         store.advance({later: 1})
     meet(made, rounds=8)
-    assert site.vector().get(former) == vectors.SETTLED
+    assert site.vector().get(former) == vectors.PRUNED
     check_settled(made)
 
 
 def test_a_vector_says_of_what_is_settled_that_all_is_there():
     one, two, three = (next_incarnation('paris', order) for order in range(3))
     vector = vectors.Vector({'paris.': 2, three: 7, 'lyon.0af': 4})
-    assert vector.get(one) == vector.get(two) == vectors.SETTLED
+    assert vector.get(one) == vector.get(two) == vectors.PRUNED
     assert (vector.get(three), vector.get('lyon.0af')) == (7, 4)
-    assert vectors.joined({one: 5, two: 6}, vector) == vector
-    assert vectors.ended({one: 5, two: 6, three: 7}) == {
+    assert vectors.join_vectors({one: 5, two: 6}, vector) == vector
+    assert vectors.ended_incarnations({one: 5, two: 6, three: 7}) == {
         'paris': {one: 5, two: 6}
     }

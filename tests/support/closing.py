@@ -93,7 +93,7 @@ def still_sent(made):
 
 
 def is_closed(store, name):
-    return vectors.is_closed(store.vector().get(name, 0))
+    return vectors.is_sealed(store.vector().get(name, 0))
 
 
 def check_closed(made):

@@ -10,5 +10,7 @@ from glance_geo.core.records import validation
 @contextlib.contextmanager
 def without_validation():
     """Let local writes store invalid values, as a hostile site would."""
-    with mock.patch.object(validation, 'write', lambda after, changes: None):
+    with mock.patch.object(
+        validation, 'check_write', lambda after, changes: None
+    ):
         yield

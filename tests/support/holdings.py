@@ -2,15 +2,15 @@
 """What nodes hold of an image."""
 
 from glance_geo.core.records import vectors
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.replicas.report_compaction import Gatherer
 
 
 def holdings_at(site, of):
     return [
-        shown(r)['holding']['here']
+        resolved_values(r)['holding']['here']
         for r in site.records.list('holding')
-        if shown(r)['holding']['site'] == of
+        if resolved_values(r)['holding']['site'] == of
     ]
 
 
@@ -20,7 +20,7 @@ def gather(records, node):
     gatherer = Gatherer(records, node)
     gatherer._round = 0
     for _ in range(2):
-        upto = vectors.without_marks(records.vector())
+        upto = vectors.without_seals(records.vector())
         for record in list(records.newer({})):
             if record.kind == 'holding':
                 list(gatherer.told(record))

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from glance_geo.core.placement import capacity, replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import codec, digests, validation
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 
@@ -25,7 +25,7 @@ def decide(log, *sites):
 
 def decided(log):
     return replica_set.from_document(
-        shown(log.get('placement', ID)).get(replica_set.FIELD)
+        resolved_values(log.get('placement', ID)).get(replica_set.FIELD)
     )
 
 
@@ -37,7 +37,7 @@ def test_p4_concurrent_decisions_merge_and_a_later_one_replaces_both():
 
     def send(source, target):
         received = codec.decode(codec.encode(source.get('placement', ID)))
-        validation.record(received)
+        validation.check_record(received)
         assert target.merge(received)
 
     decide(paris, 'paris', 'brest')
@@ -57,7 +57,7 @@ def test_a_decision_is_stored_as_it_was_made():
     again = codec.decode(codec.encode(record))
     assert again == record == log.get('placement', ID)
     assert digests.digest(again) == digests.digest(record)
-    validation.record(again)
+    validation.check_record(again)
     assert decided(log) == ReplicaSet(('paris', 'brest'), 'geo_replicas=2', 2)
 
 

@@ -179,7 +179,7 @@ def test_p4_a_mark_of_a_peer_on_ones_own_names_proves_nothing():
     old = gap(made)
     paris, rennes = made['paris'], made['rennes']
     meet({'paris': paris, 'rennes': rennes})
-    rennes.advance({old: vectors.CLOSED})
+    rennes.advance({old: vectors.SEALED})
     bring(made, 'paris', 'rennes')
     assert paris.vector()[old] == 1
 
@@ -189,11 +189,11 @@ def test_p7_no_record_has_seen_a_write_with_a_mark():
         'image',
         'i',
         Creation(1, 'paris', 'n'),
-        {'paris.1': vectors.CLOSED | 3},
+        {'paris.1': vectors.SEALED | 3},
     )
     with pytest.raises(errors.RecordInvalid):
-        validation.record(made)
-    assert validation.vector({'paris.1': vectors.CLOSED | 3})
+        validation.check_record(made)
+    assert validation.parse_vector({'paris.1': vectors.SEALED | 3})
 
 
 def test_p4_what_a_retired_site_alone_has_of_a_closed_name_is_exported():
@@ -237,8 +237,8 @@ def test_p4_a_round_knows_what_was_written_while_the_vector_was_read(
 
 
 def test_a_vector_with_marks_joins_and_compares_as_any():
-    closed = {'a.1': vectors.CLOSED | 3}
+    closed = {'a.1': vectors.SEALED | 3}
     assert join(closed, {'a.1': 9}) == closed
     assert includes(closed, {'a.1': 9})
-    assert vectors.without_marks(closed) == {'a.1': 3}
-    assert validation.vector(closed) == closed
+    assert vectors.without_seals(closed) == {'a.1': 3}
+    assert validation.parse_vector(closed) == closed

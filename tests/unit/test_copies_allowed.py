@@ -11,7 +11,7 @@ from glance_geo.core.placement import defaults, prefetch, quota
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.placement.quota import DemandCounter, ReplicaQuotas
 from glance_geo.core.records import validation
-from glance_geo.core.records.families import STAGED
+from glance_geo.core.records.families import PREFETCHES
 from glance_geo.db import api
 from glance_geo.db.calls.placement import PlacementSettings
 from glance_geo.replication.placement.quota import Allower
@@ -122,7 +122,7 @@ def test_p9_what_turns_out_to_be_too_much_is_not_followed_and_says_so(cloud):
     assert cloud.decision(large, 'paris').wanted
     # That opens no zone, nor a site that was not named.
     assert not cloud.decision(large, 'austin').allowed
-    validation.record(cloud.api.records.get('image', large))
+    validation.check_record(cloud.api.records.get('image', large))
     # It is asked again, and what asks for no more is not refused.
     cloud.place(large, geo_policy='everywhere', geo_zones='eu', x='y')
     cloud.place(
@@ -149,7 +149,7 @@ def test_p8_what_gets_no_copies_lacks_none_and_need_not_stay_elsewhere(cloud):
     assert found.sites.keys() == {'paris'}
     # An operator can have it at a site for some days all the same.
     request = PrefetchRequest(1 << 52)
-    field = STAGED.field('lyon')
+    field = PREFETCHES.field('lyon')
     records.update(
         'placement', image, lambda _: {field: prefetch.to_document(request)}
     )

@@ -194,7 +194,7 @@ def test_p9_every_site_takes_the_reason_of_a_decision(copies):
     image = world.create(1, GIB, geo_replicas=copies)
     world.follow(world.decider('paris'))
     assert world.chosen(image)
-    validation.record(world.log.get('placement', image))
+    validation.check_record(world.log.get('placement', image))
 
 
 def test_p8_a_site_that_had_no_room_for_a_moment_is_soon_chosen_again(

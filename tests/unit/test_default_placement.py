@@ -96,7 +96,7 @@ def test_p4_all_sites_go_by_the_lines_of_the_site_that_made_the_image(paris):
     create(paris, properties={'image_type': 'snapshot'})
     meet(paris, rennes)
     for record in paris.records.everything():
-        validation.record(record)
+        validation.check_record(record)
     assert bits(rennes) == bits(paris)
     for data_api in (paris, rennes):
         found = why(data_api, 'rennes')
@@ -210,7 +210,7 @@ def test_what_a_peer_says_is_a_default_sets_placement_alone(paris):
             defaults.FIELD: {'sets': {'name': 'x', 'geo_policy': 'local'}}
         },
     )
-    validation.record(paris.records.get('image', ID))
+    validation.check_record(paris.records.get('image', ID))
     assert bits(paris).properties == {'os': 'linux', 'geo_policy': 'local'}
 
 

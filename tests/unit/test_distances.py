@@ -118,4 +118,4 @@ def test_p7_no_site_says_where_another_one_is():
     evil.merge(says('rennes', [1, 2, 3]))
     evil.update('site', 'rennes', lambda _: {'position': [9, 9, 9]})
     with pytest.raises(errors.RecordInvalid, match='only site rennes says'):
-        validation.record(evil.get('site', 'rennes'))
+        validation.check_record(evil.get('site', 'rennes'))

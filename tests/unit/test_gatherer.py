@@ -18,7 +18,7 @@ from glance_geo.core.records import (
     vectors,
 )
 from glance_geo.core.records.replica_index import CompleteReplica
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.vectors import Vector
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
@@ -65,7 +65,7 @@ class Node:
         self.log.update('site', site, lambda present: {'site': what})
 
     def follow(self):
-        vector = vectors.without_marks(self.log.vector())
+        vector = vectors.without_seals(self.log.vector())
         found = [
             holding
             for record in self.log.newer(self.cursor)
@@ -99,7 +99,7 @@ class Node:
         return [
             page
             for record in self.log.list('holding')
-            if (page := replica_index.of(record)) is not None
+            if (page := replica_index.read_page(record)) is not None
         ]
 
 
@@ -133,7 +133,7 @@ def test_a_few_wait_for_a_week(node, monkeypatch):
 
 def test_records_are_followed_while_much_is_gathered(node, monkeypatch):
     monkeypatch.setattr(replicas_report_compaction, '_AT_ONCE', 2)
-    monkeypatch.setattr(report_compaction, 'SPLIT', 30)
+    monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
     for number in range(400):
         node.telling.tell(holding(number))
     node.follow()
@@ -149,7 +149,9 @@ def test_what_is_on_its_way_stays_by_itself(node):
     node.gather()
     (page,) = node.pages
     assert len(page) == 20
-    assert all(shown(r)['holding']['here'] == 1 for r in node.singles)
+    assert all(
+        resolved_values(r)['holding']['here'] == 1 for r in node.singles
+    )
     assert len(node.singles) == 20
 
 
@@ -173,7 +175,7 @@ def test_p8_what_is_gone_is_told_at_once(node):
     assert not node.telling.end(image(2), b'another')
     node.telling.tell(holding(3, here=1))
     told = {
-        replica_index.image_of(each.id): shown(each)['holding']
+        replica_index.image_of(each.id): resolved_values(each)['holding']
         for each in node.singles
     }
     assert replica_reports.is_empty(told[image(1)])
@@ -207,7 +209,7 @@ def test_who_waits_for_an_image_hears_that_it_is_somewhere(node):
 def test_pages_are_split_and_tell_the_same_if_that_is_cut_off(
     node, monkeypatch
 ):
-    monkeypatch.setattr(report_compaction, 'SPLIT', 30)
+    monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
     for number in range(100):
         node.telling.tell(holding(number))
     update, left = node.log.update, [0]
@@ -226,7 +228,7 @@ def test_pages_are_split_and_tell_the_same_if_that_is_cut_off(
         except errors.BackendUnavailable:
             pass
         monkeypatch.undo()
-        monkeypatch.setattr(report_compaction, 'SPLIT', 30)
+        monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
         node = Node(node.log)
         for number in range(100):
             node.telling.tell(holding(number))
@@ -252,8 +254,8 @@ def forget(log, monkeypatch):
 
 
 def test_many_images_that_come_and_go_leave_few_pages(node, monkeypatch):
-    monkeypatch.setattr(report_compaction, 'SPLIT', 4)
-    monkeypatch.setattr(report_compaction, 'UNITE', 3)
+    monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 4)
+    monkeypatch.setattr(report_compaction, 'MERGE_THRESHOLD', 3)
     for number in range(60):
         node.telling.tell(holding(number))
     node.gather()
@@ -291,14 +293,14 @@ def test_many_images_that_come_and_go_leave_few_pages(node, monkeypatch):
 def test_pages_are_united_and_tell_the_same_if_that_is_cut_off(
     node, monkeypatch
 ):
-    monkeypatch.setattr(report_compaction, 'SPLIT', 30)
+    monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
     for number in range(40):
         node.telling.tell(holding(number))
     node.gather(everything=True)
     node.gather(everything=True)
     assert len(node.pages) == 16
-    monkeypatch.setattr(report_compaction, 'UNITE', 20)
-    monkeypatch.setattr(report_compaction, 'SPLIT', 512)
+    monkeypatch.setattr(report_compaction, 'MERGE_THRESHOLD', 20)
+    monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 512)
     for number in range(20):
         node.telling.end(image(number))
     node.gather(everything=True)
@@ -356,7 +358,7 @@ def test_p9_the_pages_of_a_retired_site_end(node, monkeypatch):
         rennes.merge(record)
     rennes.advance(paris.vector())
     retirement.retire(rennes, 'paris', 'rennes', True)
-    assert not any(map(replica_index.of, rennes.list('holding')))
+    assert not any(map(replica_index.read_page, rennes.list('holding')))
     # Once every site has heard of it, nothing is left; nor does a backup of
     # another one bring it back.
     forget(rennes, monkeypatch)
@@ -368,16 +370,16 @@ def test_a_hundred_thousand_images_are_few_records():
     """Some 15 bytes each; see the test of the same by an agent's own way."""
     parts = {}
     for number in range(100_000):
-        mark = replica_index.mark(image(number), MANIFEST)
+        mark = replica_index.fingerprint(image(number), MANIFEST)
         parts.setdefault(mark.hex()[:2], {})[mark] = CompleteReplica(
             1, 5000, 'rennes'
         )
     assert len(parts) == 256
-    assert max(map(len, parts.values())) <= report_compaction.SPLIT
+    assert max(map(len, parts.values())) <= report_compaction.SPLIT_THRESHOLD
     sizes = [
         len(
             msgpack.packb(
-                report_compaction.value_of(its, {'paris.0123456789ab': 9})
+                report_compaction.encode_page(its, {'paris.0123456789ab': 9})
             )
         )
         for its in parts.values()

@@ -50,7 +50,7 @@ def test_p7_a_marker_tells_of_a_deletion_to_the_owner_alone(records):
     assert not barriers.is_deleted(records, IMAGE, 'demo')
     later = mock.Mock()
     later.states.return_value = [
-        deletion_markers.marker(records.get('image', IMAGE))
+        deletion_markers.make_marker(records.get('image', IMAGE))
     ]
     assert barriers.is_deleted(later, IMAGE, 'demo')
     assert not barriers.is_deleted(later, IMAGE, 'other')
@@ -80,8 +80,8 @@ def test_distances_between_other_sites_are_estimates(records):
 
 
 def test_marks_of_vectors_are_no_writes():
-    mine = {'a.x': 7 | vectors.CLOSED, 'a.': 10**12, 'b.x': 1, 'c.x': 3}
-    assert vectors.lead(mine, {'a.x': 5, 'b.x': 9}) == 5
+    mine = {'a.x': 7 | vectors.SEALED, 'a.': 10**12, 'b.x': 1, 'c.x': 3}
+    assert vectors.count_writes_ahead(mine, {'a.x': 5, 'b.x': 9}) == 5
 
 
 def test_who_missed_events_is_told_so(monkeypatch):

@@ -4,7 +4,7 @@
 import pytest
 from glance.common.exception import InvalidImageStatusTransition as Refused
 
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
 from glance_geo.db.calls.image_home import BINDING_STATUSES
 from glance_geo.replication.sync import home
@@ -27,7 +27,7 @@ class Agent(api.NoAgent):
         (giver,) = (
             each.records
             for site, each in self.sites.items()
-            if shown(each.records.get('image', ID))['home'] == site
+            if resolved_values(each.records.get('image', ID))['home'] == site
         )
         home.hand_over(giver, giver.site, image_id, self.site)
         meet(*self.sites.values())
@@ -80,7 +80,10 @@ def test_p4_a_home_that_was_given_and_taken_again_binds_nothing(
 @pytest.mark.parametrize('way', WAYS)
 def test_p4_each_way_to_fill_an_image_takes_its_home(sites, way):
     begin(sites['rennes'], way)
-    assert shown(sites['paris'].records.get('image', ID))['home'] == 'rennes'
+    assert (
+        resolved_values(sites['paris'].records.get('image', ID))['home']
+        == 'rennes'
+    )
 
 
 @pytest.mark.parametrize('status', BINDING_STATUSES)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Metadata definitions from files: the same records at every site."""
 
-from glance_geo.core.records.resolution import conflicts, shown
+from glance_geo.core.records.resolution import conflicts, resolved_values
 from glance_geo.db import api
 from glance_geo.db.migration import metadef_files
 from tests.support import metadef_documents
@@ -21,8 +21,11 @@ def test_p4_sites_that_load_apart_have_the_same(documents):
         assert metadef_files.load(data_api, documents) == 0
     for data_api in (paris, rennes):
         assert {
-            r.key: shown(r) for r in data_api.records.list('namespace')
-        } == {r.key: shown(r) for r in paris.records.list('namespace')}
+            r.key: resolved_values(r)
+            for r in data_api.records.list('namespace')
+        } == {
+            r.key: resolved_values(r) for r in paris.records.list('namespace')
+        }
     meet(paris, rennes)
     assert paris.records.digests() == rennes.records.digests()
     spaces = list(paris.records.list('namespace'))

@@ -148,10 +148,10 @@ def test_p4_markers_of_both_sorts_come_page_by_page(ends, rng):
         assert len(found) <= STRETCH + 1
         came += (
             found
-            if page.marked is not None
+            if page.marker_cursor is not None
             else [key for key in found if key in expected]
         )
-        marked = page.marked
+        marked = page.marker_cursor
     assert sorted(came) == expected
 
 

@@ -10,7 +10,7 @@ from hypothesis import given
 from glance_geo.core import errors
 from glance_geo.core.records import codec, digests, validation
 from glance_geo.core.records.record import Creation, Record, Sibling
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.db import api
 from glance_geo.db.backends.memory import MemoryEngine
@@ -200,7 +200,7 @@ def test_a_peer_does_not_fill_the_disk(origin, monkeypatch):
 def test_p4_whatever_sites_write_is_taken_in(states):
     for state in states:
         if state.context:
-            validation.record(codec.decode(codec.encode(state)))
+            validation.check_record(codec.decode(codec.encode(state)))
 
 
 def test_p4_whatever_the_data_api_writes_is_taken_in(tmp_path):
@@ -237,7 +237,7 @@ def test_p4_whatever_the_data_api_writes_is_taken_in(tmp_path):
     found = list(made.records.everything())
     assert len(found) >= 4
     for record in found:
-        validation.record(record)
+        validation.check_record(record)
         list(index_terms.of(record))
     made.close()
 
@@ -338,7 +338,7 @@ VECTORS = (
 @pytest.mark.parametrize('found', VECTORS, ids=range(len(VECTORS)))
 def test_p7_vectors_are_checked_by_meaning(found, origin):
     with pytest.raises(errors.PeerMisbehaved):
-        validation.vector(found)
+        validation.parse_vector(found)
     here = RecordStore(MemoryEngine(), 'rennes')
     before = here.vector()
 
@@ -356,13 +356,13 @@ def test_p7_vectors_are_checked_by_meaning(found, origin):
 
 def test_p7_digests_buckets_and_keys_are_checked_by_meaning(origin):
     peer = Peer(origin)
-    validation.indexes(peer.digest({})['indexes'])
+    validation.parse_indexes(peer.digest({})['indexes'])
     for wrong in (None, 'kind/image', [7], ['é'], ['x' * 65], ['x'] * 300):
         with pytest.raises(errors.PeerMisbehaved):
-            validation.indexes(wrong)
+            validation.parse_indexes(wrong)
     asked = {'index': 'kind/image', 'after': b'', 'until': None}
     found = peer.digest(asked)
-    validation.folded(found)
+    validation.parse_range_digest(found)
     for change in (
         {'digest': None},
         {'digest': b'x'},
@@ -371,7 +371,7 @@ def test_p7_digests_buckets_and_keys_are_checked_by_meaning(origin):
         {'count': 1 << 63},
     ):
         with pytest.raises(errors.PeerMisbehaved):
-            validation.folded({**found, **change})
+            validation.parse_range_digest({**found, **change})
     for change in (
         {'index': None},
         {'index': 7},
@@ -385,8 +385,8 @@ def test_p7_digests_buckets_and_keys_are_checked_by_meaning(origin):
             peer.digest({**asked, **change})
     for wrong in (b'a', b'b', b'd', b'x' * 1025, 'c', 7):
         with pytest.raises(errors.PeerMisbehaved):
-            validation.reached({'through': wrong}, b'b', b'c')
-    assert validation.reached({'through': b'bb'}, b'b', b'c') == b'bb'
+            validation.parse_range_end({'through': wrong}, b'b', b'c')
+    assert validation.parse_range_end({'through': b'bb'}, b'b', b'c') == b'bb'
     for wrong in (
         [],
         [{}, {}],
@@ -396,7 +396,7 @@ def test_p7_digests_buckets_and_keys_are_checked_by_meaning(origin):
         [{'a': 'x'}, {}, b''],
     ):
         with pytest.raises(errors.PeerMisbehaved):
-            validation.page_end(wrong, {})
+            validation.parse_page_trailer(wrong, {})
     # What a site keeps for itself is nobody's to ask for.
     for index in ('kind/local', 'aside/damaged/', 'seen/paris.1'):
         assert not peer.digest({'index': index, 'after': b'', 'each': True})[
@@ -413,7 +413,7 @@ def test_p7_digests_buckets_and_keys_are_checked_by_meaning(origin):
         {'image/' + 'x' * 5000: good},
     ):
         with pytest.raises(errors.PeerMisbehaved):
-            validation.bucket(wrong)
+            validation.parse_bucket(wrong)
     for wrong in (
         {},
         ['local/paris/vector'],
@@ -424,10 +424,10 @@ def test_p7_digests_buckets_and_keys_are_checked_by_meaning(origin):
         ['image/a\0b'],
     ):
         with pytest.raises(errors.PeerMisbehaved):
-            validation.keys(wrong, 10)
-    assert validation.bucket({'image/x': good, 'image/y': b''})
+            validation.parse_keys(wrong, 10)
+    assert validation.parse_bucket({'image/x': good, 'image/y': b''})
     with pytest.raises(errors.PeerMisbehaved):
-        validation.keys(['image/x'] * 11, 10)
+        validation.parse_keys(['image/x'] * 11, 10)
 
 
 def test_p4_an_audit_takes_in_only_what_it_asked_for(origin):
@@ -435,7 +435,7 @@ def test_p4_an_audit_takes_in_only_what_it_asked_for(origin):
     peer = Peer(origin, lambda found: [codec.encode(image(name='x')), *found])
     anti_entropy.audit(here, peer)
     assert here.get('image', 'bad') is None
-    assert shown(here.get('image', 'last')) == {'name': 'x'}
+    assert resolved_values(here.get('image', 'last')) == {'name': 'x'}
     assert {aside.why for aside in here.list_quarantine()} == {
         'it was not asked for'
     }

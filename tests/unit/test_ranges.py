@@ -192,7 +192,7 @@ WRONG = {
         '': {
             digit: {'image/1': bytes(16)}
             for digit in digest_tree.DIGITS
-            if digit != digest_tree.place('image/1')[0]
+            if digit != digest_tree.key_hash('image/1')[0]
         }
     },
     'too many': {'': {'0': {f'image/{n}': bytes(16) for n in range(5000)}}},
@@ -226,7 +226,7 @@ def test_p7_ranges_without_end_end(how, rng, monkeypatch):
             return {
                 key: rng.randbytes(16)
                 for key in names
-                if digest_tree.place(key).startswith(name)
+                if digest_tree.key_hash(key).startswith(name)
             }
         return rng.randbytes(128)
 

@@ -4,7 +4,7 @@
 import pytest
 import webob.exc
 
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
 from tests.support.callers import ADMIN
 from tests.support.conflicts import ID, meet
@@ -88,7 +88,9 @@ def test_a_deletion_alone_leaves_it_until_the_image_goes(sites):
     paris.image_update(ADMIN, ID, {'status': 'deleted'}, purge_props=True)
     paris.image_destroy(ADMIN, ID)
     meet(*sites)
-    assert shown(rennes.records.get('image', ID))['deletion']['deleted']
+    assert resolved_values(rennes.records.get('image', ID))['deletion'][
+        'deleted'
+    ]
 
 
 def test_sites_that_are_named_and_not_known_yet_need_it(sites):

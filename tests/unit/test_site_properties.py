@@ -9,7 +9,7 @@ from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records import validation
 from glance_geo.core.records.record import Record, Sibling
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
 from glance_geo.db.glance_sql import row_fields
 from glance_geo.replication.sync import home
@@ -90,7 +90,7 @@ def test_p7_no_site_names_a_host_for_another(sites):
     paris, rennes = sites
     create(paris, GEO)
     paris.image_update(ADMIN, ID, {'properties': {HOST: 'http://paris'}})
-    validation.record(paris.records.get('image', ID))
+    validation.check_record(paris.records.get('image', ID))
     forged = Record(
         'image',
         ID,
@@ -105,7 +105,7 @@ def test_p7_no_site_names_a_host_for_another(sites):
         },
     )
     with pytest.raises(errors.RecordInvalid, match='only site paris'):
-        validation.record(forged)
+        validation.check_record(forged)
 
 
 def test_what_is_staged_at_one_site_is_imported_there(sites):
@@ -165,5 +165,5 @@ def test_what_an_import_notes_keeps_no_deleted_image_in_the_trash(
     meet(*sites)
     for data_api in sites:
         record = data_api.records.get('image', ID)
-        assert shown(record)['deletion']['deleted']
+        assert resolved_values(record)['deletion']['deleted']
         assert read_image_info(record, 0).deleted

@@ -18,7 +18,7 @@ from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import codec, record, revert, validation
 from glance_geo.core.records.clock import HybridClock
-from glance_geo.core.records.families import STAGED
+from glance_geo.core.records.families import PREFETCHES
 from glance_geo.core.records.record import Record, Sibling
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.local_state import wall_ms
@@ -104,7 +104,7 @@ def test_what_properties_forbid_is_refused_and_stays_forbidden(
     log.update(
         'placement',
         ID,
-        lambda _: {STAGED.field('rennes'): prefetch.to_document(LATER)},
+        lambda _: {PREFETCHES.field('rennes'): prefetch.to_document(LATER)},
     )
     found = decisions.decide(log, read_image_info(image), 'rennes')
     assert not found.allowed and not found.wanted and why in found.why
@@ -203,9 +203,11 @@ def test_requests_are_told_as_they_are(until, by):
 )
 def test_p7_requests_that_make_no_sense_are_refused(site, value):
     dot = 'evil.1', 1
-    said = {STAGED.field(site): {dot: Sibling(1, value)}}
+    said = {PREFETCHES.field(site): {dot: Sibling(1, value)}}
     with pytest.raises(errors.RecordInvalid):
-        validation.record(Record('placement', ID, None, dict([dot]), said))
+        validation.check_record(
+            Record('placement', ID, None, dict([dot]), said)
+        )
 
 
 def test_p7_what_a_site_asked_for_goes_when_its_writes_do():
@@ -215,10 +217,10 @@ def test_p7_what_a_site_asked_for_goes_when_its_writes_do():
     ask(evil, 'rennes')
     ask(log, 'paris')
     sent = codec.decode(codec.encode(evil.get('placement', ID)))
-    validation.record(sent)
+    validation.check_record(sent)
     log.merge(sent)
-    changes = revert.without(log.get('placement', ID), 'nantes', NOW)
-    assert changes == {STAGED.field('rennes'): record.REMOVED}
+    changes = revert.revert_changes(log.get('placement', ID), 'nantes', NOW)
+    assert changes == {PREFETCHES.field('rennes'): record.REMOVED}
     log.update('placement', ID, lambda _: changes)
     assert asked(log) == {'paris': LATER}
 
@@ -295,7 +297,7 @@ def test_what_is_due_first_comes_first():
 def test_thousands_of_requests_are_followed_in_no_time():
     log = store()
     its = stager(log, 'rennes')
-    field = STAGED.field('rennes')
+    field = PREFETCHES.field('rennes')
     images = [f'00000000-0000-4000-8000-{n:012}' for n in range(3000)]
     for number, image in enumerate(images):
         value = prefetch.to_document(

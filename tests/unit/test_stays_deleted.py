@@ -7,7 +7,7 @@ import pytest
 from glance.common import exception
 
 from glance_geo.core.records import deletion_markers, lifetimes, validation
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.local_state import wall_ms
@@ -247,11 +247,12 @@ def test_a_tasks_marker_tells_no_more_than_it_must():
     store = RecordStore(MemoryEngine(), 'paris')
     task(store, ID, 1)
     record = store.get('task', ID)
-    left = deletion_markers.marker(record)
+    left = deletion_markers.make_marker(record)
     assert left.extra == {
         deletion_markers.GONE: b'',
         deletion_markers.UNTIL: (
-            shown(record)['created_at'] + lifetimes.TASK_DAYS * DAY_US
+            resolved_values(record)['created_at']
+            + lifetimes.TASK_DAYS * DAY_US
         ),
     }
     assert [term.index for term in index_terms.of(left)] == [

@@ -7,7 +7,7 @@ from glance_geo.core import decisions
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import prefetch
 from glance_geo.core.placement.prefetch import PrefetchRequest
-from glance_geo.core.records.families import STAGED
+from glance_geo.core.records.families import PREFETCHES
 from glance_geo.replication.placement import orphans
 from glance_geo.replication.placement.orphans import StrayDecisions
 from tests.support import deletions
@@ -40,7 +40,9 @@ def end(sites):
 def ask(log):
     """Ask for it until the end of time."""
     request = prefetch.to_document(PrefetchRequest(1 << 52))
-    log.update('placement', ID, lambda _: {STAGED.field('rennes'): request})
+    log.update(
+        'placement', ID, lambda _: {PREFETCHES.field('rennes'): request}
+    )
 
 
 def decide(log):

@@ -8,7 +8,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Creation
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.rpc import framing
@@ -95,7 +95,7 @@ def newer_release(record, seen):
 def test_a_corrupt_record_stops_no_other_and_comes_again(origin):
     here = RecordStore(MemoryEngine(), 'rennes')
     assert pull(here, Sender(origin, [b'\x01garbage'])) == 1
-    assert shown(here.get('image', 'i'))['name'] == 'x'
+    assert resolved_values(here.get('image', 'i'))['name'] == 'x'
     assert list(origin.newer(here.vector()))  # not taken for seen
     (aside,) = here.list_quarantine()
     assert (aside.peer, aside.value) == ('paris', b'\x01garbage')
@@ -119,12 +119,12 @@ def test_p4_a_newer_releases_record_is_kept_and_passed_on(origin, caplog):
     pull(third, Sender(here))
     (passed,) = third.newer({})
     assert [part.value for part in passed.sealed] == [newer]
-    assert shown(passed)['name'] == 'y'
+    assert resolved_values(passed)['name'] == 'y'
     # What has seen all of it takes its place.
     seen = passed.copy()
     seen.sealed, seen.context = (), {**passed.context, 'lyon.1': 8}
     third.merge(seen)
-    assert shown(third.get('image', 'i'))['name'] == 'y'
+    assert resolved_values(third.get('image', 'i'))['name'] == 'y'
 
 
 def test_a_malformed_field_is_set_aside_and_holds_up_nothing(origin):
@@ -150,4 +150,4 @@ def test_a_corrupt_record_gives_way_to_what_another_site_has(origin, caplog):
     with pytest.raises(errors.RecordCorrupt, match='image i'):
         here.get('image', 'i')
     assert here.merge(origin.get('image', 'i'))
-    assert shown(here.get('image', 'i'))['name'] == 'x'
+    assert resolved_values(here.get('image', 'i'))['name'] == 'x'

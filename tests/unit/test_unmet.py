@@ -8,7 +8,7 @@ import pytest
 
 from glance_geo.core.records import clock, codec, collisions
 from glance_geo.core.records.clock import HybridClock
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync import anti_entropy
@@ -67,7 +67,7 @@ def check_equal(stores):
 
 @pytest.mark.parametrize('forgotten', [False, True])
 @pytest.mark.parametrize('deleted', [False, True])
-@pytest.mark.parametrize('kind', collisions.CLAIMED)
+@pytest.mark.parametrize('kind', collisions.USER_KEYED_KINDS)
 def test_p7_a_new_site_takes_no_id(sites, kind, deleted, forgotten):
     """Neither of what lives, nor of what was deleted, nor from a marker."""
     what = {'image': 'an image', 'namespace': 'a namespace'}[kind]
@@ -85,7 +85,7 @@ def test_p7_a_new_site_takes_no_id(sites, kind, deleted, forgotten):
     pull(sites['paris'], lyon)
     if kind == 'image' or not deleted:
         found = sites['paris'].get(kind, KEYS[kind])
-        assert found is None or shown(found)['owner'] == 'p'
+        assert found is None or resolved_values(found)['owner'] == 'p'
     exchange(stores)
     for to, source in itertools.permutations(stores, 2):
         anti_entropy.audit(to, Peer(source))
@@ -94,7 +94,7 @@ def test_p7_a_new_site_takes_no_id(sites, kind, deleted, forgotten):
         (moved,) = [
             record
             for record in store.list(kind)
-            if shown(record).get('owner') == 'other'
+            if resolved_values(record).get('owner') == 'other'
         ]
         assert moved.extra[collisions.MOVED_FROM] == KEYS[kind]
         assert moved.id != KEYS[kind]
@@ -104,11 +104,13 @@ def test_once_it_has_heard_from_one_its_births_are_as_all(sites):
     lyon = new_site()
     pull(lyon, sites['paris'])
     take(lyon, 'image')
-    assert lyon.get('image', ID).creation.hlc < collisions.UNMET
+    assert lyon.get('image', ID).creation.hlc < collisions.ISOLATED_OFFSET
     # Also after a restart of its processes.
     again = RecordStore(lyon.engine, 'lyon', has_peers=True)
     again.create('image', 'other', lambda present: {'name': 'x'})
-    assert again.get('image', 'other').creation.hlc < collisions.UNMET
+    assert (
+        again.get('image', 'other').creation.hlc < collisions.ISOLATED_OFFSET
+    )
 
 
 def test_a_site_that_is_alone_has_nobody_to_hear_from():
@@ -127,7 +129,7 @@ def test_p4_of_two_new_sites_the_earlier_keeps_it():
         take(store, 'image', store.site)
     exchange(stores)
     check_equal(stores)
-    assert shown(stores[0].get('image', ID))['owner'] == SITES[1]
+    assert resolved_values(stores[0].get('image', ID))['owner'] == SITES[1]
 
 
 def test_what_moved_aside_says_when_it_was_made():
@@ -136,7 +138,10 @@ def test_what_moved_aside_says_when_it_was_made():
     take(early, 'image', 'p')
     pull(early, lyon)
     (moved,) = [record for record in early.list('image') if record.id != ID]
-    assert clock.milliseconds(collisions.reading(moved.creation)) == BEHIND_MS
+    assert (
+        clock.milliseconds(collisions.creation_hlc(moved.creation))
+        == BEHIND_MS
+    )
     for siblings in moved.fields.values():
         assert all(
             clock.milliseconds(value.hlc) <= BEHIND_MS

@@ -216,12 +216,12 @@ def tell(records: RecordStore, site: str, images: Mapping[str, bytes]) -> None:
     owner = node_name(site)
     digits = 0
     while digits < replica_index.DEPTH and (
-        len(images) >> (4 * digits) > report_compaction.SPLIT // 2
+        len(images) >> (4 * digits) > report_compaction.SPLIT_THRESHOLD // 2
     ):
         digits += 1
     parts: dict[str, dict[str, bytes]] = {'': {}}
     for id, manifest in images.items():
-        part = replica_index.part_of(id)[:digits]
+        part = replica_index.image_prefix(id)[:digits]
         for place in range(digits):  # those that were split
             parts.setdefault(part[:place], {})
         parts.setdefault(part, {})[id] = manifest
@@ -229,11 +229,13 @@ def tell(records: RecordStore, site: str, images: Mapping[str, bytes]) -> None:
     for part, its in sorted(parts.items()):
         page = replica_index.page_id(owner, part)
         wholes = {
-            replica_index.mark(id, manifest.hex()): CompleteReplica(now, SIZE)
+            replica_index.fingerprint(id, manifest.hex()): CompleteReplica(
+                now, SIZE
+            )
             for id, manifest in its.items()
         }
         value = (
-            report_compaction.value_of(wholes, {})
+            report_compaction.encode_page(wholes, {})
             if its or not digits
             else None
         )

@@ -160,7 +160,7 @@ class Clock:
             _remembered(local_state, 'unpack', 1024),
             _remembered(certificates, '_time', 16),
             _remembered(certificates, 'named', 2048),
-            mock.patch.object(stability_rounds, 'of_document', _Rounds()),
+            mock.patch.object(stability_rounds, 'from_document', _Rounds()),
         ):
             yield
 
@@ -192,7 +192,7 @@ class _Rounds:
 
     def __init__(self) -> None:
         self._made: dict[int, tuple[object, stability_rounds.Round]] = {}
-        self._of_document = stability_rounds.of_document
+        self._of_document = stability_rounds.from_document
 
     def __call__(
         self, found: object, base: Mapping[str, int]

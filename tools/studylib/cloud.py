@@ -166,15 +166,15 @@ class Cloud:
         """Let all know that all have everything, as after a quiet hour."""
         kept = RoundHistory()
         for name in self.names:
-            kept = stability_rounds.advanced(
-                RoundHistory(kept.going),
+            kept = stability_rounds.advance(
+                RoundHistory(kept.current),
                 None,
                 RoundEntry(name, vector, {}),
                 self.names,
-                begins=kept.going is None,
+                may_start=kept.current is None,
             )
-        assert kept.going is not None and kept.done is not None
-        over = dataclasses.replace(kept.going, told=frozenset(self.names))
+        assert kept.current is not None and kept.done is not None
+        over = dataclasses.replace(kept.current, told=frozenset(self.names))
         note = round_notes._note(
             RoundHistory(over, over, over.id, vectors.digest(vector))
         )

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from glance_geo.core import errors
 from glance_geo.core.records import digests
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.sync.gossip import Intervals
 from studylib.cloud import Cloud, Progress, image
@@ -101,7 +101,7 @@ def _is_there(record: Any) -> bool:
     return not (
         record is None
         or record.is_marker
-        or (shown(record).get('deletion') or {}).get('deleted')
+        or (resolved_values(record).get('deletion') or {}).get('deleted')
     )
 
 
@@ -228,7 +228,7 @@ def _nodes(cloud: Cloud, writers: Writers) -> set[str]:
         assert record is not None
         if (
             site.leader is not third[site.name]
-            or shown(record)['site']['node'] != site.leader.name
+            or resolved_values(record)['site']['node'] != site.leader.name
         ):
             raise RuntimeError(f'a node of {site.name} led that stood still')
     writers.go_on(_TROUBLE_SECONDS / 4)

@@ -20,7 +20,7 @@ from glance_geo.core.records import resolution
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.image_fields import present_properties
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 
 
 @dataclasses.dataclass(frozen=True)
@@ -145,10 +145,10 @@ def read_image_info(
         that was deleted after this time, concurrently with a change at another
         site, is in the trash and keeps its locations.
     """
-    values = shown(record)
+    values = resolved_values(record)
     deletion = values.get('deletion') or {}
     delayed = deletion.get('status') == 'pending_delete'
-    overtaken = resolution.overtaken(record)
+    overtaken = resolution.conflicting_deletion_time(record)
     in_trash = (
         trash_since is not None
         and overtaken is not None
@@ -283,7 +283,7 @@ def live_reports(records: Iterable[Record]) -> list[dict[str, Any]]:
     """
     reports = []
     for record in records:
-        report = shown(record).get('holding')
+        report = resolved_values(record).get('holding')
         if report and report['total']:
             reports.append(report)
     return reports

@@ -12,7 +12,7 @@ from typing import Any
 
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 
 _SUPERSEDED = 'geo_superseded'
 
@@ -79,7 +79,7 @@ def pending_deletions(
         return []
     return [
         location
-        for location in site_local_locations(shown(record))
+        for location in site_local_locations(resolved_values(record))
         if location.site in sites
     ]
 

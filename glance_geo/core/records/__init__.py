@@ -1,20 +1,26 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata documents that every site may write, and how they come together.
+"""Records: metadata documents that every site may write, and how they are
+merged.
 
-- ``record``: the document, its dots and its merge; ``resolution``: which of
-  several concurrent values is shown; ``collisions``: several creations of one
-  key
-- ``codec``: records as bytes; ``clock``: the times of writes; ``digests``,
-  ``digest_tree``: how two sites find out where they differ; ``vectors``,
-  ``pages``: how they talk; ``rounds``: how all find out what all have
-- ``families``: fields of which a record may have many; ``image_fields``: those
-  of images, as Glance's columns; ``site_properties``: what each site has of
-  its own there
-- ``fields``, ``limits``: what may be stored; ``validation``: what peers send
-- ``holding_pages``: what a node holds, many images in one record;
-  ``gathering``: how they get there
-- ``markers``, ``folding``, ``relief``: how records stay small; ``lifetimes``:
-  when tasks go
-- ``aside``: what was set aside; ``disowning``: going on without what a site
-  wrote
+- ``record``: the data structure and its merge, a CRDT
+- ``resolution``: selects one of several concurrent values, and finds conflicts
+- ``collisions``: resolves independent creations of the same key
+- ``codec``: the binary format of records
+- ``clock``: the hybrid logical clock that timestamps writes
+- ``vectors``: version vectors of sites
+- ``pages``: the pages in which one site sends records to another
+- ``digests``, ``digest_tree``: hashes for anti-entropy
+- ``stability_rounds``: finds the writes that every site has applied
+- ``families``: groups of fields with a common prefix, such as tags
+- ``image_fields``: converts between image records and Glance's columns
+- ``site_properties``: image properties that are local to one site
+- ``fields``, ``validation``: the schema of records and of peer messages
+- ``limits``: size limits for user metadata
+- ``replica_index``, ``report_compaction``: read and write the pages that list
+  the complete replicas of a node
+- ``deletion_markers``, ``field_gc``: garbage collection of tombstones
+- ``sibling_pruning``: shrinks records that grew too large by merging
+- ``lifetimes``: expiry of tasks
+- ``quarantine``: records that are kept for an operator to inspect
+- ``revert``: reverts the writes of an untrusted site
 """

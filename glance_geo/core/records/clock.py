@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Hybrid logical clock (Kulkarni et al., 2014), packed into one integer.
 
-48 bits of milliseconds since 1970 and 16 bits of logical counter. Readings
-only break ties and order what people see; merging never depends on them.
+A reading consists of 48 bits of milliseconds since 1970 and a 16-bit logical
+counter. Readings are used only to break ties and to order values for display.
+Merging never depends on them.
 """
 
 import threading
@@ -12,22 +13,25 @@ _LOGICAL_BITS = 16
 
 
 def pack(milliseconds: int, logical: int = 0) -> int:
-    """Return the reading for a wall-clock time and a logical counter."""
+    """Pack a time in ms since 1970 and a logical counter into one hybrid clock
+    reading.
+    """
     return (milliseconds << _LOGICAL_BITS) | logical
 
 
 def milliseconds(reading: int) -> int:
-    """Return the wall-clock part of a reading, in ms since 1970."""
+    """Return the wall-clock part of a hybrid clock reading, in ms since 1970."""
     return reading >> _LOGICAL_BITS
 
 
 class HybridClock:
-    """Issues readings that never repeat and never run backwards.
+    """A hybrid logical clock: it follows wall time, but its readings always
+    increase.
 
-    :param wall: returns ms since 1970; injected so that tests can scramble it
-    :param max_ahead_ms: a remote reading moves this clock at most so far past
-        the wall clock; beyond that it is ignored, so that one site with a
-        wrong clock can't drag all others with it
+    :param wall: returns the wall-clock time in ms since 1970
+    :param max_ahead_ms: remote readings that are further ahead of the wall
+        clock are ignored, so that one site with a wrong clock cannot advance
+        the clocks of all others
     """
 
     def __init__(self, wall: Callable[[], int], max_ahead_ms: int = 60_000):
@@ -37,16 +41,20 @@ class HybridClock:
         self._lock = threading.Lock()
 
     def next(self) -> int:
-        """Return a reading greater than all that were issued or observed."""
+        """Return a new clock reading, greater than every reading issued or
+        observed so far.
+        """
         with self._lock:
             self._last = max(self._last + 1, pack(self._wall()))
             return self._last
 
     def observe(self, reading: int) -> int:
-        """Take a remote reading into account.
+        """Advance the clock to a reading from another site, unless that is too
+        far ahead.
 
-        :returns: by how many ms the remote clock is ahead of the wall clock
-            (negative when behind); the caller decides whether to alarm
+        :returns: milliseconds by which the reading is ahead of the local wall
+            clock (negative if it is behind), so that the caller can report
+            clock skew
         """
         with self._lock:
             wall = self._wall()

@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Record <-> bytes, with a version marker.
+"""The versioned binary format in which records are stored and sent.
 
-Layout: one byte of format version, then a MessagePack map. Dots name their
-incarnation by its place in the context's list, since incarnations are long
-and few. Entries that this release does not know are kept as they came.
+The format is one version byte followed by a MessagePack map. A dot refers to
+its incarnation by an index into the context, because incarnation names are
+long and few. Unknown entries are preserved unchanged.
 
-Every version, also of later releases, has ``k``, ``i``, ``b`` and ``c`` (kind,
-id, creation, context) in such a map: a state of a newer version is *sealed*,
-kept and passed on whole, beside what this release reads.
+Every format version, including future ones, has the entries ``k``, ``i``,
+``b`` and ``c`` (kind, ID, creation and context). A record state in a newer
+format is *sealed*: it is stored and forwarded as opaque bytes, next to the
+state that this release can read.
 """
 
 import hashlib
@@ -27,16 +28,18 @@ from glance_geo.core.records.record import (
     Sealed,
     Sibling,
     Unreadable,
-    number,
+    assign_counter,
 )
 
 VERSION = 1
 MAX_RECORD_BYTES = 4 * 1024 * 1024
-"""A write may not make a record's stored form larger. Merging may: who
-receives records accepts larger ones."""
+(
+    'Maximum encoded size that a write may produce. Merging can exceed it, '
+    'so larger records are accepted from peers.'
+)
 _KNOWN = frozenset(('k', 'i', 'b', 'c', 'f', 'p', 's', 'h'))
-# Entries of a record that this release understands; other modules read some
-# of them.
+# Top-level entries that this release understands. Some are interpreted by
+# other modules.
 _UNDERSTOOD = frozenset(
     (
         *_KNOWN,
@@ -51,25 +54,26 @@ _UNDERSTOOD = frozenset(
 _UNREADABLE = b'\0'
 _CHECK_BYTES = 8
 NUMBER_END = 1 << 63
-"""Numbers of writes, and clock readings, are below."""
+'Exclusive upper bound for write counters and clock readings.'
 
 
-def _packed(document: Any) -> bytes:
+def _pack(document: Any) -> bytes:
     return bytes(msgpack.packb(document, use_bin_type=True))
 
 
 def encode(record: Record | Unreadable) -> bytes:
-    """Return the record's stored form; a pending write stays pending.
+    """Serialize a record, or a placeholder for an unreadable one, to bytes.
 
-    Equal records give equal bytes: sites compare digests of them. The last
-    entry is a checksum of all that is before it.
+    Equal records give equal bytes, because sites compare digests of the
+    result. An encoded record ends with a checksum. A write that has no counter
+    yet is encoded as pending.
     """
     if isinstance(record, Unreadable):
-        return _UNREADABLE + _packed(
+        return _UNREADABLE + _pack(
             {'k': record.key, 'w': record.why, 'd': record.dot}
         )
     incarnations = sorted(record.context)
-    place = {name: index for index, name in enumerate(incarnations)}
+    index_of = {name: index for index, name in enumerate(incarnations)}
     pending = next(
         (
             name
@@ -94,7 +98,7 @@ def encode(record: Record | Unreadable) -> bytes:
         c=[[name, record.context[name]] for name in incarnations],
         f={
             name: [
-                [place[dot[0]], dot[1], value.hlc, value.data]
+                [index_of[dot[0]], dot[1], value.hlc, value.data]
                 for dot, value in sorted(
                     siblings.items(), key=lambda item: item[0]
                 )
@@ -107,36 +111,40 @@ def encode(record: Record | Unreadable) -> bytes:
     if record.sealed:
         document['s'] = [part.value for part in record.sealed]
     document['h'] = bytes(_CHECK_BYTES)
-    body = _packed(document)[:-_CHECK_BYTES]
-    return bytes([VERSION]) + body + _check(body)
+    body = _pack(document)[:-_CHECK_BYTES]
+    return bytes([VERSION]) + body + _checksum(body)
 
 
-def _check(body: bytes) -> bytes:
+def _checksum(body: bytes) -> bytes:
     return hashlib.blake2b(body, digest_size=_CHECK_BYTES).digest()
 
 
 def decode(value: bytes, stamp: int = 0) -> Record:
-    """Return the record of a stored form.
+    """Deserialize a record from the bytes that :func:`encode` produced.
 
-    :param stamp: the number that the engine gave the last local write
-    :raises RecordCorrupt: not a record at all, or damaged
-    :raises RecordTooNew: of a newer version, and not to be passed on either
+    :param stamp: counter that the metadata backend assigned to the last local
+        write; it numbers a write that was encoded as pending
+    :raises RecordCorrupt: the bytes are not a record, or are damaged
+    :raises RecordTooNew: the record has a newer format and cannot even be
+        forwarded as opaque bytes
     """
     if not value:
-        raise errors.RecordCorrupt('empty record')
+        raise errors.RecordCorrupt('cannot decode record: the data is empty')
     if value[0] > VERSION:
-        return _sealed(value)
+        return _decode_sealed(value)
     if value[0] < 1:
-        raise errors.RecordCorrupt(f'no record has version {value[0]}')
-    try:
-        return _decoded(value, stamp)
-    except Exception as error:  # any malformed input, whatever it trips over
         raise errors.RecordCorrupt(
-            f'record does not parse: {type(error).__name__}: {error}'
+            f'cannot decode record: {value[0]} is not a valid format version'
+        )
+    try:
+        return _decode_current_version(value, stamp)
+    except Exception as error:  # malformed input can raise anything
+        raise errors.RecordCorrupt(
+            f'cannot decode record: {type(error).__name__}: {error}'
         ) from error
 
 
-def _decoded(value: bytes, stamp: int) -> Record:
+def _decode_current_version(value: bytes, stamp: int) -> Record:
     document = msgpack.unpackb(value[1:], raw=False, strict_map_key=False)
     _verify(document, value[1:])
     incarnations = [name for name, _ in document['c']]
@@ -147,7 +155,7 @@ def _decoded(value: bytes, stamp: int) -> Record:
         {name: counter for name, counter in document['c']},
         {
             name: {
-                (incarnations[_place(site)], counter): Sibling(hlc, data)
+                (incarnations[_check_index(site)], counter): Sibling(hlc, data)
                 for site, counter, hlc, data in siblings
             }
             for name, siblings in document['f'].items()
@@ -158,20 +166,21 @@ def _decoded(value: bytes, stamp: int) -> Record:
             if name not in _KNOWN
         },
         tuple(
-            _sealed(bytes(part)).sealed[0] for part in document.get('s', ())
+            _decode_sealed(bytes(part)).sealed[0]
+            for part in document.get('s', ())
         ),
     )
     pending = document.get('p')
     _check_shape(record)
     if pending is not None:
-        number(record, pending, stamp)
+        assign_counter(record, pending, stamp)
     return record
 
 
 def _verify(document: dict[str, Any], body: bytes) -> None:
-    """Check the checksum. Early records have none.
+    """Verify a record's checksum, if it has one.
 
-    :raises ValueError: it is wrong
+    :raises ValueError: the checksum does not match
     """
     last, check = next(reversed(document.items()))
     if not (
@@ -179,21 +188,23 @@ def _verify(document: dict[str, Any], body: bytes) -> None:
         and len(check) == _CHECK_BYTES
         and len(str(last)) == 1
     ):
-        return  # nothing that could be a checksum
-    if last != 'h' or _check(body[:-_CHECK_BYTES]) != check:
-        raise ValueError('its checksum is wrong')
+        return  # the last entry is not a checksum
+    if last != 'h' or _checksum(body[:-_CHECK_BYTES]) != check:
+        raise ValueError("the record's checksum is wrong")
 
 
-def _place(value: Any) -> int:
+def _check_index(value: Any) -> int:
     if type(value) is not int or value < 0:
-        raise ValueError(f'{value!r} is no place of an incarnation')
+        raise ValueError(
+            f"{value!r} is not a valid index into the record's version vector"
+        )
     return value
 
 
 def _check_shape(record: Record) -> None:
-    """Check what everything else relies on: the types of all but the data.
+    """Check the types of everything in a record except the field values.
 
-    :raises TypeError: one is wrong
+    :raises TypeError: a type is wrong, or a number is out of range
     """
     texts = [
         record.kind,
@@ -204,7 +215,7 @@ def _check_shape(record: Record) -> None:
     ]
     numbers = list(record.context.values())
     for creation in (
-        collisions.line(record) if record.creation is not None else ()
+        collisions.lineage_of(record) if record.creation is not None else ()
     ):
         texts += [creation.site, creation.nonce]
         numbers.append(creation.hlc)
@@ -221,44 +232,51 @@ def _check_shape(record: Record) -> None:
         for dot, value in siblings.items():
             numbers += [dot[1], value.hlc]
         if not siblings:
-            raise TypeError('a field without a value')
+            raise TypeError('the record has a field without a value')
     for text in texts:
         if type(text) is not str:
-            raise TypeError(f'{text!r} is no text')
+            raise TypeError(
+                f'the record contains {text!r} where a string is required'
+            )
     for count in numbers:
         if type(count) is not int or not 0 <= count < NUMBER_END:
-            raise TypeError(f'{count!r} is no number of a write or a time')
+            raise TypeError(
+                f'the record contains {count!r} where a write counter or '
+                'timestamp is required'
+            )
 
 
-def received(frame: bytes) -> Record | Unreadable:
-    """Return the record that a peer sent, or an ``Unreadable`` for one that it
-    can't send.
+def decode_frame(frame: bytes) -> Record | Unreadable:
+    """Decode one frame from a peer into a record.
 
-    :raises RecordCorrupt, RecordTooNew: neither
+    :returns: the record, or an ``Unreadable`` placeholder if the peer has the
+        record but cannot read or send it
+    :raises RecordCorrupt: the frame is malformed
+    :raises RecordTooNew: the record has a newer format that cannot be handled
     """
     if frame[:1] != _UNREADABLE:
         return decode(frame)
     try:
         document = msgpack.unpackb(frame[1:], raw=False)
-        key, why, dot = (document[name] for name in 'kwd')
-        if type(key) is not str or type(why) is not str:
-            raise TypeError('no text')
+        key, reason, dot = (document[name] for name in 'kwd')
+        if type(key) is not str or type(reason) is not str:
+            raise TypeError('the record key and the reason must be strings')
         if dot is not None:
             name, counter = dot
             if type(name) is not str or type(counter) is not int:
-                raise TypeError('no dot')
+                raise TypeError('the write ID must be a string and an integer')
             dot = (name, counter)
-    except Exception as error:  # whatever the bytes make it raise
+    except Exception as error:  # malformed input can raise anything
         raise errors.RecordCorrupt(
-            f'word of a record does not parse: {error!r}'
+            f"cannot decode a peer's notice of an unreadable record: {error!r}"
         ) from error
-    return Unreadable(key, why, dot)
+    return Unreadable(key, reason, dot)
 
 
-def _sealed(value: bytes) -> Record:
-    """Return a record of what can be known of a newer version's state.
+def _decode_sealed(value: bytes) -> Record:
+    """Wrap a state in a newer format in a record, reading only its header.
 
-    :raises RecordTooNew: not even that
+    :raises RecordTooNew: the header cannot be read either
     """
     version = value[0]
     try:
@@ -268,7 +286,7 @@ def _sealed(value: bytes) -> Record:
             sorted((name, counter) for name, counter in document['c'])
         )
         if 'p' in document:
-            raise ValueError('it has a write without a number')
+            raise ValueError('the record contains a write that has no counter')
         record = Record(
             document['k'],
             document['i'],
@@ -279,15 +297,19 @@ def _sealed(value: bytes) -> Record:
         _check_shape(record)
         record.context = {}
         return record
-    except Exception as error:  # any input, whatever it trips over
+    except Exception as error:  # malformed input can raise anything
         raise errors.RecordTooNew(
-            f'record version {version} does not parse; this release reads '
-            f'{VERSION}: {error}'
+            f'cannot decode record version {version}; this release reads '
+            f'version {VERSION}, so upgrade this node: {error}'
         ) from error
 
 
-def not_understood(record: Record) -> list[str]:
-    """Return the names of what this release can't read of a record."""
+def unknown_parts(record: Record) -> list[str]:
+    """List the parts of a record that only a newer release can interpret.
+
+    :returns: the newer format versions and the names of unknown entries; empty
+        if the record is fully understood
+    """
     return [
         *(f'record version {part.version}' for part in record.sealed),
         *sorted(name for name in record.extra if name not in _UNDERSTOOD),

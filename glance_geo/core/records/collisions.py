@@ -1,19 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Several creations of one key: the earlier keeps it, the others move aside.
+"""Resolves key collisions: independent creations of a record with the same
+key.
 
-A site that was cut off may create an image or a namespace whose id or name
-another site uses too, or create one anew where a deleted one was. When they
-meet, every site computes the same outcome: no message is needed.
+A disconnected site may create an image or namespace with an ID or name that
+another site also uses, or may reuse the key of a deleted record. The earlier
+creation keeps the key, and the others are displaced to derived keys. Every
+site computes the same outcome without exchanging messages.
 
-A record carries its *line*: the creations of those that it replaced, in order,
-then its own. The creations that were ever given to a key so form a tree. Of
-the children of one creation (and of those without a parent) the earliest is
-the heir and takes the place of its parent; each other one begins a place of
-its own, under a key derived from its creation. A place has the last of its
-line of heirs. Which of two lines keeps a key is a total order, and whoever
-loses a key goes on to the next of its own, so that the outcome does not depend
-on the order in which they meet (as that of deferred acceptance: McVitie and
-Wilson, 1971).
+Each record carries its *lineage*: the creations of the records that it
+replaced, oldest first, followed by its own. All creations of a key therefore
+form a tree. Among the children of one creation (and among the roots), the
+earliest inherits the key of its parent. Each of the others starts a new
+*place*, under a key derived from its creation, which its own successors
+inherit. A total order decides which of two lineages keeps a key, and the loser
+moves to its next derived key. As in the deferred acceptance algorithm (McVitie
+and Wilson, 1971), the outcome does not depend on the order in which records
+arrive.
 """
 
 import itertools
@@ -29,41 +31,60 @@ from glance_geo.core.records.record import (
     merge,
 )
 
-CLAIMED = ('image', 'namespace')
-"""The kinds whose keys users choose: two sites may claim one."""
+USER_KEYED_KINDS = ('image', 'namespace')
+(
+    'Record kinds whose keys are chosen by users, so that two sites may '
+    'create the same key.'
+)
 
 REPLACES = 'replaces'
-"""Entry of a record that was created where a deleted one was: the creations of
-those before it, which it replaces for good, the first one first."""
+(
+    'Entry of a record that reuses the key of a deleted record: the '
+    'creations that it permanently replaces, oldest first.'
+)
 
 MOVED_FROM = 'moved_from'
-"""Entry of a record that lost its key: the key that it was created for."""
+'Entry of a displaced record: the ID with which it was created.'
 
 PLACE = 'place'
-"""Entry of a record that lost its key: (nonce of the creation whose place it
-has, which of the keys that are kept for that creation)."""
+(
+    'Entry of a displaced record: the nonce of the creation from which its '
+    'key is derived, and the number of the attempt that produced the key.'
+)
 
-UNMET = 1 << 62
-"""Added to the time of a creation at a site that has peers and had not heard
-from any: such a creation gives way to those of sites that could know the
-earlier ones, whatever the clocks say."""
+ISOLATED_OFFSET = 1 << 62
+(
+    'Added to the creation time at a site that has peers but has not yet '
+    'contacted any. Such a creation loses against those of connected sites, '
+    'regardless of the clocks.'
+)
 
 _DERIVED = uuid.UUID('b4e0c7a1-63b8-5d0a-9a52-6c6a0f1d7e11')
 _NAME_MAXIMUM = 80
-_LONG = 32
-"""Number of replaced creations that are kept even once every site has passed
-them."""
+_MAX_LINEAGE_LENGTH = 32
+(
+    'Number of replaced creations that are kept even after every site has '
+    'seen them.'
+)
 
 
-def reading(creation: Creation) -> int:
-    """Return the clock reading at a creation's site."""
-    return creation.hlc & ~UNMET
+def creation_hlc(creation: Creation) -> int:
+    """Return the hybrid clock reading at which a record was created.
+
+    This removes the offset that marks creations at a site that had not yet
+    contacted any peer.
+    """
+    return creation.hlc & ~ISOLATED_OFFSET
 
 
-def line(record: Record) -> list[Creation]:
-    """Return the creations of what a record replaced, then its own."""
+def lineage_of(record: Record) -> list[Creation]:
+    """Return the creations of the deleted records that a record replaced, then
+    its own.
+
+    The list is ordered oldest first. The record must have a creation.
+    """
     assert record.creation is not None
-    # Early records name those that they replaced by their nonces alone.
+    # A replaced creation may be given by its nonce alone.
     return [
         *(
             Creation(0, '', entry)
@@ -75,20 +96,25 @@ def line(record: Record) -> list[Creation]:
     ]
 
 
-def creating(
-    present: Record | None, passed: Callable[[Record], bool]
+def replacement_entries(
+    present: Record | None, is_stable: Callable[[Record], bool]
 ) -> dict[str, Any]:
-    """Return the entries of a record created where another was.
+    """Return the ``extra`` entries for a new record that reuses a deleted
+    record's key.
 
-    :param passed: says whether every site has what is there now: then none
-        can know only what was replaced before, and a long line is cut
+    The entries list the replaced creations, so that other sites treat the new
+    record as a successor and not as a collision.
+
+    :param present: the record that now has the key, or None
+    :param is_stable: returns True if every site has received a record; a long
+        list of replaced creations is then truncated
     """
     if present is None or present.creation is None:
         return {}
-    replaced = line(present)
-    if len(replaced) > _LONG and passed(present):
+    replaced = lineage_of(present)
+    if len(replaced) > _MAX_LINEAGE_LENGTH and is_stable(present):
         replaced = replaced[-1:]
-    # The new record takes over the place of the one that it replaces.
+    # The new record inherits the place of the record that it replaces.
     place = {
         name: present.extra[name]
         for name in (MOVED_FROM, PLACE)
@@ -103,61 +129,71 @@ def creating(
     }
 
 
-def _parting(a: Record, b: Record) -> tuple[Creation | None, Creation | None]:
-    """Return the creations at which the lines of two records part; None for
-    one that the other goes on from."""
-    mine, others = line(a), line(b)
-    # A line that was cut short begins with the earliest creation that is
-    # still known.
-    for cut, whole in ((mine, others), (others, mine)):
-        known = [creation.nonce for creation in whole]
-        if cut[0].nonce in known:
-            del whole[: known.index(cut[0].nonce)]
-    for one, other in itertools.zip_longest(mine, others):
-        if one is None or other is None or one.nonce != other.nonce:
-            return one, other
+def _find_fork(
+    a: Record, b: Record
+) -> tuple[Creation | None, Creation | None]:
+    """Return the first creations in which the lineages of two records differ.
+
+    The result is None for a lineage that is a prefix of the other.
+    """
+    lineage_a, lineage_b = lineage_of(a), lineage_of(b)
+    # A truncated lineage starts at the oldest creation that is still known.
+    for truncated, full in ((lineage_a, lineage_b), (lineage_b, lineage_a)):
+        nonces = [creation.nonce for creation in full]
+        if truncated[0].nonce in nonces:
+            del full[: nonces.index(truncated[0].nonce)]
+    for creation_a, creation_b in itertools.zip_longest(lineage_a, lineage_b):
+        if (
+            creation_a is None
+            or creation_b is None
+            or creation_a.nonce != creation_b.nonce
+        ):
+            return creation_a, creation_b
     return None, None
 
 
-def _keeps(a: Record, b: Record) -> bool:
-    """Say whether the first of two keeps the key that both are at.
+def _keeps_key(a: Record, b: Record) -> bool:
+    """Return True if ``a`` keeps the key for which both records compete.
 
-    A total order over all that can be at a key: what moved there before what
-    was created there, under a key that nobody else had reason to take; what
-    replaced before what it replaced; the earlier born first.
+    The order is total. A record that was displaced to the key wins over one
+    created there, because nobody had a reason to choose a derived key. Next, a
+    successor wins over the record that it replaced. Otherwise the earlier
+    creation wins.
     """
     moved = [MOVED_FROM in side.extra for side in (a, b)]
     if moved[0] != moved[1]:
         return moved[0]
-    mine, others = _parting(a, b)
-    return others is None or (mine is not None and mine < others)
+    creation_a, creation_b = _find_fork(a, b)
+    return creation_b is None or (
+        creation_a is not None and creation_a < creation_b
+    )
 
 
-def displaced(loser: Record, parts: Creation | None = None) -> Record:
-    """Return a record that loses its key under the next that is its own.
+def displace(loser: Record, fork: Creation | None = None) -> Record:
+    """Return a copy of a record that lost a key collision, under a new key.
 
-    An image becomes a private image of its owner under an id derived from the
-    old one and its creation; a namespace gets its site's name appended.
+    An image becomes a private image with an ID derived from its old ID and its
+    creation. A namespace gets the name of its creating site appended.
 
-    Moving states and merging them gives the same as merging and moving: what
-    is added here is the same for every state of the record. So "private" is
-    one more concurrent value of the visibility, which wins as the narrowest
-    and gives way to the next write, under a dot that belongs to no site.
+    Displacing commutes with merging, because the same data is added to every
+    state of the record. In particular, ``private`` is added as a concurrent
+    visibility value that belongs to no site. It wins as the narrowest value,
+    and the next write replaces it.
 
-    :param parts: where its line parts from that of what keeps the key; None:
-        with its own creation
+    :param fork: first creation in which the loser's history differs from the
+        winner's; defaults to the loser's own creation
     """
     assert loser.creation is not None
     moved = loser.copy()
     origin = loser.extra.get(MOVED_FROM, loser.id)
-    head, turn = _next_place(loser, parts or loser.creation)
-    # The record goes neither to the key that it loses nor back to its own:
-    # creations of one site have their first key in common.
-    while _key(loser.kind, origin, head, turn) in (loser.id, origin):
-        turn += 1
+    head, attempt = _next_place(loser, fork or loser.creation)
+    # Skip the key that was just lost and the original key. Creations of one
+    # site share their first derived key.
+    while _derive_key(loser.kind, origin, head, attempt) in (loser.id, origin):
+        attempt += 1
     moved.extra[MOVED_FROM] = origin
-    moved.extra[PLACE] = [head.nonce, turn]
-    moved.id = _key(loser.kind, origin, head, turn)
+    moved.extra[PLACE] = [head.nonce, attempt]
+    moved.id = _derive_key(loser.kind, origin, head, attempt)
     if loser.kind != 'image':
         return moved
     if loser.is_marker:
@@ -165,51 +201,60 @@ def displaced(loser: Record, parts: Creation | None = None) -> Record:
     dot = (f'{NO_SITE}{loser.creation.nonce}', 1)
     moved.context[dot[0]] = dot[1]
     moved.fields.setdefault('visibility', {})[dot] = Sibling(
-        reading(loser.creation), 'private'
+        creation_hlc(loser.creation), 'private'
     )
     return moved
 
 
-def _next_place(loser: Record, parts: Creation) -> tuple[Creation, int]:
-    """Return the creation whose place a record takes next, and which of its
-    keys. Neither ever goes back, so that moving ends."""
-    lineage = line(loser)
+def _next_place(loser: Record, fork: Creation) -> tuple[Creation, int]:
+    """Return the creation and attempt number from which the next key is
+    derived.
+
+    Neither ever decreases, which guarantees that displacement terminates.
+    """
+    lineage = lineage_of(loser)
     nonces = [creation.nonce for creation in lineage]
-    present, turn = loser.extra.get(PLACE, (None, 0))
-    if present in nonces and nonces.index(parts.nonce) <= nonces.index(
-        present
-    ):
-        # The whole place gives way to a record that has the key by another
-        # right.
-        return lineage[nonces.index(present)], turn + 1
-    return parts, 1
+    present, attempt = loser.extra.get(PLACE, (None, 0))
+    if present in nonces and nonces.index(fork.nonce) <= nonces.index(present):
+        # The entire place loses its key to an unrelated record, so try its
+        # next key.
+        return lineage[nonces.index(present)], attempt + 1
+    return fork, 1
 
 
-def _key(kind: str, origin: str, creation: Creation, turn: int) -> str:
-    """Return one of the keys that are kept for a creation. The first reads
-    well, if the name is not too long for it; the others are its alone."""
+def _derive_key(
+    kind: str, origin: str, creation: Creation, attempt: int
+) -> str:
+    """Derive a key for a displaced creation.
+
+    A namespace's first key is ``NAME@SITE``, if that is short enough. All
+    other keys are unique to the creation.
+    """
     if kind == 'image':
-        again = '' if turn == 1 else f'/{turn}'
+        attempt_suffix = '' if attempt == 1 else f'/{attempt}'
         return str(
             uuid.uuid5(
-                _DERIVED, f'{origin}/{creation.site}/{creation.nonce}{again}'
+                _DERIVED,
+                f'{origin}/{creation.site}/{creation.nonce}{attempt_suffix}',
             )
         )
     suffix = f'@{creation.site}'
-    if turn > 1 or len(origin + suffix) > _NAME_MAXIMUM:
-        suffix += f'.{creation.nonce}' + (f'.{turn}' if turn > 2 else '')
+    if attempt > 1 or len(origin + suffix) > _NAME_MAXIMUM:
+        suffix += f'.{creation.nonce}' + (f'.{attempt}' if attempt > 2 else '')
     return origin[: max(0, _NAME_MAXIMUM - len(suffix))] + suffix
 
 
 def resolve(
     incoming: Record, present: Callable[[str], Record | None]
 ) -> dict[str, Record]:
-    """Bring a record that arrived in, with all that gives way to it.
+    """Merge an incoming record, and resolve all key collisions that follow
+    from it.
 
-    :param present: returns what is at a key now; is asked once for each
-    :returns: what is at each of the keys then, in the order in which to store
-        it: what moves is stored under its next key before the one that it
-        leaves is given away, so that a crash in between loses nothing
+    :param present: returns the stored record for a key, or None; called once
+        per key
+    :returns: the resulting record for each affected key, in the order in which
+        they must be stored. A displaced record comes before the record that
+        takes its old key, so that a crash in between loses nothing.
     """
     after: dict[str, Record | None] = {}
     moving = [incoming]
@@ -217,20 +262,23 @@ def resolve(
         record = moving.pop()
         if record.key not in after:
             after[record.key] = present(record.key)
-        # A record that moves may come back to a key that was given away just
-        # now.
-        after[record.key], *aside = reconcile(after[record.key], record)
-        moving += aside
+        # A displaced record may return to a key that was reassigned earlier in
+        # this loop.
+        after[record.key], *losers = reconcile(after[record.key], record)
+        moving += losers
     return {
-        key: kept for key, kept in reversed(after.items()) if kept is not None
+        key: stored
+        for key, stored in reversed(after.items())
+        if stored is not None
     }
 
 
 def reconcile(local: Record | None, incoming: Record) -> list[Record]:
-    """Bring a record that arrived together with the one that is here.
+    """Merge an incoming record with the local record that has the same key.
 
-    :returns: the one that keeps the key first, then the one that moved
-        aside, to be reconciled in its turn with what is under its next key
+    :returns: the record that keeps the key. If the two were created
+        independently, a second item is the loser under its new key, which the
+        caller must reconcile with any record stored there.
     """
     if local is None:
         return [incoming]
@@ -239,9 +287,9 @@ def reconcile(local: Record | None, incoming: Record) -> list[Record]:
     if local.creation is None or incoming.creation is None:
         return [merge(local, incoming)]
     first, second = (
-        (local, incoming) if _keeps(local, incoming) else (incoming, local)
+        (local, incoming) if _keeps_key(local, incoming) else (incoming, local)
     )
-    _, parts = _parting(first, second)
-    if parts is None:
-        return [first]  # it was replaced: the other's line names it
-    return [first, displaced(second, parts)]
+    _, fork = _find_fork(first, second)
+    if fork is None:
+        return [first]  # the second record was replaced by the first
+    return [first, displace(second, fork)]

@@ -1,18 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Markers: they replace the tombstones that every member has passed, so that
-no deleted record comes back, whoever still has it.
+"""Deletion markers, which replace tombstones that every member site has
+applied.
 
-A *marker* has the record's key and creation, and of an image a hash of its
-owner; no fields, no context. It is a record like any other to the sync,
-audits, exports and migrations. Those of images and namespaces are kept for
-good: an image's id is never free again. Those of tasks, which are many, go
-when nothing that a backup may bring of the task could be shown any more.
+A marker prevents a deleted record from reappearing, for example from an old
+backup. It has the record's key and creation and, for an image, a hash of the
+owner, but no fields and no context. Replication, anti-entropy, exports and
+migrations treat it like any other record.
 
-Resource types are few, and their names come back into use: their tombstones
-stay as they are. Of a holding nothing needs to be left once its image is
-marked, which tells that nobody holds it, or once a page has taken it in;
-before, its tombstone stays. So it is with the decision which sites hold an
-image.
+What remains of a deleted record depends on its kind:
+
+- Markers of images and namespaces are kept permanently, so an image ID is
+  never reused.
+- Markers of tasks, which are numerous, are removed once every state of the
+  task that a backup could restore has expired.
+- Resource types keep their tombstones, because they are few and their names
+  are reused.
+- Replica reports and placement records leave nothing once their image has a
+  marker. A replica report can also be removed once a replica index page
+  includes it. Until then the tombstone stays.
 """
 
 import hashlib
@@ -25,61 +30,80 @@ from glance_geo.core.records.record import (
     Creation,
     Record,
 )
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 
 _BYTES = 8
 
-KEPT_WHOLE = ('resource_type',)
-"""Kinds whose tombstones stay as they are."""
+KINDS_WITHOUT_MARKERS = ('resource_type',)
+'Record kinds whose tombstones are never replaced by markers.'
 
-NEVER_AGAIN = ('image', 'task')
-"""Kinds whose ids are not given again; names are."""
+KINDS_WITH_UNIQUE_IDS = ('image', 'task')
+('Record kinds whose IDs are never reused. The names of other kinds can be.')
 
-OF_IMAGES = ('holding', 'placement')
-"""Kinds whose records count as long as their image's is no marker."""
+IMAGE_DEPENDENT_KINDS = ('holding', 'placement')
+'Record kinds that are obsolete once their image is a deletion marker.'
 
 
 def owner_hash(owner: str | None) -> bytes:
-    """Return the hash of an owner that a marker keeps."""
+    """Return the 8-byte hash of a project ID that a deletion marker stores
+    instead of the owner.
+    """
     return hashlib.blake2b((owner or '').encode(), digest_size=_BYTES).digest()
 
 
-def left_of(record: Record, now_us: int) -> Record | None:
-    """Return the marker that stays of a deleted or expired record, or of a
-    marker, that every member has passed; None: nothing stays.
+def remainder_after_gc(record: Record, now_us: int) -> Record | None:
+    """Return the record that must be kept when a tombstone is
+    garbage-collected.
 
-    :param now_us: the time, in microseconds since 1970
+    :param record: a deleted or expired record, or a deletion marker, that
+        every member site has applied
+    :param now_us: current time in microseconds since 1970
+    :returns: a deletion marker, the unchanged record for a resource type, or
+        None if nothing has to be kept
     """
-    if record.kind in KEPT_WHOLE:
+    if record.kind in KINDS_WITHOUT_MARKERS:
         return record
     if record.kind == 'task':
-        end = lifetimes.end(record)
-        return marker(record) if end is None or end > now_us else None
-    return marker(record) if record.kind in collisions.CLAIMED else None
+        end = lifetimes.final_expiry(record)
+        return make_marker(record) if end is None or end > now_us else None
+    return (
+        make_marker(record)
+        if record.kind in collisions.USER_KEYED_KINDS
+        else None
+    )
 
 
-def marker(record: Record) -> Record:
-    """Return the marker of a deleted record."""
+def make_marker(record: Record) -> Record:
+    """Return the deletion marker for a deleted record.
+
+    The marker is a minimal record without fields that prevents the deleted
+    record from reappearing.
+    """
     extra = {
         name: entry
         for name, entry in record.extra.items()
         if name in KEPT_BY_MARKERS
     }
-    if record.kind in collisions.CLAIMED:
-        extra[GONE] = owner_hash(shown(record).get('owner'))
+    if record.kind in collisions.USER_KEYED_KINDS:
+        extra[GONE] = owner_hash(resolved_values(record).get('owner'))
     else:
         extra[GONE] = b''
-        end = lifetimes.end(record)
+        end = lifetimes.final_expiry(record)
         if end is not None:
             extra[UNTIL] = end
     return Record(record.kind, record.id, record.creation, extra=extra)
 
 
-def marks(present: Record | None, creation: Creation | None) -> bool:
-    """Say whether a record tells that one of this creation, under its key, is
-    gone for good.
+def proves_deletion(present: Record | None, creation: Creation | None) -> bool:
+    """Return True if a stored record proves that an earlier one is permanently
+    deleted.
 
-    :param creation: None for the kinds whose key can't be claimed twice
+    That is the case if it is the deletion marker of that record, or a
+    successor that has reused its key.
+
+    :param present: the record now stored under the key, or None
+    :param creation: identifies the earlier record; None for kinds whose keys
+        cannot collide
     """
     if present is None:
         return False
@@ -90,6 +114,6 @@ def marks(present: Record | None, creation: Creation | None) -> bool:
         and creation is not None
         and any(
             replaced.nonce == creation.nonce
-            for replaced in collisions.line(present)[:-1]
+            for replaced in collisions.lineage_of(present)[:-1]
         )
     )

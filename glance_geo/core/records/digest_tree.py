@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The digests of all records of a site, summed up by ranges.
+"""A Merkle-style tree of record digests, for anti-entropy between two sites.
 
-The hash of a record's key, digit by digit, leads from the range of all records
-to ever smaller ones. What a range has is told by the sum of its records'
-digests (an incremental hash as of Bellare and Micciancio, 1997): a change
-costs its ranges alone, and two sites that compare sums find one difference
-among any number of records in a few steps. Not safe for several threads.
+Each hexadecimal digit of the hash of a record's key selects one of 16
+subranges. A range is summarized by the sum of its records' digests (an
+incremental hash; Bellare and Micciancio, 1997). A change therefore updates
+only the ranges that contain the record, and two sites locate a difference
+among any number of records in a few steps. The tree is not thread-safe.
 """
 
 from __future__ import annotations
@@ -17,27 +17,32 @@ from glance_geo.core.records import digests
 
 DIGITS = '0123456789abcdef'
 DEPTH = 15
-"""Digits of a key's place: the smallest range has that many."""
+'Number of hexadecimal digits in the name of the smallest ranges.'
 SUM_BYTES = 8
-"""Of each sum. Two sites that differ by chance look alike once in 2 ** 64
-times; who means harm can lie about its sums anyway."""
+(
+    "Size of a range's sum. Different ranges have equal sums by chance "
+    'with a probability of 2 ** -64. A malicious peer could forge its sums '
+    'at any size.'
+)
 _MODULUS = 1 << (8 * SUM_BYTES)
-# More records than this make a range fall into smaller ones.
-_TOGETHER = 64
+# A range with more records than this is split into subranges.
+_MAX_LEAF_RECORDS = 64
 _UNREADABLE = bytes(digests.BYTES)
 
 
-def place(key: str) -> str:
-    """Return the digits of the smallest range that a key is in."""
+def key_hash(key: str) -> str:
+    """Return the hexadecimal hash of a record key that locates it in the
+    digest tree.
+    """
     return hashlib.blake2b(key.encode(), digest_size=8).hexdigest()[:DEPTH]
 
 
 class _Range:
-    """A range of records.
+    """A node of the digest tree.
 
-    :ivar total: the sum of their digests
-    :ivar records: digest and key of each, as long as they are few
-    :ivar parts: the smaller ranges, one for each digit, otherwise
+    :ivar total: sum of the digests of the records in the range
+    :ivar records: digest and key of each record, until the range is split
+    :ivar parts: the 16 subranges, or None until the range is split
     """
 
     __slots__ = ('count', 'parts', 'records', 'total')
@@ -50,7 +55,7 @@ class _Range:
     def split(self, depth: int) -> None:
         self.parts = [_Range() for _ in DIGITS]
         for entry in self.records:
-            part = self.parts[int(place(_key(entry))[depth], 16)]
+            part = self.parts[int(key_hash(_key(entry))[depth], 16)]
             part.records.append(entry)
             part.count += 1
             part.total = (part.total + _value(entry)) % _MODULUS
@@ -63,7 +68,7 @@ class _Range:
 
 
 def _entry(key: str, digest: bytes) -> bytes:
-    # One object for each record: there may be millions.
+    # A single bytes object per record saves memory, as there may be millions.
     return (digest or _UNREADABLE) + key.encode()
 
 
@@ -77,14 +82,16 @@ def _digest(entry: bytes) -> bytes:
 
 
 def _value(entry: bytes) -> int:
-    return digests.mark(_key(entry), _digest(entry))
+    return digests.summand(_key(entry), _digest(entry))
 
 
 class DigestTree:
-    """Knows the digest of each record, and the sum of those of each range.
+    """A hash tree of record digests, by which two sites find records that
+    differ.
 
-    A range is named by the first digits of the places in it; that of all
-    records by none.
+    Records are grouped into ranges by the hash of their key, and each range
+    has the sum of its records' digests. The name of a range is a hexadecimal
+    prefix of the hash; the empty prefix names all records.
     """
 
     def __init__(self) -> None:
@@ -95,30 +102,31 @@ class DigestTree:
 
     @property
     def total(self) -> int:
-        """The sum over all records."""
+        """The sum of the digests of all records in the tree, modulo 2 ** 64."""
         return self._all.total
 
     def set(
         self, key: str, digest: bytes, like: DigestTree | None = None
     ) -> None:
-        """Note the digest of a record in place of the one before.
+        """Store the digest of a record, replacing any previous digest for its
+        key.
 
-        :param like: a tree that mostly has the same: the two share what is
-            alike, and take little more memory than one
+        :param like: another tree with mostly the same contents; equal entries
+            are shared with it to save memory
         """
         entry = _entry(key, digest)
         if like is not None:
-            alike = like._path(place(key))[-1].records
-            if entry in alike:
-                entry = alike[alike.index(entry)]
+            shared = like._path(key_hash(key))[-1].records
+            if entry in shared:
+                entry = shared[shared.index(entry)]
         self._replace(key, entry)
 
     def remove(self, key: str) -> None:
-        """Note that there is no such record."""
+        """Remove a record's digest from the tree, if it is present."""
         self._replace(key, None)
 
     def _replace(self, key: str, entry: bytes | None) -> None:
-        path = self._path(place(key))
+        path = self._path(key_hash(key))
         records, name = path[-1].records, key.encode()
         count = total = 0
         for number, before in enumerate(records):
@@ -129,14 +137,14 @@ class DigestTree:
         if entry is not None:
             records.append(entry)
             count, total = count + 1, total + _value(entry)
-        for its in path:
-            its.count += count
-            its.total = (its.total + total) % _MODULUS
-        if len(records) > _TOGETHER and len(path) <= DEPTH:
+        for node in path:
+            node.count += count
+            node.total = (node.total + total) % _MODULUS
+        if len(records) > _MAX_LEAF_RECORDS and len(path) <= DEPTH:
             path[-1].split(len(path) - 1)
 
     def _path(self, digits: str) -> list[_Range]:
-        """Return the ranges around a place, as far as they are kept."""
+        """Return the existing tree nodes from the root towards a hash prefix."""
         path = [self._all]
         for digit in digits:
             parts = path[-1].parts
@@ -145,37 +153,43 @@ class DigestTree:
             path.append(parts[int(digit, 16)])
         return path
 
-    def _entries(self, name: str) -> Iterator[bytes]:
-        path = self._path(name)
-        whole = len(path) > len(name)
+    def _entries(self, prefix: str) -> Iterator[bytes]:
+        path = self._path(prefix)
+        is_exact_node = len(path) > len(prefix)
         for entry in path[-1].entries():
-            if whole or place(_key(entry)).startswith(name):
+            if is_exact_node or key_hash(_key(entry)).startswith(prefix):
                 yield entry
 
-    def count(self, name: str) -> int:
-        """Return how many records a range has."""
-        path = self._path(name)
-        if len(path) > len(name):
-            return path[-1].count
-        return sum(1 for _ in self._entries(name))
-
-    def sums(self, name: str) -> list[bytes]:
-        """Return the sum of each of the ranges that make up one, in the order
-        of their digits.
-
-        :param name: of less than ``DEPTH`` digits
+    def count(self, prefix: str) -> int:
+        """Return the number of records whose key hash starts with a
+        hexadecimal prefix.
         """
-        path = self._path(name)
-        if len(path) > len(name) and path[-1].parts is not None:
+        path = self._path(prefix)
+        if len(path) > len(prefix):
+            return path[-1].count
+        return sum(1 for _ in self._entries(prefix))
+
+    def sums(self, prefix: str) -> list[bytes]:
+        """Return the digest sums of the 16 subranges of a range, in order.
+
+        :param prefix: hexadecimal key hash prefix that names the range;
+            shorter than ``DEPTH`` digits
+        """
+        path = self._path(prefix)
+        if len(path) > len(prefix) and path[-1].parts is not None:
             totals = [part.total for part in path[-1].parts]
         else:
             totals = [0] * len(DIGITS)
-            for entry in self._entries(name):
-                totals[int(place(_key(entry))[len(name)], 16)] += _value(entry)
+            for entry in self._entries(prefix):
+                totals[int(key_hash(_key(entry))[len(prefix)], 16)] += _value(
+                    entry
+                )
         return [
             (total % _MODULUS).to_bytes(SUM_BYTES, 'big') for total in totals
         ]
 
-    def records(self, name: str) -> dict[str, bytes]:
-        """Return key -> digest of the records in a range."""
-        return {_key(entry): _digest(entry) for entry in self._entries(name)}
+    def records(self, prefix: str) -> dict[str, bytes]:
+        """Return the digests, by key, of the records whose key hash starts
+        with a prefix.
+        """
+        return {_key(entry): _digest(entry) for entry in self._entries(prefix)}

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Digests over records, by which two sites find out where they differ.
+"""Digests of records, which two sites compare to find differences.
 
-Keys fall into 256 buckets by their hash; a bucket's digest is the sum of its
-records' digests, so that their order does not matter (an incremental hash as
-of Bellare and Micciancio, 1997).
+Keys are hashed into 256 buckets. The digest of a bucket is the sum of its
+records' digests, so their order does not matter (an incremental hash; Bellare
+and Micciancio, 1997).
 """
 
 import dataclasses
@@ -16,23 +16,29 @@ from glance_geo.core.records.record import Record, Unreadable
 BUCKETS = 256
 BYTES = 16
 UNREADABLE = b''
-"""Stands for the digest of a record that a site has and can't read: the site
-wants a copy, and does not claim that the record is absent."""
+(
+    'Digest of a record that a site has but cannot read. It shows that the '
+    'site needs a copy, without claiming that the record is absent.'
+)
 _MODULUS = 1 << (8 * BYTES)
 
 
 @dataclasses.dataclass(frozen=True)
 class Digests:
-    """The digests of one site.
+    """A summary of all records of a site, in 256 hash buckets, for
+    anti-entropy.
 
-    :ivar counts: how many records each bucket has
+    :ivar sums: combined digest of the records in each bucket
+    :ivar counts: number of records in each bucket
     """
 
     sums: tuple[bytes, ...]
     counts: tuple[int, ...]
 
     def differing(self, other: 'Digests') -> list[int]:
-        """Return the buckets that two sites do not have alike."""
+        """Return the numbers of the buckets whose digests differ from those in
+        ``other``.
+        """
         return [
             number
             for number in range(BUCKETS)
@@ -41,12 +47,16 @@ class Digests:
 
 
 def bucket(key: str) -> int:
-    """Return the bucket of a record's key."""
+    """Return the number (0 to 255) of the anti-entropy bucket for a record
+    key.
+    """
     return hashlib.blake2b(key.encode(), digest_size=1).digest()[0]
 
 
 def digest(record: Record | Unreadable) -> bytes:
-    """Return the digest of one record; equal records have equal ones."""
+    """Return a 16-byte hash of a record's contents, or empty bytes if it is
+    unreadable.
+    """
     if isinstance(record, Unreadable):
         return UNREADABLE
     return hashlib.blake2b(codec.encode(record), digest_size=BYTES).digest()
@@ -54,9 +64,10 @@ def digest(record: Record | Unreadable) -> bytes:
 
 @dataclasses.dataclass(frozen=True)
 class RecordDigest:
-    """The digest of one record.
+    """The key and content hash of one record, as compared by anti-entropy.
 
-    :ivar position: in its index, by which two sites cut it alike
+    :ivar position: the record's sort position in an index, which lets two
+        sites split the index at the same points
     """
 
     position: bytes
@@ -64,16 +75,18 @@ class RecordDigest:
     digest: bytes
 
 
-def folded(found: Iterable[RecordDigest]) -> bytes:
-    """Return one digest over some, whatever their order."""
-    total = sum(mark(each.key, each.digest) for each in found)
+def combine(record_digests: Iterable[RecordDigest]) -> bytes:
+    """Combine record digests into one 16-byte digest that ignores their order."""
+    total = sum(summand(entry.key, entry.digest) for entry in record_digests)
     return (total % _MODULUS).to_bytes(BYTES, 'big')
 
 
-def mark(key: str, digest: bytes) -> int:
-    """Return what a record adds to the sum of some records' digests."""
-    # Unreadable records count too, or two sites that differ in them might
-    # look alike.
+def summand(key: str, digest: bytes) -> int:
+    """Return the integer that one record contributes to a sum of record
+    digests.
+    """
+    # Unreadable records must contribute too, or two sites that differ only in
+    # them would appear equal.
     return int.from_bytes(
         digest
         or hashlib.blake2b(
@@ -83,13 +96,15 @@ def mark(key: str, digest: bytes) -> int:
     )
 
 
-def of(found: Iterable[Record | Unreadable]) -> Digests:
-    """Return the digests of some records."""
+def summarize(records: Iterable[Record | Unreadable]) -> Digests:
+    """Hash records into 256 buckets, and return each bucket's digest and
+    count.
+    """
     sums, counts = [0] * BUCKETS, [0] * BUCKETS
-    for record in found:
+    for record in records:
         number = bucket(record.key)
         counts[number] += 1
-        sums[number] += mark(record.key, digest(record))
+        sums[number] += summand(record.key, digest(record))
     return Digests(
         tuple((value % _MODULUS).to_bytes(BYTES, 'big') for value in sums),
         tuple(counts),

@@ -1,6 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Families of fields: of what a record may have many, each is a field of its
-own, which merges by itself. Its name is the family's and its own."""
+"""Field families: collections that a record stores as one field per item.
+
+Each property, tag, location or member has its own field, so that concurrent
+changes to different items merge without a conflict. The field name is the
+family's prefix followed by the item's name.
+"""
 
 import dataclasses
 from collections.abc import Iterator, Mapping
@@ -11,39 +15,49 @@ Data = TypeVar('Data')
 
 @dataclasses.dataclass(frozen=True)
 class Family:
-    """Fields whose names begin alike.
+    """A group of record fields with a common name prefix, such as an image's
+    tags.
 
-    :ivar prefix: with which they begin
+    :ivar prefix: the common prefix, for example ``tag:``
     """
 
     prefix: str
 
     def field(self, name: object) -> str:
-        """Return the name of the field for one of the family."""
+        """Return the record field name for an item: the family's prefix plus
+        ``name``.
+        """
         return f'{self.prefix}{name}'
 
     def has(self, field: str) -> bool:
-        """Say whether a field belongs to it."""
+        """Return True if a field name starts with this family's prefix."""
         return field.startswith(self.prefix)
 
     def name(self, field: str) -> str:
-        """Return a field's name less the family's; another's as it is."""
+        """Return a field name without this family's prefix, or unchanged if it
+        has none.
+        """
         return field.removeprefix(self.prefix)
 
     def of(self, fields: Mapping[str, Data]) -> Iterator[tuple[str, Data]]:
-        """Yield (name, data) of those among some fields."""
+        """Yield (item name, value) for each field whose name has this family's
+        prefix.
+        """
         for field, data in fields.items():
             if field.startswith(self.prefix):
                 yield field[len(self.prefix) :], data
 
 
 PROPERTIES = Family('prop:')
-OWN = Family('own:')
-"""Properties that Glance keeps for its work at one site (``os_glance_…``)."""
+SITE_PROPERTIES = Family('own:')
+(
+    "Glance's internal properties (``os_glance_*``), which are local to "
+    'one site.'
+)
 TAGS = Family('tag:')
 LOCATIONS = Family('loc:')
 MEMBERS = Family('member:')
-ANSWERS = Family('mstatus:')
-"""Answers of members, by the id of the membership."""
-STAGED = Family('staged:')
-"""Requests that sites have an image early, by the site."""
+MEMBER_STATUSES = Family('mstatus:')
+'Statuses of image memberships, by membership ID.'
+PREFETCHES = Family('staged:')
+'Prefetch requests, by site name.'

@@ -1,91 +1,103 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Folding: removed fields leave a record once every site has heard of it.
+"""Garbage collection of field tombstones in image records.
 
-Of a property, a member or a location that is taken away a marker stays, so
-that whoever changed it meanwhile meets the removal. Once all sites have passed
-the marker, and what they wrote before they had it is here, nobody can meet it
-any more: the marker is folded, by one write like any other. Pure functions.
+A removed property, member or location leaves a tombstone in its field, so that
+a concurrent change can be resolved against the removal. Once all sites have
+applied the tombstone, and their earlier writes have arrived, no concurrent
+change is possible any more. An ordinary write then removes the field.
 """
 
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 from glance_geo.core.records.families import (
-    ANSWERS,
     LOCATIONS,
+    MEMBER_STATUSES,
     MEMBERS,
-    OWN,
     PROPERTIES,
+    SITE_PROPERTIES,
 )
 from glance_geo.core.records.record import REMOVED, Record, Siblings, covers
 
-_MARKED = (PROPERTIES.prefix, OWN.prefix, MEMBERS.prefix, LOCATIONS.prefix)
-_ANSWER = ANSWERS.prefix
+_TOMBSTONED_PREFIXES = (
+    PROPERTIES.prefix,
+    SITE_PROPERTIES.prefix,
+    MEMBERS.prefix,
+    LOCATIONS.prefix,
+)
+_STATUS_PREFIX = MEMBER_STATUSES.prefix
 
 
-def _is_marker(field: str, siblings: Siblings) -> bool:
-    """Say whether a field says no more than that something was removed."""
-    return field.startswith(_MARKED) and all(
+def _is_tombstone(field: str, siblings: Siblings) -> bool:
+    """Return True if a field only records that an item was removed."""
+    return field.startswith(_TOMBSTONED_PREFIXES) and all(
         value.data['removed'] and value.data.get('status') != 'pending_delete'
         for value in siblings.values()
     )
 
 
-def _answered(record: Record) -> set[str]:
-    """Return the fields of the answers to memberships that are there."""
+def _status_fields(record: Record) -> set[str]:
+    """Return the names of the status fields of a record's memberships."""
     return {
-        f'{_ANSWER}{value.data["id"]}'
+        f'{_STATUS_PREFIX}{value.data["id"]}'
         for field, siblings in record.fields.items()
         if MEMBERS.has(field)
         for value in siblings.values()
     }
 
 
-def leaves_markers(record: Record) -> bool:
-    """Say whether an image's record has something to be folded."""
-    return next(_markers(record), None) is not None
+def has_field_tombstones(record: Record) -> bool:
+    """Return True if an image record contains tombstones of removed fields.
+
+    Removed properties, members and locations leave such tombstones.
+    """
+    return next(_field_tombstones(record), None) is not None
 
 
-def _markers(record: Record) -> Iterator[str]:
-    """Yield the fields that only tell what was removed."""
-    answered = None
+def _field_tombstones(record: Record) -> Iterator[str]:
+    """Yield the names of the field tombstones and orphaned membership
+    statuses.
+    """
+    status_fields = None
     for field, siblings in record.fields.items():
-        if _is_marker(field, siblings):
+        if _is_tombstone(field, siblings):
             yield field
-        elif field.startswith(_ANSWER):
-            if answered is None:
-                answered = _answered(record)
-            if field not in answered:
+        elif field.startswith(_STATUS_PREFIX):
+            if status_fields is None:
+                status_fields = _status_fields(record)
+            if field not in status_fields:
                 yield field
 
 
-def folded(record: Record, passed: Mapping[str, int]) -> dict[str, Any]:
-    """Return the changes by which markers leave an image's record.
+def gc_changes(record: Record, stable: Mapping[str, int]) -> dict[str, Any]:
+    """Return the field changes that remove obsolete field tombstones from an
+    image.
 
-    With the marker of a membership goes the answer to it.
+    The status of a membership is removed together with its tombstone.
 
-    :param passed: the writes that every site has
+    :param stable: version vector of the writes that every site has applied;
+        only tombstones that it covers are removed
     """
-    gone = {
+    obsolete = {
         field
-        for field in _markers(record)
-        if all(covers(passed, dot) for dot in record.fields[field])
+        for field in _field_tombstones(record)
+        if all(covers(stable, dot) for dot in record.fields[field])
     }
-    left = Record(
+    remaining = Record(
         record.kind,
         record.id,
         fields={
             field: siblings
             for field, siblings in record.fields.items()
-            if field not in gone
+            if field not in obsolete
         },
     )
-    answered = _answered(left)
-    gone.update(
+    status_fields = _status_fields(remaining)
+    obsolete.update(
         field
-        for field, siblings in left.fields.items()
-        if field.startswith(_ANSWER)
-        and field not in answered
-        and all(covers(passed, dot) for dot in siblings)
+        for field, siblings in remaining.fields.items()
+        if field.startswith(_STATUS_PREFIX)
+        and field not in status_fields
+        and all(covers(stable, dot) for dot in siblings)
     )
-    return dict.fromkeys(gone, REMOVED)
+    return dict.fromkeys(obsolete, REMOVED)

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Rules for the fields of records: their values, and the sites that may write
-them. Pure functions.
+"""The schema of record fields: their valid values, and which site may write
+them.
 
-What this release knows must have its type and its range, or nobody could list
-what is beside it. What it does not know must be plain: it is passed on.
+A known field must have the right type and range, because one bad value could
+break every listing that includes its record. An unknown field, which a newer
+release may have written, must be plain data so that it can be forwarded.
 """
 
 import functools
@@ -16,25 +17,26 @@ from typing import Any
 from glance_geo.core.placement import defaults, quota, replica_set
 from glance_geo.core.records import replica_index
 from glance_geo.core.records.families import (
-    ANSWERS,
     LOCATIONS,
+    MEMBER_STATUSES,
     MEMBERS,
-    OWN,
+    PREFETCHES,
     PROPERTIES,
-    STAGED,
+    SITE_PROPERTIES,
     TAGS,
 )
 from glance_geo.core.records.record import Dot, Record
-from glance_geo.core.records.site_properties import noted_by
+from glance_geo.core.records.site_properties import site_of_field
 from glance_geo.core.topology import incarnation_site
 
 SITES_MAXIMUM = 4096
 NAME = re.compile(r'[^\x00-\x1f\x7f]{1,255}')
-_DEEPEST = 32
+_MAX_DEPTH = 32
 _UUID_BYTES = 16
 _LINE_MAXIMUM = 1024
-# Index terms can order integers below this. Glance can show times in the
-# years 1 to 9999, here in microseconds since 1970.
+# Integers must be below this bound to be sortable in an index. Times, in
+# microseconds since 1970, must be in the years 1 to 9999 for Glance to show
+# them.
 _INTEGER = 1 << 63
 _TIMES = range(-62_135_596_800_000_000, 253_402_300_800_000_000)
 
@@ -42,31 +44,40 @@ Check = Callable[[Any], bool]
 
 
 def is_name(value: object) -> bool:
-    """Say whether this is a short text that can be shown as it is."""
-    return type(value) is str and len(value) <= 255 and _is_shown(value)
+    """Return True for a string of 1 to 255 characters without control
+    characters.
+    """
+    return type(value) is str and len(value) <= 255 and _is_printable(value)
 
 
 @functools.lru_cache(4 * SITES_MAXIMUM)
-def _is_shown(text: str) -> bool:
-    # Those of sites come again and again, hundreds in each vector.
+def _is_printable(text: str) -> bool:
+    # Cached, because each version vector repeats hundreds of the same names.
     return bool(NAME.fullmatch(text))
 
 
 def is_count(value: object) -> bool:
-    """Say whether this can count something."""
+    """Return True for a non-negative integer below 2 ** 63."""
     return type(value) is int and 0 <= value < _INTEGER
 
 
-def is_plain(value: object, deepest: int = _DEEPEST) -> bool:
-    """Say whether a value of unknown meaning can be kept and passed on: it
-    can be written again, equals itself, and has texts for names."""
+def is_plain(value: object, max_depth: int = _MAX_DEPTH) -> bool:
+    """Return True if a value of unknown meaning is safe to store and forward.
+
+    Such a value consists only of None, strings, bytes, integers, finite
+    floats, lists, and maps with string keys.
+
+    :param max_depth: maximum nesting depth of lists and maps
+    """
     if isinstance(value, Mapping):
-        return deepest > 0 and all(
-            type(name) is str and is_plain(its, deepest - 1)
-            for name, its in value.items()
+        return max_depth > 0 and all(
+            type(name) is str and is_plain(item, max_depth - 1)
+            for name, item in value.items()
         )
     if isinstance(value, list | tuple):
-        return deepest > 0 and all(is_plain(its, deepest - 1) for its in value)
+        return max_depth > 0 and all(
+            is_plain(item, max_depth - 1) for item in value
+        )
     if isinstance(value, float):
         return math.isfinite(value)
     return value is None or isinstance(value, str | bytes | int)
@@ -94,7 +105,7 @@ def _text(value: Any) -> bool:
 
 
 def _line(value: Any) -> bool:
-    """Say whether this is a text as lists show it of each image."""
+    """Return True for a string that is short enough to appear in listings."""
     return type(value) is str and len(value) <= _LINE_MAXIMUM
 
 
@@ -130,8 +141,8 @@ def _bytes(value: Any) -> bool:
 
 def _images(value: Any) -> bool:
     return type(value) in (list, tuple) and all(
-        is_name(each) or (type(each) is bytes and len(each) == _UUID_BYTES)
-        for each in value
+        is_name(image) or (type(image) is bytes and len(image) == _UUID_BYTES)
+        for image in value
     )
 
 
@@ -152,33 +163,42 @@ def _location_metadata(value: Any) -> bool:
 
 def _texts(value: Any) -> bool:
     return isinstance(value, Mapping) and all(
-        _text(key) and _text(its) for key, its in value.items()
+        _text(key) and _text(item) for key, item in value.items()
     )
 
 
 def is_context(value: object, end: int = _INTEGER) -> bool:
-    """Say whether this maps incarnations to numbers of writes."""
+    """Return True if a value is a well-formed version vector.
+
+    A version vector maps writer names (incarnations) to non-negative write
+    counters.
+
+    :param end: exclusive upper bound for the counters
+    """
     return isinstance(value, Mapping) and all(
         is_name(name) and type(number) is int and 0 <= number < end
         for name, number in value.items()
     )
 
 
-def _map(needed: Mapping[str, Check] | None = None, **known: Check) -> Check:
-    """Return a check of a map: what it must have, and what it may have."""
-    needed = needed or {}
-    checks = {**known, **needed}
+def _map(
+    required: Mapping[str, Check] | None = None, **optional: Check
+) -> Check:
+    """Return a validator for a map with required and optional keys."""
+    required = required or {}
+    checks = {**optional, **required}
 
     def check(value: Any) -> bool:
         return (
             isinstance(value, Mapping)
-            and all(name in value for name in needed)
+            and all(name in value for name in required)
             and all(
-                checks[name](its)
+                checks[name](item)
                 if name in checks
-                # Whoever orders them, or writes JSON, can't have others.
-                else type(name) is str and is_plain(its)
-                for name, its in value.items()
+                # Keys must be strings, so that they can be sorted and written
+                # as JSON.
+                else type(name) is str and is_plain(item)
+                for name, item in value.items()
             )
         )
 
@@ -319,7 +339,7 @@ _FIELDS: dict[str, dict[str, Check]] = {
             )
         ),
         replica_index.FIELD: _optional(
-            lambda value: _PAGE(value) and replica_index.is_sound(value)
+            lambda value: _PAGE(value) and replica_index.is_valid_page(value)
         ),
     },
     'placement': {
@@ -338,7 +358,7 @@ _CONTENT = {'order': _integers, 'created_at': _time, 'updated_at': _time}
 _PREFIXED: dict[str, dict[str, Check]] = {
     'image': {
         PROPERTIES.prefix: _PROPERTY,
-        OWN.prefix: _PROPERTY,
+        SITE_PROPERTIES.prefix: _PROPERTY,
         TAGS.prefix: _integers,
         MEMBERS.prefix: _map(
             {
@@ -348,7 +368,7 @@ _PREFIXED: dict[str, dict[str, Check]] = {
                 'created_at': _time,
             }
         ),
-        ANSWERS.prefix: _map(
+        MEMBER_STATUSES.prefix: _map(
             {
                 'status': _one_of('pending', 'accepted', 'rejected'),
                 'updated_at': _time,
@@ -379,14 +399,18 @@ _PREFIXED: dict[str, dict[str, Check]] = {
             _CONTENT, prefix=_MAYBE_TEXT, properties_target=_MAYBE_TEXT
         ),
     },
-    'placement': {STAGED.prefix: _map({'until': _moment}, by=_time)},
+    'placement': {PREFETCHES.prefix: _map({'until': _moment}, by=_time)},
 }
 
 
 def is_field(kind: str, name: str) -> bool:
-    """Say whether a record of a kind can have a field of that name."""
-    if kind == 'placement' and STAGED.has(name):
-        return is_name(STAGED.name(name))
+    """Return True if ``name`` is a well-formed field name for a kind of
+    record.
+
+    Only the names of location and prefetch fields are restricted.
+    """
+    if kind == 'placement' and PREFETCHES.has(name):
+        return is_name(PREFETCHES.name(name))
     if kind != 'image' or not LOCATIONS.has(name):
         return True
     number = LOCATIONS.name(name)
@@ -399,13 +423,20 @@ def is_field(kind: str, name: str) -> bool:
 
 
 def is_value(kind: str, name: str, value: object) -> bool:
-    """Say whether a field can hold a value."""
+    """Return True if a value has the type and range that a record field
+    requires.
+
+    Unknown fields accept any plain data.
+
+    :param kind: kind of the record, such as ``image``
+    :param name: name of the field
+    """
     check = _FIELDS.get(kind, {}).get(name)
     if check is None:
         check = next(
             (
-                its
-                for prefix, its in _PREFIXED.get(kind, {}).items()
+                candidate
+                for prefix, candidate in _PREFIXED.get(kind, {}).items()
                 if name.startswith(prefix)
             ),
             is_plain,
@@ -413,35 +444,45 @@ def is_value(kind: str, name: str, value: object) -> bool:
     return check(value)
 
 
-_OF_SITES = ('site', 'location_keys', 'invited', 'leaving', 'position')
+_SELF_WRITTEN_SITE_FIELDS = (
+    'site',
+    'location_keys',
+    'invited',
+    'leaving',
+    'position',
+)
 
-OF_ONE_SITE = ('site', 'holding')
-"""Kinds of records in which a site describes itself."""
+SELF_WRITTEN_KINDS = ('site', 'holding')
+'Record kinds in which a site describes itself.'
 
 
-def writer(found: Record, name: str, value: Any) -> str | None:
-    """Return the site that alone may write a value; None: every site may.
+def exclusive_writer(record: Record, name: str, value: Any) -> str | None:
+    """Return the only site that may write a field value, or None if any site
+    may.
 
-    What a site says of itself, of what it holds, of files in its own stores,
-    which it reads and frees, and what its Glance notes: to a host named there
-    it would send users' tokens. That a site which was retired holds nothing is
-    for others to say.
+    Only a site itself may write its description, its replica reports, the
+    locations in its site-local stores (which it reads and deletes), and
+    Glance's internal properties at that site (which name hosts that receive
+    users' tokens). Any site may report that a site has no replica, because a
+    retired site cannot.
     """
-    if found.kind == 'site' and name in _OF_SITES:
-        return found.id
-    if found.kind == 'holding' and name == 'holding' and value:
-        own: str | None = value['site']
-        return own if value['total'] or value['here'] else None
-    if found.kind == 'holding' and name == replica_index.FIELD and value:
-        return replica_index.site_of(replica_index.owner_of(found.id))
-    if found.kind == 'image' and LOCATIONS.has(name):
-        named: str | None = value['site']
-        return named
-    if found.kind == 'image' and OWN.has(name):
-        return noted_by(name)
+    if record.kind == 'site' and name in _SELF_WRITTEN_SITE_FIELDS:
+        return record.id
+    if record.kind == 'holding' and name == 'holding' and value:
+        reporting_site: str | None = value['site']
+        return reporting_site if value['total'] or value['here'] else None
+    if record.kind == 'holding' and name == replica_index.FIELD and value:
+        return replica_index.site_of(replica_index.owner_of(record.id))
+    if record.kind == 'image' and LOCATIONS.has(name):
+        location_site: str | None = value['site']
+        return location_site
+    if record.kind == 'image' and SITE_PROPERTIES.has(name):
+        return site_of_field(name)
     return None
 
 
-def is_of(dot: Dot, site: str) -> bool:
-    """Say whether a write has a number of a site."""
+def is_written_by(dot: Dot, site: str) -> bool:
+    """Return True if the write that ``dot`` identifies was made by the given
+    site.
+    """
     return (incarnation_site(dot[0]) or dot[0]) == site

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The fields of an image's record, and the columns that they are to Glance.
+"""Converts between the fields of an image record and Glance's database
+columns.
 
-Pure functions. Times are stored as integers, microseconds since 1970 UTC;
-Glance gets naive UTC datetimes.
+Times are stored as integer microseconds since 1970 UTC. Glance uses naive UTC
+datetimes.
 """
 
 from __future__ import annotations
@@ -14,8 +15,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from glance_geo.core.records.families import (
-    ANSWERS,
     LOCATIONS,
+    MEMBER_STATUSES,
     MEMBERS,
     PROPERTIES,
     TAGS,
@@ -27,14 +28,14 @@ from glance_geo.core.records.site_properties import (
     property_fields,
 )
 
-_MARKER_SHOWN = 256
+_MAX_TOMBSTONE_VALUE_LENGTH = 256
 
 
 _EPOCH = datetime.datetime(1970, 1, 1)
 
 
-# Columns that are fields of their own; the other image columns derive from
-# the fields ``data``, ``deactivated`` and ``deletion``.
+# Columns that are stored in a field of the same name. The other columns are
+# derived from the fields ``data``, ``deactivated`` and ``deletion``.
 PLAIN = (
     'name',
     'disk_format',
@@ -58,12 +59,14 @@ TIMES = ('created_at', 'updated_at', 'deleted_at')
 COLUMNS = ('id', *PLAIN, *DATA, 'status', *TIMES, 'deleted')
 
 
-# Locations of these schemes mean the same at every site.
+# Locations with these URL schemes are valid at every site.
 GLOBAL_SCHEMES = ('geo', 'ipfs', 'http', 'https')
 
 
 class Row(dict[str, Any]):
-    """A dictionary whose items are attributes too, as Glance expects."""
+    """A dictionary whose items can also be read as attributes, like Glance's
+    database rows.
+    """
 
     def __getattr__(self, name: str) -> Any:
         try:
@@ -73,7 +76,9 @@ class Row(dict[str, Any]):
 
 
 def to_us(value: datetime.datetime | None) -> int | None:
-    """Return a datetime (naive: UTC) as microseconds since 1970."""
+    """Convert a datetime to microseconds since 1970; a naive one is taken as
+    UTC.
+    """
     if value is None:
         return None
     if value.tzinfo is not None:
@@ -82,7 +87,9 @@ def to_us(value: datetime.datetime | None) -> int | None:
 
 
 def from_us(value: int | None) -> datetime.datetime | None:
-    """Return microseconds since 1970 as a naive UTC datetime."""
+    """Convert microseconds since 1970 to a naive UTC datetime, or None to
+    None.
+    """
     return (
         None
         if value is None
@@ -91,20 +98,25 @@ def from_us(value: int | None) -> datetime.datetime | None:
 
 
 def stable_id(*parts: object) -> int:
-    """Return the 63-bit integer id that every site gives the same thing."""
+    """Hash the arguments to a positive 63-bit ID that is the same at every
+    site.
+    """
     text = '\0'.join(map(str, parts))
     digest = hashlib.blake2b(text.encode(), digest_size=8).digest()
     return int.from_bytes(digest, 'big') >> 1 or 1
 
 
 def image_columns(image_id: str, values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return an image's columns; times as integers.
+    """Return the columns of Glance's ``images`` table for an image record.
 
-    :param values: the record's shown values
+    Times are in microseconds since 1970.
+
+    :param values: the record's resolved values, by field name
     """
     data = values.get('data') or {}
     deletion = values.get('deletion') or {}
-    # Glance cannot delete an image that has no status, or seems deleted.
+    # Glance cannot delete an image that has no status or appears to be
+    # deleted.
     status = data.get('status') or 'queued'
     if status in ('deleted', 'pending_delete'):
         status = 'killed'
@@ -113,8 +125,8 @@ def image_columns(image_id: str, values: Mapping[str, Any]) -> dict[str, Any]:
     elif values.get('deactivated'):
         status = 'deactivated'
     columns = {name: values.get(name) for name in PLAIN}
-    # Glance fails a whole list if one image has no visibility or a negative
-    # minimum.
+    # Glance fails an entire listing if one image has no visibility or a
+    # negative minimum.
     columns['visibility'] = columns['visibility'] or 'private'
     for name in ('min_disk', 'min_ram'):
         columns[name] = max(0, columns[name] or 0)
@@ -130,14 +142,15 @@ def image_columns(image_id: str, values: Mapping[str, Any]) -> dict[str, Any]:
     return columns
 
 
-def is_same_data(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
-    """Return True if two active images have the same size and hash.
+def is_same_data(first: Mapping[str, Any], second: Mapping[str, Any]) -> bool:
+    """Return True if two images are both active and have the same size and
+    hash.
 
     MD5 is used only if the images have no stronger hash in common.
 
-    :param one, other: the resolved values of their records
+    :param first, second: the resolved field values of the two image records
     """
-    a, b = one.get('data') or {}, other.get('data') or {}
+    a, b = first.get('data') or {}, second.get('data') or {}
     names = ['size', 'checksum']
     if a.get('os_hash_value') and (
         a.get('os_hash_algo') == b.get('os_hash_algo')
@@ -149,37 +162,37 @@ def is_same_data(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
 
 
 def image_changes(
-    current: Mapping[str, Any], wanted: Mapping[str, Any]
+    current: Mapping[str, Any], columns: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Return the field changes that turn an image's columns into others.
+    """Return the record field changes that set an image's Glance columns.
 
-    Only what differs is written: a field that the caller did not touch must
-    not look like a concurrent write of it.
+    Unchanged values are omitted, because writing them could conflict with a
+    concurrent change at another site.
 
-    :param current: the record's shown values; empty for a new image
-    :param wanted: columns; times as integers
+    :param current: the record's resolved values; empty for a new image
+    :param columns: new column values, with times in microseconds since 1970
     """
     changes: dict[str, Any] = {}
     for name in (*PLAIN, 'created_at', 'updated_at'):
-        if name in wanted and (
-            not current or current.get(name) != wanted[name]
+        if name in columns and (
+            not current or current.get(name) != columns[name]
         ):
-            changes[name] = wanted[name]
+            changes[name] = columns[name]
     data = dict(current.get('data') or {})
-    data.update((name, wanted[name]) for name in DATA if name in wanted)
-    status = wanted.get('status')
+    data.update((name, columns[name]) for name in DATA if name in columns)
+    status = columns.get('status')
     if status is not None:
         _status_changes(current, status, data, changes)
     if data != current.get('data'):
         changes['data'] = data
-    if 'deleted' in wanted and (
-        bool(wanted['deleted'])
+    if 'deleted' in columns and (
+        bool(columns['deleted'])
         != bool((current.get('deletion') or {}).get('deleted'))
     ):
         changes['deletion'] = {
             **(changes.get('deletion') or current.get('deletion') or {}),
-            'deleted': bool(wanted['deleted']),
-            'deleted_at': wanted.get('deleted_at'),
+            'deleted': bool(columns['deleted']),
+            'deleted_at': columns.get('deleted_at'),
         }
     return changes
 
@@ -205,19 +218,25 @@ def _status_changes(
     data['bound'] = state == 'active'
 
 
-def removed(value: str | None) -> dict[str, Any]:
-    """Return the marker of a property that is taken away: with its value, as
-    Glance's has it, if that is short."""
+def property_tombstone(value: str | None) -> dict[str, Any]:
+    """Return the tombstone that is stored in the field of a removed image
+    property.
+
+    As in Glance, the tombstone keeps the last value, unless that is longer
+    than 256 characters.
+    """
     return {
         'removed': True,
         'value': value
-        if value is not None and len(value) <= _MARKER_SHOWN
+        if value is not None and len(value) <= _MAX_TOMBSTONE_VALUE_LENGTH
         else None,
     }
 
 
 def present_properties(values: Mapping[str, Any]) -> dict[str, str]:
-    """Return an image's properties, without those that were taken away."""
+    """Return the properties in an image record's resolved values, except
+    removed ones.
+    """
     return {
         name: data['value']
         for name, data in PROPERTIES.of(values)
@@ -227,30 +246,35 @@ def present_properties(values: Mapping[str, Any]) -> dict[str, str]:
 
 def property_changes(
     current: Mapping[str, Any],
-    wanted: Mapping[str, Any],
+    properties: Mapping[str, Any],
     site: str,
     purge: bool,
     atomic: Iterable[str],
     keep: bool = False,
 ) -> dict[str, Any]:
-    """Return the field changes that set an image's properties.
+    """Return the record field changes that set an image's properties.
 
-    :param site: at which they are set
-    :param purge: those that are not named go
-    :param keep: the markers of those say whatever they were, for the trash
+    :param current: the record's resolved values
+    :param properties: new property values, by name
+    :param site: site of the write, to which ``os_glance_*`` properties are
+        local
+    :param purge: also remove the properties that are not in ``properties``
+    :param atomic: names of properties that must be left untouched
+    :param keep: keep even long values in the tombstones of removed properties,
+        so that the image can be restored from the trash
     """
     atomic = frozenset(atomic)
     changes = {}
-    for name, value in wanted.items():
+    for name, value in properties.items():
         new = {'value': value, 'removed': False}
         field = property_field(name, site)
         if name not in atomic and current.get(field) != new:
             changes[field] = new
     if purge:
         for field, name, data in property_fields(current, site):
-            if not (data['removed'] or name in wanted or name in atomic):
+            if not (data['removed'] or name in properties or name in atomic):
                 changes[field] = (
-                    removed(data['value'])
+                    property_tombstone(data['value'])
                     if not keep
                     else {**data, 'removed': True}
                 )
@@ -258,22 +282,27 @@ def property_changes(
 
 
 def tags(values: Mapping[str, Any]) -> list[str]:
-    """Return an image's tags in the order in which they were added."""
-    found = [(tuple(place), tag) for tag, place in TAGS.of(values)]
-    return [tag for _, tag in sorted(found)]
+    """Return the tags in an image record's resolved values, oldest first."""
+    ordered = [(tuple(order), tag) for tag, order in TAGS.of(values)]
+    return [tag for _, tag in sorted(ordered)]
 
 
 def tag_changes(
-    current: Mapping[str, Any], wanted: Iterable[str], hlc: int
+    current: Mapping[str, Any], new_tags: Iterable[str], hlc: int
 ) -> dict[str, Any]:
-    """Return the field changes that make these the image's tags."""
-    wanted = list(dict.fromkeys(wanted))
+    """Return the record field changes that replace an image's tags with
+    ``new_tags``.
+
+    :param current: the record's resolved values
+    :param hlc: hybrid clock reading of the write, which orders the added tags
+    """
+    new_tags = list(dict.fromkeys(new_tags))
     changes: dict[str, Any] = {
-        TAGS.field(tag): [hlc, place]
-        for place, tag in enumerate(wanted)
+        TAGS.field(tag): [hlc, index]
+        for index, tag in enumerate(new_tags)
         if TAGS.field(tag) not in current
     }
-    keep = {TAGS.field(tag) for tag in wanted}
+    keep = {TAGS.field(tag) for tag in new_tags}
     changes.update(
         (field, REMOVED)
         for field in current
@@ -283,39 +312,59 @@ def tag_changes(
 
 
 def location_field(image_id: str, url: str, nonce: object) -> str:
+    """Return the name of the record field that stores one location of an
+    image.
+
+    :param nonce: distinguishes separate additions of the same URL
+    """
     return LOCATIONS.field(stable_id(image_id, url, nonce))
 
 
 def new_location(
     location: Mapping[str, Any], order: list[int], site: str, now: int
 ) -> dict[str, Any]:
-    """Return the value of a location's field."""
+    """Convert a Glance image location to the value that its record field
+    stores.
+
+    :param location: Glance's dictionary with ``url``, ``status`` and
+        ``metadata``
+    :param order: sort key among the image's locations
+    :param site: site that adds the location; stored unless the URL is valid at
+        every site
+    :param now: current time in microseconds since 1970
+    """
     scheme = location['url'].partition(':')[0]
-    gone = location['status'] in ('deleted', 'pending_delete')
+    is_removed = location['status'] in ('deleted', 'pending_delete')
     return {
         'url': location['url'],
         'metadata': json.dumps(location.get('metadata') or {}, sort_keys=True),
         'status': location['status'],
-        'removed': gone,
-        'deleted_at': now if gone else None,
+        'removed': is_removed,
+        'deleted_at': now if is_removed else None,
         'order': order,
         'site': None if scheme in GLOBAL_SCHEMES else site,
     }
 
 
 def memberships(record: Record) -> Iterator[Row]:
-    """Yield an image's memberships, removed ones marked: with a deleted
-    image all are."""
+    """Yield a Glance member row for each project with which an image is or was
+    shared.
+
+    Removed memberships, and all memberships of a deleted image, have
+    ``deleted`` set to True.
+    """
     deletion = record.fields.get('deletion')
-    gone = bool(
+    is_deleted = bool(
         deletion and (resolve('deletion', deletion) or {}).get('deleted')
     )
     for member, siblings in MEMBERS.of(record.fields):
         data = resolve(MEMBERS.field(member), siblings)
         status = {'status': 'pending', 'updated_at': data['created_at']}
-        answer = record.fields.get(ANSWERS.field(data['id']))
-        if answer:
-            status = resolve(ANSWERS.field(data['id']), answer)
+        status_siblings = record.fields.get(MEMBER_STATUSES.field(data['id']))
+        if status_siblings:
+            status = resolve(
+                MEMBER_STATUSES.field(data['id']), status_siblings
+            )
         yield Row(
             id=data['id'],
             image_id=record.id,
@@ -324,10 +373,12 @@ def memberships(record: Record) -> Iterator[Row]:
             status=status['status'],
             created_at=from_us(data['created_at']),
             updated_at=from_us(status['updated_at']),
-            deleted=gone or data['removed'],
+            deleted=is_deleted or data['removed'],
         )
 
 
-def is_aside(record: Record) -> bool:
-    """Say whether a record lost its key, and nobody has seen to it yet."""
+def is_displaced(record: Record) -> bool:
+    """Return True if a record was moved to a new key by a collision, and no
+    one has accepted the move yet.
+    """
     return 'moved_from' in record.extra and 'accepted' not in record.fields

@@ -1,34 +1,46 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lifetimes of tasks. They depend on a task's fields alone, so that every
-state of the task that may still be somewhere ends at the same time."""
+"""Expiry times of Glance tasks.
+
+The times depend only on a task's fields, so every site computes the same
+result, also for old states of the task.
+"""
 
 from glance_geo.core.records.record import UNTIL, Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 
 TASK_DAYS = 365
-"""An unfinished task counts as expired after so long: nobody works on it any
-more. Glance gives those that finish 48 hours."""
+(
+    'Days after which an unfinished task is considered abandoned and '
+    'expires. Glance itself expires finished tasks after 48 hours.'
+)
 _DAY_US = 86_400_000_000
 
 
-def _longest(record: Record) -> int | None:
-    created = shown(record).get('created_at')
+def _latest_expiry(record: Record) -> int | None:
+    created = resolved_values(record).get('created_at')
     return None if created is None else created + TASK_DAYS * _DAY_US
 
 
 def expiry(record: Record) -> int | None:
-    """Return when a task expires, in microseconds since 1970; None: never,
-    or it is no task."""
+    """Return the time at which a task record expires, in microseconds since
+    1970.
+
+    :returns: None if the record never expires or is not a readable task
+    """
     if record.kind != 'task' or record.sealed or record.is_marker:
         return None
-    at = shown(record).get('expires_at')
-    return _longest(record) if at is None else at
+    at = resolved_values(record).get('expires_at')
+    return _latest_expiry(record) if at is None else at
 
 
-def end(record: Record) -> int | None:
-    """Return from when on each state of a deleted task, also one in an old
-    backup, has expired; None: not known."""
+def final_expiry(record: Record) -> int | None:
+    """Return the time by which every state of a deleted task has expired.
+
+    This includes states that an old backup could restore.
+
+    :returns: microseconds since 1970, or None if the time is unknown
+    """
     if record.is_marker:
         return record.extra.get(UNTIL)
-    found = (_longest(record), expiry(record))
-    return None if None in found else max(found)  # type: ignore[type-var]
+    times = (_latest_expiry(record), expiry(record))
+    return None if None in times else max(times)  # type: ignore[type-var]

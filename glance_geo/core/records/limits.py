@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Limits on the metadata that users store at a site: pure functions.
+"""Size limits for the metadata that users store.
 
-Bounds are checked where something is written, and only there: what can be
-stored can be sent to every other site. What makes a record smaller, ends it or
-moves its state on is never refused.
+Limits are checked only at the site that makes a write, so any stored record
+can be replicated to all other sites. A write that shrinks a record, deletes it
+or changes its state is never rejected.
 """
 
 import dataclasses
@@ -23,8 +23,8 @@ from glance_geo.core.records.families import (
 from glance_geo.core.records.record import REMOVED, ValueRemoval
 
 KIB, MIB = 1024, 1024 * 1024
-# Fields that end a record or move its state on, and take next to no room: no
-# limit may keep an image from being deleted, or a task from failing.
+# Small fields that delete a record or change its state. They are exempt, so
+# that no limit prevents deleting an image or failing a task.
 _STATE = frozenset(
     (
         'data',
@@ -37,8 +37,8 @@ _STATE = frozenset(
         'updated_at',
     )
 )
-# Users' words for the fields whose names have such a prefix.
-_CALLED = {
+# User-facing names of the field prefixes.
+_DISPLAY_NAMES = {
     PROPERTIES.prefix: 'property',
     TAGS.prefix: 'tag',
     MEMBERS.prefix: 'member',
@@ -52,11 +52,13 @@ _CALLED = {
 
 @dataclasses.dataclass(frozen=True)
 class Limits:
-    """Sizes that are accepted from users, in bytes of the stored form.
+    """Maximum sizes of user metadata, in bytes of the stored form.
 
-    :ivar value: of one value with its name: a property, a tag, a definition
-    :ivar record: of an image, a namespace or a task with all that it holds
-    :ivar project: of all that a project has, deleted records too; 0: any
+    :ivar value: one value and its name, such as a property, tag or metadata
+        definition
+    :ivar record: one image, namespace or task with all its values
+    :ivar project: all records of a project, including deleted ones; 0 means
+        unlimited
     """
 
     value: int = 64 * KIB
@@ -65,42 +67,52 @@ class Limits:
 
 
 WIDEST = Limits(codec.MAX_RECORD_BYTES, codec.MAX_RECORD_BYTES, 0)
-"""Limits for records that no user writes: those that an operator imports, or
-that agents write."""
+(
+    'Limits for records that users do not write: those that an operator '
+    'imports or an agent writes.'
+)
 
 
-def _takes(data: Any) -> bool:
-    """Say whether a change to a field gives it no value."""
+def _is_removal(data: Any) -> bool:
+    """Return True if a field change removes values instead of setting one."""
     return data is REMOVED or isinstance(data, ValueRemoval)
 
 
-def frees(changes: Mapping[str, Any]) -> bool:
-    """Say whether a write only takes away, ends or moves on."""
+def is_exempt(changes: Mapping[str, Any]) -> bool:
+    """Return True if a write only removes data or changes a record's state.
+
+    Size limits do not apply to such a write.
+    """
     return all(
         name in _STATE
-        or _takes(data)
+        or _is_removal(data)
         or (isinstance(data, Mapping) and data.get('removed') is True)
         for name, data in changes.items()
     )
 
 
 def check_values(
-    what: str, shows: Mapping[str, Any], changes: Mapping[str, Any], limit: int
+    description: str,
+    current: Mapping[str, Any],
+    changes: Mapping[str, Any],
+    limit: int,
 ) -> None:
-    """Refuse a value that is too large, unless it gets smaller.
+    """Reject a write that sets a value above the size limit, unless it does
+    not grow.
 
-    :param what: the record, as a user calls it
-    :param shows: field -> value before the write
-    :raises RecordTooLarge: naming it
+    :param description: names the record in the error message
+    :param current: the record's resolved values before the write
+    :param limit: maximum size of one value and its name, in bytes
+    :raises RecordTooLarge: a value is too large; the message names the field
     """
     for name, data in changes.items():
-        if _takes(data) or name in _STATE:
+        if _is_removal(data) or name in _STATE:
             continue
         size = _size(name, data)
-        if size > limit and size > _size(name, shows.get(name)):
+        if size > limit and size > _size(name, current.get(name)):
             raise errors.RecordTooLarge.public(
-                f'{what}: {called(name)} would take {size} bytes; one value '
-                f'may have at most {limit} with its name'
+                f'{description}: {display_name(name)} would take {size} bytes, but a '
+                f'value and its name are limited to {limit} bytes'
             )
 
 
@@ -108,8 +120,16 @@ def _size(name: str, data: Any) -> int:
     return len(name.encode()) + len(msgpack.packb(data))
 
 
-def called(field: str) -> str:
-    """Return the user's name of a field; long names are cut."""
+def display_name(field: str) -> str:
+    """Return the name of a record field for messages, such as ``property
+    os_type``.
+
+    Names longer than 100 characters are truncated.
+    """
     prefix, colon, name = field.partition(':')
-    text = f'{_CALLED.get(prefix + colon, prefix)} {name}' if colon else field
+    text = (
+        f'{_DISPLAY_NAMES.get(prefix + colon, prefix)} {name}'
+        if colon
+        else field
+    )
     return text if len(text) <= 100 else f'{text[:100]}…'

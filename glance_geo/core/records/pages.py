@@ -1,51 +1,65 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A page of what one site sends another."""
+"""The pages in which one site sends its changed records to another."""
 
 from collections.abc import Iterable
 
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, Record, Unreadable
 
-DIFFERENCES = 1
-"""Ends the end of a page that tells of vectors by their differences."""
+DELTA_ENCODED = 1
+'Last item of a page trailer whose version vectors are delta-encoded.'
 
 
 class RecordPage:
-    """Some records, and up to where they are all that is newer.
+    """One page of changed records that a site sends to a peer.
 
-    :ivar found: the records, read as they are asked for
-    :ivar vector: up to where the sender had everything when the page began
-    :ivar through: once all were taken: up to where the page goes; None: it
-        is the last
-    :ivar marked: once all were taken: where to go on among the markers
+    ``through`` and ``marker_cursor`` are valid only after ``records`` has been
+    consumed.
+
+    :ivar records: the records, which are read lazily
+    :ivar vector: the sender's version vector at the start of the page
+    :ivar through: version vector up to which the page is complete, or None if
+        this is the last page
+    :ivar marker_cursor: position at which the next page continues the list of
+        deletion markers
     """
 
     def __init__(self, vector: Context):
         self.vector = vector
         self.found: Iterable[Record | Unreadable] = ()
         self.through: Context | None = None
-        self.marked: bytes | None = None
+        self.marker_cursor: bytes | None = None
 
-    def stop(self, through: Context, marked: bytes | None) -> None:
-        """Say that there is more."""
-        self.through, self.marked = through, marked
+    def stop(self, through: Context, marker_cursor: bytes | None) -> None:
+        """End the page early, and record where the next page must continue.
+
+        :param through: version vector up to which this page is complete
+        :param marker_cursor: position reached in the list of deletion markers
+        """
+        self.through, self.marker_cursor = through, marker_cursor
 
     def end(self) -> object:
-        """Return what is sent last: the vector; of a page that is followed
-        by others, that, up to where it goes, and where to go on among the
-        markers."""
+        """Return the trailer that is sent after the page's records.
+
+        For the last page this is the sender's version vector. Otherwise it is
+        the list ``[vector, through, marker_cursor]``, which tells the receiver
+        where to continue.
+        """
         if self.through is None:
             return self.vector
-        return [self.vector, self.through, self.marked]
+        return [self.vector, self.through, self.marker_cursor]
 
-    def end_beside(self, theirs: Context) -> object:
-        """Return the same to who understands differences: each vector by
-        what differs from the one that was asked with."""
+    def delta_trailer(self, peer_vector: Context) -> object:
+        """Return the page's trailer with delta-encoded version vectors.
+
+        :param peer_vector: version vector from the peer's request; only the
+            entries that differ from it are sent
+        """
         return [
-            vectors.difference(self.vector, theirs),
+            vectors.difference(self.vector, peer_vector),
             None
             if self.through is None
-            else vectors.difference(self.through, theirs),
-            self.marked,
-            DIFFERENCES,
+            else vectors.difference(self.through, peer_vector),
+            self.marker_cursor,
+            DELTA_ENCODED,
         ]

@@ -1,30 +1,32 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records that a site set aside, for people to look at."""
+"""Quarantine entries: records that a site keeps for an operator to inspect."""
 
 import dataclasses
 
 REFUSED = 'refused'
-"""A peer sent the record, and it was refused."""
+'A record from a peer failed validation.'
 DAMAGED = 'damaged'
-"""The record was here and could not be read, until a readable one took its
-place."""
+'A local record was unreadable, and a readable copy has replaced it.'
 DROPPED = 'dropped'
-"""The record was here, and is deleted for good elsewhere."""
+('A local record was dropped because another site had permanently deleted it.')
 
-TAKEN = 'taken out'
-"""The values made a record too large, and were taken out of it."""
+TAKEN_OUT = 'taken out'
+'Values were removed from a record because they made it too large.'
 
 
 @dataclasses.dataclass(frozen=True)
 class QuarantineEntry:
-    """Something that was set aside.
+    """An invalid, damaged or dropped record that is kept for an operator to
+    inspect.
 
-    :ivar id: by which people name it
-    :ivar what: ``REFUSED``, ``DAMAGED``, ``DROPPED`` or ``TAKEN``
-    :ivar peer: the site from which it came; None: it was here
-    :ivar key: the record's, as far as that is known
-    :ivar at: in ms since 1970
-    :ivar value: as it was stored or sent; None: too long to be kept
+    :ivar id: identifies the entry in the ``quarantine`` commands
+    :ivar kind: ``REFUSED``, ``DAMAGED``, ``DROPPED`` or ``TAKEN_OUT``
+    :ivar peer: site that sent the record, or None for a local record
+    :ivar key: key of the record, as far as it is known
+    :ivar reason: explanation for the operator
+    :ivar at: time of the quarantine, in ms since 1970
+    :ivar value: the bytes as stored or received, or None if they were too
+        large to keep
     """
 
     id: str

@@ -1,16 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records: metadata documents that every site may write.
+"""Records: metadata documents that every site may write and that always merge.
 
-A record maps field names to *siblings*: the values that were written
-concurrently, each under the dot of its write. One causal context (a version
-vector) per record says which writes the record has seen. This is the delta
-CRDT "map of multi-value registers with a shared causal context" of Almeida,
-Shoker and Baquero (2018), built on the dotted version vectors of Preguiça et
-al. (2010).
+A record maps field names to *siblings*, the values that were written
+concurrently. Each sibling is stored under the *dot* (unique ID) of its write.
+One causal context, a version vector, lists the writes that the record has
+seen. This is the delta CRDT "map of multi-value registers with a shared causal
+context" of Almeida, Shoker and Baquero (2018), built on the dotted version
+vectors of Preguiça et al. (2010).
 
-A vector is enough as the context because a site writes one record strictly
-after its own earlier writes of it (compare-and-set at its engine), and because
-whole records travel, never single writes.
+A version vector suffices as the context for two reasons. A site's writes to
+one record are strictly ordered, by compare-and-set in its metadata backend,
+and sites replicate complete records, never single writes.
 """
 
 from __future__ import annotations
@@ -20,38 +20,44 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 Dot = tuple[str, int]
-"""(site incarnation, counter): the identity of one write."""
+'The unique ID of one write: (site incarnation, counter).'
 
 Context = dict[str, int]
-"""Incarnation -> highest counter seen."""
+'A version vector: the highest counter seen for each site incarnation.'
 
 PENDING = 0
-"""The counter of a write that the engine has not numbered yet."""
+'Counter of a write that the metadata backend has not numbered yet.'
 
 
 NO_SITE = 'moved.'
-"""Prefix of the incarnations of dots that no site wrote, but every site makes
-alike: sites do not sync by them."""
+(
+    'Incarnation prefix of synthetic dots, which every site derives '
+    'identically. Replication ignores these incarnations.'
+)
 
 
 GONE = 'gone'
-"""Entry of a *marker*, what is left of a tombstone: a hash of the owner."""
+('Entry that identifies a deletion marker. Its value is a hash of the owner.')
 
 UNTIL = 'until'
-"""Entry of a marker that is not kept for good: until when, in microseconds
-since 1970."""
+(
+    'Entry of a temporary deletion marker: its expiry time in microseconds '
+    'since 1970.'
+)
 
 REVOKED = 'revoked'
-"""Entry of a site's record: the certificates that were issued until then do
-not count any more; in microseconds since 1970. It never goes back: as all
-entries beside fields it is merged by its size, whatever a write claims to
-have seen."""
+(
+    'Entry of a site record: certificates issued up to this time, in '
+    'microseconds since 1970, are revoked. It never decreases, because '
+    'entries outside the fields merge by maximum, regardless of the version '
+    'vector.'
+)
 
 KEPT_BY_MARKERS = frozenset((GONE, UNTIL, 'moved_from', 'place', 'replaces'))
 
 
 class _Removed:
-    """The marker for a field that a write takes away."""
+    """Type of the ``REMOVED`` sentinel, with which a write removes a field."""
 
     def __repr__(self) -> str:
         return 'REMOVED'
@@ -62,16 +68,23 @@ REMOVED = _Removed()
 
 @dataclasses.dataclass(frozen=True)
 class ValueRemoval:
-    """A write's change to a field that takes single values away: those with
-    these dots. The other values stay as they are, as if the write had not seen
-    them."""
+    """A field change that removes some of the field's concurrent values.
+
+    The other values stay, as if the write had not seen them.
+
+    :ivar dots: IDs of the writes whose values are removed
+    """
 
     dots: frozenset[Dot]
 
 
 @dataclasses.dataclass(frozen=True)
 class Sibling:
-    """One value of a field and the clock reading of its write."""
+    """One of the concurrent values of a record field.
+
+    :ivar hlc: hybrid logical clock reading of the write that set the value
+    :ivar data: the value
+    """
 
     hlc: int
     data: Any
@@ -82,7 +95,12 @@ Siblings = dict[Dot, Sibling]
 
 @dataclasses.dataclass(frozen=True, order=True)
 class Creation:
-    """Identity of a record's creation; the earlier of two keeps the key."""
+    """Identifies the creation of a record by its time, its site and a random
+    nonce.
+
+    If two sites create the same key, the record with the earlier creation
+    keeps it.
+    """
 
     hlc: int
     site: str
@@ -91,10 +109,14 @@ class Creation:
 
 @dataclasses.dataclass(frozen=True, order=True)
 class Sealed:
-    """A state of a record that only a newer release can read.
+    """A record state in a newer format, which this release cannot read.
 
-    It is kept and passed on as it came. Its context lets it be dropped once
-    something that has seen all of it is here.
+    It is stored and forwarded unchanged, and dropped when another state
+    includes all of its writes.
+
+    :ivar value: the encoded state
+    :ivar version: the format version
+    :ivar seen: the items of the state's version vector
     """
 
     value: bytes
@@ -103,19 +125,27 @@ class Sealed:
 
     @property
     def context(self) -> Context:
+        """The version vector of the writes that this unreadable state
+        includes.
+        """
         return dict(self.seen)
 
 
 @dataclasses.dataclass
 class Record:
-    """One metadata document.
+    """One replicated metadata document, such as an image or a task.
 
-    :ivar kind: ``image``, ``namespace``, ``task``, ``site``, ``holding``, …
+    :ivar kind: type of the record, such as ``image``, ``namespace`` or
+        ``site``
     :ivar id: unique within the kind
-    :ivar creation: None for kinds whose key can't be claimed twice
-    :ivar context: the writes that ``fields`` have seen
-    :ivar extra: top-level entries of newer releases, kept and passed on
-    :ivar sealed: states that this release can't read, in order
+    :ivar creation: identifies the record's creation; None for kinds whose keys
+        cannot collide
+    :ivar context: version vector of the writes that ``fields`` reflects
+    :ivar fields: the concurrent values of each field, by the ID of their write
+    :ivar extra: top-level entries outside the fields, including unknown ones
+        from newer releases
+    :ivar sealed: states in a newer format that this release cannot read,
+        sorted
     """
 
     kind: str
@@ -128,7 +158,9 @@ class Record:
 
     @property
     def seen(self) -> Context:
-        """All sites' writes that are in the record, read or not."""
+        """Version vector of all writes by sites in the record, including
+        unreadable states.
+        """
         seen = dict(self.context)
         for part in self.sealed:
             seen = join(seen, part.context)
@@ -140,15 +172,22 @@ class Record:
 
     @property
     def key(self) -> str:
+        """The record's unique key, ``<kind>/<id>``."""
         return f'{self.kind}/{self.id}'
 
     @property
     def is_marker(self) -> bool:
-        """Whether this says no more than that such a record existed."""
+        """Whether this is a deletion marker, the minimal remainder of a
+        deleted record.
+        """
         return GONE in self.extra
 
     def copy(self) -> Record:
-        """Return a copy whose maps can be changed without touching this."""
+        """Return a copy whose dictionaries can be modified without affecting
+        this record.
+
+        The field values themselves are shared.
+        """
         return dataclasses.replace(
             self,
             context=dict(self.context),
@@ -159,12 +198,13 @@ class Record:
 
 @dataclasses.dataclass(frozen=True)
 class Unreadable:
-    """Stands for a record that a site has and can't read, or can't send. The
-    record must not be taken for absent.
+    """Placeholder for a record that a site has but cannot read or send.
 
-    :ivar why: for people
-    :ivar dot: a write that it has seen, where that is known: whoever does
-        not have that write must not count it as seen
+    It prevents the record from being mistaken for an absent one.
+
+    :ivar reason: explanation for the operator
+    :ivar dot: ID of a write in the record, if known; a site that lacks this
+        write must not count it as received
     """
 
     key: str
@@ -173,12 +213,14 @@ class Unreadable:
 
 
 def covers(context: Mapping[str, int], dot: Dot) -> bool:
-    """Say whether the write is among those that the context has seen."""
+    """Return True if a version vector includes the write that ``dot``
+    identifies.
+    """
     return dot[1] <= context.get(dot[0], -1)
 
 
 def join(a: Mapping[str, int], b: Mapping[str, int]) -> Context:
-    """Return the least context that has seen what either has seen."""
+    """Merge two version vectors by taking the maximum of each entry."""
     return {
         site: max(a.get(site, 0), b.get(site, 0))
         for site in sorted(a.keys() | b.keys())
@@ -192,25 +234,28 @@ def write(
     changes: Mapping[str, Any],
     counter: int = PENDING,
 ) -> Record:
-    """Return the record after one local write.
+    """Return a copy of a record with one local write applied.
 
-    The write saw every value of the fields that it changes, and replaces
-    them; other fields keep their siblings.
+    The write replaces all concurrent values of the fields that it changes.
+    Other fields are untouched.
 
-    :param changes: field -> new value, ``REMOVED``, or ``ValueRemoval``
-    :param counter: the write's number; ``PENDING`` lets the engine number it
-        in the same atomic step that stores it
+    :param incarnation: the writer ID that the local site currently uses
+    :param hlc: hybrid logical clock reading of the write
+    :param changes: for each field, the new value, ``REMOVED`` or a
+        ``ValueRemoval``
+    :param counter: sequence number of the write; with ``PENDING``, the
+        metadata backend assigns it atomically when it stores the record
     """
     after = record.copy()
     for name, data in changes.items():
         if isinstance(data, ValueRemoval):
-            left = {
+            remaining = {
                 dot: value
                 for dot, value in after.fields.pop(name, {}).items()
                 if dot not in data.dots
             }
-            if left:
-                after.fields[name] = left
+            if remaining:
+                after.fields[name] = remaining
         elif data is REMOVED:
             after.fields.pop(name, None)
         else:
@@ -223,8 +268,12 @@ def write(
     return after
 
 
-def number(record: Record, incarnation: str, counter: int) -> Record:
-    """Give the record's pending write its number."""
+def assign_counter(record: Record, incarnation: str, counter: int) -> Record:
+    """Assign a sequence number to the record's pending write, in place.
+
+    :param incarnation: writer ID under which the pending write was made
+    :returns: the same record
+    """
     pending = (incarnation, PENDING)
     for siblings in record.fields.values():
         if pending in siblings:
@@ -233,30 +282,30 @@ def number(record: Record, incarnation: str, counter: int) -> Record:
     return record
 
 
-def renumbered(
-    record: Record, old: str, above: int, new: str
-) -> Record | None:
-    """Return a record whose values with some dots have a new, pending one.
+def renumber(record: Record, old: str, above: int, new: str) -> Record | None:
+    """Reassign values with ambiguous write IDs to a new, pending write.
 
-    Dots that stand for two writes each: what has seen one of them has not
-    seen the other, so that neither the record's context may cover them.
+    After a site's database is rolled back, one counter may have been used for
+    two different writes. The record's version vector must not cover such a
+    counter, because the record has seen only one of the writes. Each call
+    reassigns one value per field, so repeat it until it returns None.
 
-    :param old: the incarnation of those dots
-    :param above: its last number that stands for one write
-    :returns: None if there is nothing to do; of a field with several such
-        values one gets its dot, so that it takes as many rounds
+    :param old: incarnation (writer ID) whose counters were reused
+    :param above: last counter of that incarnation that is unambiguous
+    :param new: incarnation for the new write
+    :returns: an updated copy of the record, or None if nothing is left to do
     """
     if record.context.get(old, 0) <= above:
         return None
     after = record.copy()
     more = False
     for siblings in after.fields.values():
-        twice = sorted(
+        ambiguous = sorted(
             dot for dot in siblings if dot[0] == old and dot[1] > above
         )
-        if twice:
-            siblings[(new, PENDING)] = siblings.pop(twice[0])
-            more = more or len(twice) > 1
+        if ambiguous:
+            siblings[(new, PENDING)] = siblings.pop(ambiguous[0])
+            more = more or len(ambiguous) > 1
     if not more:
         after.context[old] = above
         if not above:
@@ -266,23 +315,25 @@ def renumbered(
 
 
 def includes(a: Mapping[str, int], b: Mapping[str, int]) -> bool:
-    """Say whether a context has seen all that another has."""
+    """Return True if version vector ``a`` includes every write that ``b``
+    includes.
+    """
     return all(counter <= a.get(site, -1) for site, counter in b.items())
 
 
 def _merge_sealed(
     parts: Iterable[Sealed], context: Context
 ) -> tuple[Sealed, ...]:
-    """Unite sealed states, less those that another part has seen whole."""
-    kept = sorted(set(parts))
+    """Merge sealed states, dropping those whose writes another state includes."""
+    states = sorted(set(parts))
     return tuple(
         part
-        for part in kept
+        for part in states
         if not includes(context, part.context)
         and not any(
             includes(other.context, part.context)
             and (not includes(part.context, other.context) or other < part)
-            for other in kept
+            for other in states
             if other is not part
         )
     )
@@ -291,25 +342,29 @@ def _merge_sealed(
 def _merge_field(
     a: Siblings, a_context: Context, b: Siblings, b_context: Context
 ) -> Siblings:
-    kept = {
+    merged = {
         dot: value
         for dot, value in a.items()
         if dot in b or not covers(b_context, dot)
     }
-    # A value that is here under a dot stays: no other site may replace it
-    # under the same dot.
-    kept.update(
+    # An existing value is kept, so that a peer cannot replace it by reusing
+    # its dot.
+    merged.update(
         (dot, value)
         for dot, value in b.items()
         if dot not in a and not covers(a_context, dot)
     )
-    return dict(sorted(kept.items()))
+    return dict(sorted(merged.items()))
 
 
 def join_extra(a: Mapping[str, Any], b: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the entries beside the fields that two states come to."""
-    # Of two unknown top-level entries neither can be judged here: taking the
-    # greater by its text is arbitrary, but the same at every site.
+    """Merge the ``extra`` entries (those outside the fields) of two record
+    states.
+
+    Of two different values, the one with the greater ``repr`` wins.
+    """
+    # Unknown entries cannot be compared by meaning. Comparing their text is
+    # arbitrary, but gives the same result at every site.
     return {
         name: max((side[name] for side in (a, b) if name in side), key=repr)
         for name in sorted(a.keys() | b.keys())
@@ -317,10 +372,11 @@ def join_extra(a: Mapping[str, Any], b: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def merge(a: Record, b: Record) -> Record:
-    """Unite two states of one record (same key, same creation).
+    """Merge two states of one record, which have the same key and creation.
 
-    Commutative, associative and idempotent: a value stays unless the other
-    side has seen its write and no longer has it. A marker absorbs all else.
+    The merge is commutative, associative and idempotent. A value is kept
+    unless the other state has seen its write and no longer contains it. If
+    either state is a deletion marker, the result is a deletion marker.
     """
     if a.is_marker or b.is_marker:
         return Record(
@@ -355,10 +411,11 @@ def merge(a: Record, b: Record) -> Record:
     )
 
 
-def unite(states: Iterable[Record]) -> Record:
-    """Merge any number of states (at least one) of one record.
+def merge_all(states: Iterable[Record]) -> Record:
+    """Merge one or more states of the same record into one.
 
-    In pairs: merging costs the size of both, and a peer may send thousands.
+    States are merged in pairs, because a merge costs the size of both inputs
+    and a peer may send thousands of states.
     """
     rest = list(states)
     while len(rest) > 1:

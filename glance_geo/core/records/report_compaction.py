@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writing pages of holdings, by what was told of single images: pure
-functions. See ``holding_pages``."""
+"""Compacts replica reports into replica index pages, and splits and merges
+pages.
+
+The format of the pages is described in ``replica_index``.
+"""
 
 import re
 from collections.abc import Iterable, Mapping
@@ -9,168 +12,189 @@ from typing import Any
 from glance_geo.core.records import clock, replica_index, vectors
 from glance_geo.core.records.record import Context, Record, includes, join
 from glance_geo.core.records.replica_index import (
+    ENTRY_FORMAT,
     SOURCES_MAXIMUM,
-    TOLD,
     CompleteReplica,
     IndexPage,
-    bits_of,
-    image_mark,
+    data_id_of,
+    fingerprint,
+    image_hash,
     image_of,
-    mark,
-    own_writes,
+    owner_writes,
 )
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 
-SPLIT = 512
-"""Images of a page beyond which it is split."""
-UNITE = SPLIT // 4
-"""Images up to which the parts of one page are united again."""
+SPLIT_THRESHOLD = 512
+'A page with more images than this is split.'
+MERGE_THRESHOLD = SPLIT_THRESHOLD // 4
+(
+    'The subpages of a page are merged again if they have at most this many '
+    'images.'
+)
 DIGITS = '0123456789abcdef'
 _UUID = re.compile(r'[0-9a-f]{8}-([0-9a-f]{4}-){3}[0-9a-f]{12}')
 
 
-def value_of(
-    wholes: Mapping[bytes, CompleteReplica],
+def encode_page(
+    replicas: Mapping[bytes, CompleteReplica],
     seen: Mapping[str, int],
-    apart: Iterable[bytes] = (),
-    taken: Iterable[str] = (),
+    excluded: Iterable[bytes] = (),
+    compacted: Iterable[str] = (),
 ) -> dict[str, Any]:
-    """Return the value of a page's field.
+    """Encode a list of complete replicas as the field value of a replica index
+    page.
 
-    :param wholes: mark -> what is told
-    :param seen: see ``Page.seen``
-    :param apart: see ``Page.apart``
-    :param taken: see ``Page.taken``
+    :param replicas: the entries, by fingerprint
+    :param seen: version vector up to which the page includes replica reports
+    :param excluded: hashes of the images whose reports the page does not
+        supersede
+    :param compacted: IDs of the images whose reports were just compacted
     """
-    marks = sorted(wholes)
+    fingerprints = sorted(replicas)
     sources = sorted(
-        {each.source for each in wholes.values() if each.source is not None}
+        {key.source for key in replicas.values() if key.source is not None}
     )[:SOURCES_MAXIMUM]
-    number = {source: 1 + place for place, source in enumerate(sources)}
+    number = {source: 1 + index for index, source in enumerate(sources)}
     return {
-        'images': b''.join(marks),
+        'images': b''.join(fingerprints),
         'told': b''.join(
-            TOLD.pack(
-                min(max(0, wholes[each].since), (1 << 32) - 1),
-                _short(wholes[each].stored),
-                number.get(wholes[each].source or '', 0),
+            ENTRY_FORMAT.pack(
+                min(max(0, replicas[key].since), (1 << 32) - 1),
+                _encode_size(replicas[key].stored),
+                number.get(replicas[key].source or '', 0),
             )
-            for each in marks
+            for key in fingerprints
         ),
         'sources': sources,
         'seen': dict(sorted(seen.items())),
-        'apart': b''.join(sorted(apart)),
-        'taken': [_packed(image) for image in sorted(taken)],
+        'apart': b''.join(sorted(excluded)),
+        'taken': [_pack_image_id(image) for image in sorted(compacted)],
     }
 
 
-def parted(page: IndexPage, part: str) -> dict[str, dict[str, Any]]:
-    """Return part -> value of the pages that a page is split into: together
-    they tell what it tells."""
+def split_page(page: IndexPage, prefix: str) -> dict[str, dict[str, Any]]:
+    """Split a replica index page into 16 pages, by the next digit of the image
+    hash.
+
+    :param prefix: hexadecimal hash prefix of the page
+    :returns: the field value of each new page, by its prefix
+    """
     values = {}
-    wholes = page.wholes()
+    replicas = page.replicas()
     for digit in DIGITS:
-        values[part + digit] = value_of(
+        values[prefix + digit] = encode_page(
             {
-                each: whole
-                for each, whole in wholes.items()
-                if each.hex()[len(part)] == digit
+                key: replica
+                for key, replica in replicas.items()
+                if key.hex()[len(prefix)] == digit
             },
             page.seen,
-            (each for each in page.apart if each.hex()[len(part)] == digit),
+            (key for key in page.apart if key.hex()[len(prefix)] == digit),
         )
     return values
 
 
-def united(
-    parts: Iterable[Record], owner: str, singles: Iterable[str], upto: Context
+def merge_pages(
+    subpages: Iterable[Record],
+    owner: str,
+    reported_images: Iterable[str],
+    upto: Context,
 ) -> dict[str, Any]:
-    """Return the value of a page that tells what several do, which count no
-    more then.
+    """Merge several replica index pages of a node into the field value of one
+    page.
 
-    :param parts: their records
-    :param singles: the images of these parts that have single holdings: those
-        stay as they are
-    :param upto: writes that include theirs
+    :param subpages: records of the pages, which the new page supersedes
+    :param owner: name of the node
+    :param reported_images: IDs of the images in these pages that also have
+        separate replica reports; the reports remain valid
+    :param upto: version vector that includes the writes of all subpages
     """
-    wholes, seen = dict[bytes, CompleteReplica](), dict[str, int]()
-    for record in parts:
-        its = replica_index.of(record)
-        if its is not None:
-            wholes |= its.wholes()
-            seen = join(seen, its.seen)
-        seen = join(seen, _reached(own_writes(record, owner), upto))
-    return value_of(wholes, seen, {image_mark(image) for image in singles})
+    replicas, seen = dict[bytes, CompleteReplica](), dict[str, int]()
+    for record in subpages:
+        page = replica_index.read_page(record)
+        if page is not None:
+            replicas |= page.replicas()
+            seen = join(seen, page.seen)
+        seen = join(seen, _reached(owner_writes(record, owner), upto))
+    return encode_page(
+        replicas, seen, {image_hash(image) for image in reported_images}
+    )
 
 
 def _reached(own: Context, upto: Context) -> Context:
-    """Return up to which writes of some incarnations everything is there.
+    """Return the counters up to which the incarnations in ``own`` are
+    complete.
 
-    :param own: of each, one that is
+    :param own: for each incarnation, one counter that is known to be included
     """
     return {
-        name: number if vectors.is_closed(upto.get(name, 0)) else upto[name]
+        name: number if vectors.is_sealed(upto.get(name, 0)) else upto[name]
         for name, number in own.items()
     }
 
 
-def taking(
+def compact_reports(
     page: IndexPage | None,
     owner: str,
-    singles: Iterable[Record],
+    reports: Iterable[Record],
     upto: Context,
 ) -> dict[str, Any]:
-    """Return the value of a page that takes in single holdings.
+    """Add finished replica reports to a replica index page, and return its new
+    value.
 
-    :param page: as it was; None: there was none
-    :param singles: *all* of its part that were written up to some writes: it
-        counts for more than any that is missing
-    :param upto: those writes
+    Reports that are unfinished, or newer than ``upto``, stay separate records.
+
+    :param page: the existing page, or None
+    :param owner: name of the node whose replicas the page lists
+    :param reports: *all* of the node's reports for the page's images that were
+        written up to ``upto``; the page would supersede a missing report
+    :param upto: version vector up to which ``reports`` is complete
     """
-    wholes = page.wholes() if page else {}
+    replicas = page.replicas() if page else {}
     seen = page.seen if page else {}
-    apart, taken = set[bytes](), []
-    for single in singles:
-        image, own = image_of(single.id), own_writes(single, owner)
-        mine = image_mark(image)
-        holding = shown(single).get('holding') or {}
+    excluded, compacted = set[bytes](), []
+    for record in reports:
+        image, own = image_of(record.id), owner_writes(record, owner)
+        image_key = image_hash(image)
+        report = resolved_values(record).get('holding') or {}
         if not own or not includes(upto, own):
-            apart.add(mine)
+            excluded.add(image_key)
             continue
-        for each in [each for each in wholes if each.startswith(mine)]:
-            del wholes[each]
-        if not is_settled(holding):
-            apart.add(mine)
+        for key in [key for key in replicas if key.startswith(image_key)]:
+            del replicas[key]
+        if not is_finished(report):
+            excluded.add(image_key)
             continue
-        if holding.get('total'):
-            wholes[mark(image, bits_of(holding))] = CompleteReplica(
-                _written(single), holding['stored'], holding.get('source')
+        if report.get('total'):
+            replicas[fingerprint(image, data_id_of(report))] = CompleteReplica(
+                _write_time(record), report['stored'], report.get('source')
             )
         seen = join(seen, _reached(own, upto))
-        taken.append(image)
-    return value_of(wholes, seen, apart, taken)
+        compacted.append(image)
+    return encode_page(replicas, seen, excluded, compacted)
 
 
-def is_settled(holding: Mapping[str, Any]) -> bool:
-    """Say whether nothing is on its way of what a holding tells: all of the
-    image is there, or nothing."""
-    return not holding.get('pull') and bool(
-        holding.get('here', 0) == holding.get('total', 0)
+def is_finished(report: Mapping[str, Any]) -> bool:
+    """Return True if a replica report shows a complete replica or none, and no
+    download.
+    """
+    return not report.get('pull') and bool(
+        report.get('here', 0) == report.get('total', 0)
     )
 
 
-def _written(single: Record) -> int:
-    """Return when a single holding was written, in seconds since 1970."""
+def _write_time(record: Record) -> int:
+    """Return the time at which a report was written, in seconds since 1970."""
     return (
         max(
             clock.milliseconds(value.hlc)
-            for value in single.fields['holding'].values()
+            for value in record.fields['holding'].values()
         )
         // 1000
     )
 
 
-def _packed(image: str) -> bytes | str:
+def _pack_image_id(image: str) -> bytes | str:
     return (
         bytes.fromhex(image.replace('-', ''))
         if _UUID.fullmatch(image)
@@ -178,10 +202,10 @@ def _packed(image: str) -> bytes | str:
     )
 
 
-def _short(size: int) -> int:
-    """Return a size in 16 bits: 10 of it, and where they stand."""
-    places = max(0, size.bit_length() - 10)
-    leading = -(-size >> places)
-    if leading == 1 << 10:
-        places, leading = places + 1, leading >> 1
-    return places << 10 | leading
+def _encode_size(size: int) -> int:
+    """Round a size up to 16 bits: a 6-bit exponent and a 10-bit mantissa."""
+    exponent = max(0, size.bit_length() - 10)
+    mantissa = -(-size >> exponent)
+    if mantissa == 1 << 10:
+        exponent, mantissa = exponent + 1, mantissa >> 1
+    return exponent << 10 | mantissa

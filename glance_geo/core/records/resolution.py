@@ -1,25 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Choosing which of a field's concurrent values is shown; finding conflicts.
+"""Resolves a field's concurrent values to one value, and finds conflicts.
 
-Field names say by their prefix how they resolve:
+The name of a field selects the rule:
 
-========================  ==================================================
-``prop:NAME``             property; a value wins over a removal
-``own:NAME@SITE``         property that Glance keeps at that site; the same
-``tag:VALUE``             add-wins: a removal takes away what it saw
-``member:PROJECT``        remove-wins; names a membership
-``mstatus:ID``            the status of one membership, so that a status
-                          never outlives the membership it answered
-``loc:KEY``               one location
-``data``                  what an upload bound: binds once, earliest wins
-``deletion``              final wins over pending, pending over none
-``deactivated``           true wins
-``retired``               of a site: retired wins over taken back, and that
-                          over that it may come back
-``visibility``            the narrower wins
-``updated_at``            the latest
-anything else             the write with the highest clock reading
-========================  ==================================================
+ =======================  ==================================================
+ ``prop:NAME``            property; a value wins over a removal
+ ``own:NAME@SITE``        Glance's internal property at one site; as above
+ ``tag:VALUE``            add-wins: a removal affects only additions it saw
+ ``member:PROJECT``       membership; a removal wins
+ ``mstatus:ID``           status of one membership; stored by its ID, so
+                          that it never applies to a later membership
+ ``loc:KEY``              location; a value wins over a removal
+ ``data``                 size and hashes; the first completed upload wins
+ ``deletion``             final wins over pending, and pending over none
+ ``deactivated``          true wins
+ ``retired``              retirement of a site wins over its cancellation,
+                          which wins over readmission
+ ``visibility``           the most restrictive value wins
+ ``updated_at``           the latest time wins
+ any other field          the write with the highest clock reading wins
+ =======================  ==================================================
 """
 
 import json
@@ -27,12 +27,12 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from glance_geo.core.records.families import (
-    ANSWERS,
     LOCATIONS,
+    MEMBER_STATUSES,
     MEMBERS,
-    OWN,
+    PREFETCHES,
     PROPERTIES,
-    STAGED,
+    SITE_PROPERTIES,
     TAGS,
 )
 from glance_geo.core.records.record import (
@@ -49,31 +49,34 @@ from glance_geo.core.records.record import (
 
 CONFLICTS = 'geo_conflicts'
 COMPUTED = (CONFLICTS, 'geo_holdings', 'geo_home')
-"""Properties that are made when an image is read, and never stored."""
+'Properties that are computed when an image is read, and never stored.'
 
-FILLING = ('saving', 'uploading', 'importing')
-"""States of an image whose bits are on their way, at its home."""
+UPLOADING_STATUSES = ('saving', 'uploading', 'importing')
+(
+    'Statuses of an image whose data is being uploaded or imported at its '
+    'home site.'
+)
 
-MADE = frozenset(('id', 'order', 'created_at', 'updated_at'))
-"""Parts of a definition in a namespace that its site made for it."""
+GENERATED_KEYS = frozenset(('id', 'order', 'created_at', 'updated_at'))
+'Attributes of a metadata definition that the site generates.'
 _COMPUTED = frozenset(PROPERTIES.field(name) for name in COMPUTED)
 _NARROWNESS = {'private': 3, 'shared': 2, 'community': 1, 'public': 0}
 
-# Fields whose concurrent values agree by rule, with nothing for a person to
-# decide: they are never reported as conflicts.
-_SETTLED = (
+# Fields whose concurrent values are resolved by a rule that needs no human
+# decision. They are never reported as conflicts.
+_AUTO_RESOLVED = (
     'updated_at',
     'deletion',
     'deactivated',
-    OWN.prefix,
+    SITE_PROPERTIES.prefix,
     TAGS.prefix,
     MEMBERS.prefix,
-    ANSWERS.prefix,
+    MEMBER_STATUSES.prefix,
     LOCATIONS.prefix,
     'holding',
     'decision',
     'placement_',
-    STAGED.prefix,
+    PREFETCHES.prefix,
     'accepted',
 )
 
@@ -92,14 +95,14 @@ def _deletion_rank(data: Any) -> int:
 
 
 def _preference(field: str, item: tuple[Dot, Sibling]) -> tuple[Any, ...]:
-    """A key whose maximum is the value to show."""
+    """Return a sort key that is greatest for the winning value."""
     data = item[1].data
     last = _order(item)
     if field == 'visibility':
         return (_NARROWNESS.get(str(data), -1), last)
     if field == 'data':
         bound = bool(data and data.get('bound'))
-        # Among bound values the earliest; dots break ties the same way.
+        # The earliest completed upload wins, and the dot breaks ties.
         return (1, -last[0], last[1]) if bound else (0, *last)
     if field == 'deletion':
         return (_deletion_rank(data), last)
@@ -117,7 +120,7 @@ def _preference(field: str, item: tuple[Dot, Sibling]) -> tuple[Any, ...]:
 
 
 def _ranked(field: str, siblings: Siblings) -> list[tuple[Dot, Sibling]]:
-    """Return a field's concurrent values, the one to show first."""
+    """Return a field's concurrent values, with the winning value first."""
     return sorted(
         siblings.items(),
         reverse=True,
@@ -126,15 +129,19 @@ def _ranked(field: str, siblings: Siblings) -> list[tuple[Dot, Sibling]]:
 
 
 def resolve(field: str, siblings: Siblings) -> Any:
-    """Return the value to show of a field's concurrent values (never none)."""
+    """Return the winning value among the concurrent values of a record field.
+
+    :param field: name of the field, which selects the resolution rule
+    :param siblings: the concurrent values; must not be empty
+    """
     return _ranked(field, siblings)[0][1].data
 
 
-def shown(record: Record) -> dict[str, Any]:
-    """Return field -> value to show.
+def resolved_values(record: Record) -> dict[str, Any]:
+    """Return the winning value of each field of a record, by field name.
 
-    A value that a peer stored under the name of a computed property is
-    replicated, but never shown.
+    Concurrent values are resolved by the same rules at every site. A value
+    that a peer stored under the name of a computed property is omitted.
     """
     return {
         name: (
@@ -147,15 +154,17 @@ def shown(record: Record) -> dict[str, Any]:
     }
 
 
-def overtaken(record: Record) -> int | None:
-    """Say whether a deletion met changes that no deletion had seen.
+def conflicting_deletion_time(record: Record) -> int | None:
+    """Return an image's deletion time if it was modified concurrently with the
+    deletion.
 
-    What an upload or an import writes while it goes on is none: it has made
-    no image yet. Nor is what Glance notes of its work: who deletes an image as
-    soon as it is imported need not know that the lock is gone too.
+    Writes by an unfinished upload or import do not count, because they have
+    not produced an image yet. Nor do Glance's internal properties: a user who
+    deletes an image right after its import may not have seen the import lock
+    released.
 
-    :returns: when it was deleted, in microseconds since 1970; None if it is
-        not deleted, or the deletion had seen everything
+    :returns: microseconds since 1970, or None if the image is not deleted or
+        the deletion had seen all changes
     """
     siblings = record.fields.get('deletion')
     if not siblings:
@@ -164,28 +173,34 @@ def overtaken(record: Record) -> int | None:
     if not deletion.get('deleted') or 'seen' not in deletion:
         return None
     data = record.fields.get('data')
-    if data and (resolve('data', data) or {}).get('status') in FILLING:
+    if (
+        data
+        and (resolve('data', data) or {}).get('status') in UPLOADING_STATUSES
+    ):
         return None
     seen: Context = {}
     for value in siblings.values():
         seen = join(seen, value.data.get('seen') or {})
     for name, values in record.fields.items():
-        for dot in () if OWN.has(name) else values:
+        for dot in () if SITE_PROPERTIES.has(name) else values:
             if dot not in siblings and not covers(seen, dot):
                 at: int | None = deletion.get('deleted_at')
                 return at
     return None
 
 
-def acknowledged(
+def acknowledge_deletion(
     record: Record, changes: Mapping[str, Any]
 ) -> Mapping[str, Any]:
-    """Return a write's changes to a record, deleted or not.
+    """Extend a write to a deleted image so that it is not reported as a
+    conflict.
 
-    Who writes to a deleted record knows of the deletion, as a scrubber does
-    that notes what it freed: that is no change which the deletion met. So
-    the write renews what the deletion has seen, unless such a change is
-    there.
+    A writer that changes a deleted record, such as Glance's scrubber, knows of
+    the deletion. The write therefore also advances the version vector stored
+    with the deletion.
+
+    :returns: the changes to write; unmodified if the record is not deleted or
+        already has a change that conflicts with the deletion
     """
     siblings = record.fields.get('deletion')
     if not siblings or changes.get('deletion') is REMOVED:
@@ -194,7 +209,7 @@ def acknowledged(
     if (
         not deletion.get('deleted')
         or 'seen' not in deletion
-        or overtaken(record) is not None
+        or conflicting_deletion_time(record) is not None
     ):
         return changes
     return {
@@ -206,31 +221,38 @@ def acknowledged(
     }
 
 
-def outcome(data: Any) -> Any:
-    """Return what a field's value comes to, as a person reads it: of a
-    property its value, and None once it was taken away, whatever it was; of a
-    definition what it says, not what was made for it."""
+def visible_content(data: Any) -> Any:
+    """Reduce a stored field value to the content that a user sees.
+
+    A property yields its value, or None if it was removed. A metadata
+    definition loses its generated attributes, such as IDs and timestamps.
+    Other values are returned unchanged.
+    """
     if not isinstance(data, Mapping):
         return data
     if 'removed' in data and 'value' in data:
         return None if data['removed'] else data['value']
     if 'order' in data:
         return {
-            name: value for name, value in data.items() if name not in MADE
+            name: value
+            for name, value in data.items()
+            if name not in GENERATED_KEYS
         }
     return data
 
 
 def _differ(values: Iterable[Any]) -> bool:
-    """Say whether some values come to more than one thing.
+    """Return True if the values differ in their user-visible content.
 
-    By their text, since a map's items may have come in another order, and
-    since True is not 1 to a person.
+    They are compared as JSON text, so that the order of map items is
+    irrelevant and True differs from 1.
     """
     return (
         len(
             {
-                json.dumps(outcome(value), sort_keys=True, default=repr)
+                json.dumps(
+                    visible_content(value), sort_keys=True, default=repr
+                )
                 for value in values
             }
         )
@@ -239,21 +261,26 @@ def _differ(values: Iterable[Any]) -> bool:
 
 
 def conflicts(record: Record) -> dict[str, list[dict[str, Any]]]:
-    """Return the fields whose concurrent values a person should look at.
+    """Return the fields of a record whose concurrent values a user should
+    review.
 
-    Concurrent values that come to the same are no conflict: there is nothing
-    to decide. Merging keeps each under its own dot nevertheless: a write that
-    saw one of them has not replaced the other.
+    Concurrent values with the same content are not a conflict, although
+    merging keeps each of them.
 
-    :returns: field -> list of ``{'value', 'incarnation', 'hlc', 'shown'}``,
-        the shown value first
+    :returns: for each field name, a list of dictionaries with the keys
+        ``value``, ``incarnation`` (the writer), ``hlc`` (the clock reading)
+        and ``shown``, which is True for the winning value, listed first
     """
-    found = {}
+    by_field = {}
     for name, siblings in record.fields.items():
-        if len(siblings) < 2 or name in _COMPUTED or name.startswith(_SETTLED):
+        if (
+            len(siblings) < 2
+            or name in _COMPUTED
+            or name.startswith(_AUTO_RESOLVED)
+        ):
             continue
-        # Values that were added when the record moved aside are reported
-        # with its id.
+        # Values that a key collision added are reported with the record's ID
+        # instead.
         if not _differ(
             value.data
             for dot, value in siblings.items()
@@ -261,7 +288,7 @@ def conflicts(record: Record) -> dict[str, list[dict[str, Any]]]:
         ):
             continue
         ranked = _ranked(name, siblings)
-        found[name] = [
+        by_field[name] = [
             {
                 'value': value.data,
                 'incarnation': dot[0],
@@ -270,4 +297,4 @@ def conflicts(record: Record) -> dict[str, list[dict[str, Any]]]:
             }
             for index, (dot, value) in enumerate(ranked)
         ]
-    return found
+    return by_field

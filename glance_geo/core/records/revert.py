@@ -1,14 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Taking the writes of a site that is not to be trusted out of records. Pure
-functions.
+"""Reverts the writes of a site that is no longer trusted.
 
-Each value stands under the dot of its write, which names the site. Taking a
-site's values away is a write like any other: it has seen them, so that no sync
-brings them back, and it leaves alone what other sites wrote.
+Every value is stored under the dot of its write, which names the site. The
+values are removed by an ordinary write that has seen them, so replication does
+not bring them back. Values from other sites are not affected.
 
-A field that Glance can't do without gets a value that gives nobody anything.
-Where there is none (whose an image is, what its bits are) the site's value
-stays, and people decide.
+A field that Glance requires gets a safe value that grants no access. If there
+is no safe value, as for an image's owner or data, the site's value stays and
+an operator has to decide.
 """
 
 import dataclasses
@@ -24,12 +23,12 @@ from glance_geo.core.records import (
     validation,
 )
 from glance_geo.core.records.families import (
-    ANSWERS,
     LOCATIONS,
+    MEMBER_STATUSES,
     MEMBERS,
-    OWN,
+    PREFETCHES,
     PROPERTIES,
-    STAGED,
+    SITE_PROPERTIES,
     TAGS,
 )
 from glance_geo.core.records.record import (
@@ -42,19 +41,30 @@ from glance_geo.core.records.record import (
     ValueRemoval,
     write,
 )
-from glance_geo.core.records.resolution import outcome, resolve, shown
+from glance_geo.core.records.resolution import (
+    resolve,
+    resolved_values,
+    visible_content,
+)
 from glance_geo.core.topology import incarnation_site
 
-DELETED, TAKEN, GIVES_WAY, STAYS = 'deleted', 'removed', 'replaced', 'stays'
-"""Fates of a site's value: the whole record goes; the field goes; another
-value takes its place; the value stays."""
+DELETED, FIELD_REMOVED, REPLACED, STAYS = (
+    'deleted',
+    'removed',
+    'replaced',
+    'stays',
+)
+(
+    'Effects of a revert on a value: the entire record is deleted, the '
+    'field is removed, another value replaces it, or it stays.'
+)
 
-ALL = '(all of it)'
-"""Stands for all fields of a record that one site alone wrote."""
+ALL = '(entire record)'
+'Pseudo field name for a record that only the reverted site wrote.'
 
 _CREATED = ('image', 'namespace', 'resource_type', 'task')
-# Fields that a record can do without. The others are needed, or describe an
-# image's bits, which Glance lets nobody change.
+# Fields that can be removed. The others are required, or describe the image
+# data, which Glance treats as immutable.
 _OPTIONAL = {
     'image': frozenset(
         (
@@ -65,10 +75,10 @@ _OPTIONAL = {
             quota.FIELD,
             defaults.FIELD,
             PROPERTIES.prefix,
-            OWN.prefix,
+            SITE_PROPERTIES.prefix,
             TAGS.prefix,
             MEMBERS.prefix,
-            ANSWERS.prefix,
+            MEMBER_STATUSES.prefix,
         )
     ),
     'namespace': frozenset(
@@ -84,18 +94,23 @@ _OPTIONAL = {
     ),
     'site': frozenset(('site', 'location_keys')),
     'holding': frozenset(('holding', replica_index.FIELD)),
-    'placement': frozenset((replica_set.FIELD, STAGED.prefix)),
+    'placement': frozenset((replica_set.FIELD, PREFETCHES.prefix)),
 }
-# Fields that come with each write: they are reported only if the site wrote
+# Fields that accompany other writes. They are reported only if the site wrote
 # nothing else.
-_MADE = ('created_at', 'updated_at', OWN.prefix, ANSWERS.prefix)
-# Records that one process of one site writes, or that any site would write
-# alike.
-_MADE_BY_ONE = ('resource_type', 'task')
-# Replacements for malformed values where no other value is known: bits that
-# nobody can read, an owner who is nobody.
-_MENDED = {'data': {'status': 'killed', 'bound': False}, 'owner': ''}
-_HARMLESS = {
+_INCIDENTAL_FIELDS = (
+    'created_at',
+    'updated_at',
+    SITE_PROPERTIES.prefix,
+    MEMBER_STATUSES.prefix,
+)
+# Record kinds that a single process writes, or that every site would write
+# identically.
+_SINGLE_WRITER_KINDS = ('resource_type', 'task')
+# Replacements for malformed values if no other value is known: unreadable
+# image data, and no owner.
+_REPAIR_VALUES = {'data': {'status': 'killed', 'bound': False}, 'owner': ''}
+_SAFE_VALUES = {
     'visibility': 'private',
     'protected': False,
     'os_hidden': False,
@@ -106,15 +121,16 @@ _HARMLESS = {
 
 @dataclasses.dataclass(frozen=True)
 class SiteWrite:
-    """Something that a site wrote, and that is there still.
+    """A stored value that a site wrote, and the effect that reverting it would
+    have.
 
-    :ivar key: of the record
-    :ivar owner: the project that has the record; None: nobody
-    :ivar field: of the record, or ``ALL``
-    :ivar value: as a person reads it
-    :ivar at: when, as that site's clock said, in ms since 1970
-    :ivar becomes: ``DELETED``, ``TAKEN``, ``GIVES_WAY`` or ``STAYS``
-    :ivar then: the field's value then
+    :ivar key: key of the record
+    :ivar owner: project that owns the record, or None
+    :ivar field: name of the field, or ``ALL`` for the entire record
+    :ivar value: the value, formatted for display
+    :ivar at: time of the write by that site's clock, in ms since 1970
+    :ivar effect: ``DELETED``, ``FIELD_REMOVED``, ``REPLACED`` or ``STAYS``
+    :ivar new_value: the field's value after the revert
     """
 
     key: str
@@ -122,88 +138,98 @@ class SiteWrite:
     field: str
     value: Any
     at: int
-    becomes: str
-    then: Any = None
+    effect: str
+    new_value: Any = None
 
 
 def site_of(dot: Dot) -> str:
-    """Return the site whose write has a dot."""
+    """Return the name of the site that made the write that ``dot`` identifies."""
     return incarnation_site(dot[0])
 
 
 def written_by(
     record: Record, site: str, since_ms: int = 0
 ) -> dict[str, Siblings]:
-    """Return field -> those of its values that a site wrote, since a time in
-    ms since 1970."""
-    found = {}
+    """Return the values in a record that a site wrote, by field name.
+
+    :param since_ms: ignore writes before this time, in ms since 1970
+    """
+    by_field = {}
     for field, siblings in record.fields.items():
-        its = {
+        site_values = {
             dot: value
             for dot, value in siblings.items()
             if site_of(dot) == site
             and clock.milliseconds(value.hlc) >= since_ms
         }
-        if its:
-            found[field] = its
-    return found
+        if site_values:
+            by_field[field] = site_values
+    return by_field
 
 
-def without(
+def revert_changes(
     record: Record, site: str, now_us: int, since_ms: int = 0
 ) -> dict[str, Any]:
-    """Return the changes by which what a site wrote leaves a record; none,
-    if nothing of it can.
+    """Return the field changes that revert a site's writes to a record.
 
-    What was deleted stays so: its bits are gone, or will be.
+    A deletion is not reverted, because the image data is or will be gone.
 
-    :param now_us: the time, in microseconds since 1970
-    :param since_ms: only what was written from this time on
+    :param now_us: current time in microseconds since 1970
+    :param since_ms: revert only writes from this time on, in ms since 1970
+    :returns: an empty dictionary if nothing can be reverted
     """
-    its = written_by(record, site, since_ms)
-    if not its or record.sealed:
+    site_values = written_by(record, site, since_ms)
+    if not site_values or record.sealed:
         return {}
-    sound = _sound(record)
-    if _is_deleted(sound):
+    valid = _without_invalid_values(record)
+    if _is_deleted(valid):
         return {}
-    alone = {
+    sole_writer_fields = {
         field
-        for field, siblings in its.items()
+        for field, siblings in site_values.items()
         if len(siblings) == len(record.fields[field])
     }
-    broken = alone - sound.fields.keys()
-    if broken and record.kind in _MADE_BY_ONE or _is_alone(record, site, its):
-        if record.kind == 'resource_type' and not broken:
-            return {}  # namespaces of other sites may name it
-        return {**dict.fromkeys(broken, REMOVED), **_deletion(record, now_us)}
+    invalid_fields = sole_writer_fields - valid.fields.keys()
+    if (
+        invalid_fields
+        and record.kind in _SINGLE_WRITER_KINDS
+        or _is_sole_writer(record, site, site_values)
+    ):
+        if record.kind == 'resource_type' and not invalid_fields:
+            return {}  # namespaces of other sites may refer to it
+        return {
+            **dict.fromkeys(invalid_fields, REMOVED),
+            **_deletion(record, now_us),
+        }
     changes: dict[str, Any] = {}
-    for field, siblings in its.items():
-        if field not in alone:
+    for field, siblings in site_values.items():
+        if field not in sole_writer_fields:
             changes[field] = ValueRemoval(frozenset(siblings))
             continue
-        instead = _instead(record, site, field, now_us)
-        if instead is None and field in broken:
-            instead = _MENDED.get(field, REMOVED)
-        if instead is not None:
-            changes[field] = instead
-    return _with_locations(sound, its, changes)
+        replacement = _replacement(record, site, field, now_us)
+        if replacement is None and field in invalid_fields:
+            replacement = _REPAIR_VALUES.get(field, REMOVED)
+        if replacement is not None:
+            changes[field] = replacement
+    return _with_locations(valid, site_values, changes)
 
 
-def tell(
+def describe_writes(
     record: Record, site: str, changes: Mapping[str, Any], since_ms: int = 0
 ) -> list[SiteWrite]:
-    """Return a site's values in a record, each with its fate under some
-    changes.
+    """List the values that a site wrote in a record, and the effect of
+    reverting each.
 
-    :param changes: what ``without`` returned
+    :param changes: the result of :func:`revert_changes` for this record
+    :param since_ms: ignore writes before this time, in ms since 1970
     """
-    its = written_by(record, site, since_ms)
-    if not its:
+    site_values = written_by(record, site, since_ms)
+    if not site_values:
         return []
-    sound = _sound(record)
-    values = shown(sound)
+    valid = _without_invalid_values(record)
+    values = resolved_values(valid)
     owner = values.get('owner')
-    if _is_deleted(sound):
+    if _is_deleted(valid):
         field = _deletion_field(record)
         return (
             [
@@ -212,64 +238,65 @@ def tell(
                     owner,
                     field,
                     'deleted',
-                    _last(its[field]),
+                    _last_write_ms(site_values[field]),
                     STAYS,
                 )
             ]
-            if field in its
+            if field in site_values
             else []
         )
-    if _is_alone(record, site, its) or 'deleted' in changes:
+    if _is_sole_writer(record, site, site_values) or 'deleted' in changes:
         return [
             SiteWrite(
                 record.key,
                 owner,
                 ALL,
                 values.get('name'),
-                max(map(_last, its.values())),
+                max(map(_last_write_ms, site_values.values())),
                 DELETED if changes else STAYS,
             )
         ]
-    then = _after(sound, changes)
-    found = [
+    values_after = _values_after(valid, changes)
+    writes = [
         SiteWrite(
             record.key,
             owner,
             field,
-            _text(
+            _display_value(
                 field, max(siblings.values(), key=lambda value: value.hlc).data
             ),
-            _last(siblings),
+            _last_write_ms(siblings),
             STAYS
             if field not in changes
-            else GIVES_WAY
-            if field in then
-            else TAKEN,
-            _text(field, then.get(field)),
+            else REPLACED
+            if field in values_after
+            else FIELD_REMOVED,
+            _display_value(field, values_after.get(field)),
         )
-        for field, siblings in sorted(its.items())
+        for field, siblings in sorted(site_values.items())
     ]
-    told = [
-        each
-        for each in found
-        if not each.field.startswith(_MADE)
-        and (each.value != each.then or each.becomes == STAYS)
-        and each.value is not None
+    significant = [
+        entry
+        for entry in writes
+        if not entry.field.startswith(_INCIDENTAL_FIELDS)
+        and (entry.value != entry.new_value or entry.effect == STAYS)
+        and entry.value is not None
     ]
-    # Of some writes nothing is left but the time of the change.
-    return told or found
+    # Some writes leave nothing but a modification time.
+    return significant or writes
 
 
-def _sound(record: Record) -> Record:
-    """Return a record without the values that can't be meant, which an earlier
-    release took in: nothing may be asked of them."""
-    if _can_be_meant(record, record.context, record.fields):
+def _without_invalid_values(record: Record) -> Record:
+    """Return a record without its invalid values, which are unsafe to
+    interpret.
+    """
+    if _is_valid(record, record.context, record.fields):
         return record
     fields = {
         field: {
             dot: value
             for dot, value in siblings.items()
-            if _can_be_meant(record, dict([dot]), {field: {dot: value}})
+            if _is_valid(record, dict([dot]), {field: {dot: value}})
         }
         for field, siblings in record.fields.items()
     }
@@ -281,12 +308,12 @@ def _sound(record: Record) -> Record:
     )
 
 
-def _can_be_meant(
+def _is_valid(
     record: Record, context: Context, fields: dict[str, Siblings]
 ) -> bool:
-    """Say whether a record can have some of its values."""
+    """Return True if a record with only the given values passes validation."""
     try:
-        validation.record(
+        validation.check_record(
             Record(record.kind, record.id, record.creation, context, fields)
         )
     except errors.RecordInvalid:
@@ -294,35 +321,39 @@ def _can_be_meant(
     return True
 
 
-def _last(siblings: Siblings) -> int:
+def _last_write_ms(siblings: Siblings) -> int:
     return max(clock.milliseconds(value.hlc) for value in siblings.values())
 
 
-def _text(field: str, data: Any) -> Any:
-    """Return a field's value in few words, also one that was taken away."""
+def _display_value(field: str, data: Any) -> Any:
+    """Return a short form of a field value for display, also for a removed
+    value.
+    """
     if field.startswith((TAGS.prefix, MEMBERS.prefix)) and data is not None:
         return field.partition(':')[2]
     if field in ('created_at', 'updated_at'):
         try:
             return units.moment(data)
         except (TypeError, ValueError, OverflowError):
-            return data  # no time that there is
+            return data  # not a valid time
     if not isinstance(data, Mapping):
         return data
     if field == replica_index.FIELD:
-        return 'a page of images'
+        return 'replica index page'
     if data.get('removed'):
         return f'removed: {data.get("value") or data.get("url")}'
-    return data.get('url') or data.get('checksum') or outcome(data)
+    return data.get('url') or data.get('checksum') or visible_content(data)
 
 
-def _is_alone(record: Record, site: str, its: Mapping[str, Siblings]) -> bool:
-    """Say whether a site created a record, and no other one wrote in it."""
+def _is_sole_writer(
+    record: Record, site: str, site_values: Mapping[str, Siblings]
+) -> bool:
+    """Return True if a site created a record and is its only writer."""
     return (
         record.kind in _CREATED
         and (record.creation is None or record.creation.site == site)
         and all(
-            dot in its.get(field, ()) or dot[0].startswith(NO_SITE)
+            dot in site_values.get(field, ()) or dot[0].startswith(NO_SITE)
             for field, siblings in record.fields.items()
             for dot in siblings
         )
@@ -334,16 +365,18 @@ def _deletion_field(record: Record) -> str:
 
 
 def _is_deleted(record: Record) -> bool:
-    """Say whether a record is deleted, or waits for its scrubber."""
-    values = shown(record)
+    """Return True if a record is deleted or is waiting for Glance's scrubber."""
+    values = resolved_values(record)
     if record.kind == 'holding':
         return 'holding' in values and not (values['holding'] or {}).get(
             'total'
         )
-    said = values.get(_deletion_field(record))
+    deletion = values.get(_deletion_field(record))
     if record.kind != 'image':
-        return bool(said)
-    return bool(said and (said.get('deleted') or said.get('status')))
+        return bool(deletion)
+    return bool(
+        deletion and (deletion.get('deleted') or deletion.get('status'))
+    )
 
 
 def _deletion(record: Record, now_us: int) -> dict[str, Any]:
@@ -365,9 +398,11 @@ def _deletion(record: Record, now_us: int) -> dict[str, Any]:
     }
 
 
-def _instead(record: Record, site: str, field: str, now_us: int) -> Any:
-    """Return the replacement in a field that only one site has written: a
-    value, or ``REMOVED``; None: the field stays as it is."""
+def _replacement(record: Record, site: str, field: str, now_us: int) -> Any:
+    """Return the replacement for a field that only the reverted site wrote.
+
+    :returns: a value, ``REMOVED``, or None to leave the field unchanged
+    """
     prefix, colon, _ = field.partition(':')
     if prefix + colon in _OPTIONAL.get(record.kind, ()):
         return REMOVED
@@ -376,39 +411,50 @@ def _instead(record: Record, site: str, field: str, now_us: int) -> Any:
     if field == 'updated_at':
         return now_us
     if field == 'created_at':
-        return 1000 * clock.milliseconds(collisions.reading(record.creation))
+        return 1000 * clock.milliseconds(
+            collisions.creation_hlc(record.creation)
+        )
     if field == 'id':
-        return collisions.reading(record.creation)
+        return collisions.creation_hlc(record.creation)
     if field == 'home':
         return None if record.creation.site == site else record.creation.site
-    return _HARMLESS.get(field)
+    return _SAFE_VALUES.get(field)
 
 
 def _with_locations(
-    record: Record, its: Mapping[str, Siblings], changes: Mapping[str, Any]
+    record: Record,
+    site_values: Mapping[str, Siblings],
+    changes: Mapping[str, Any],
 ) -> dict[str, Any]:
-    """Add to changes the site's locations, unless an image that has bits
-    would be left without any: then they would be lost."""
-    mine = {
+    """Add the removal of the site's locations to the changes.
+
+    The locations are kept if an image with data would otherwise have none,
+    because its data would be lost.
+    """
+    site_locations = {
         field: resolve(field, siblings)['removed']
-        for field, siblings in its.items()
+        for field, siblings in site_values.items()
         if LOCATIONS.has(field) and field not in changes
     }
-    after = _after(record, changes)
+    after = _values_after(record, changes)
     needed = (after.get('data') or {}).get('bound') and not any(
-        LOCATIONS.has(field) and field not in mine and not data['removed']
+        LOCATIONS.has(field)
+        and field not in site_locations
+        and not data['removed']
         for field, data in after.items()
     )
     return {
         **changes,
         **{
             field: REMOVED
-            for field, removed in mine.items()
+            for field, removed in site_locations.items()
             if removed or not needed
         },
     }
 
 
-def _after(record: Record, changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the shown values of a record after some changes."""
-    return shown(write(record, '', 0, changes))
+def _values_after(
+    record: Record, changes: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return the resolved values that a record would have after the changes."""
+    return resolved_values(write(record, '', 0, changes))

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Relieving a record that merging made too large: pure functions.
+"""Shrinks a record that has grown too large through concurrent writes.
 
-Each site keeps to the bounds of a write, but many may write at once. One site
-then ends the conflicts of such a record by a write that saw all their values:
-what is shown stays, the others are kept there for people to look at.
+Each site enforces the size limit on its own writes, but the merge of many
+concurrent writes can exceed it. One site then resolves the conflicts with a
+write that has seen all values. The winning values stay, and that site
+quarantines the others for an operator to inspect.
 """
 
 from typing import Any
@@ -11,12 +12,16 @@ from typing import Any
 import msgpack
 
 from glance_geo.core.records import codec
-from glance_geo.core.records.families import ANSWERS, LOCATIONS, MEMBERS
+from glance_geo.core.records.families import (
+    LOCATIONS,
+    MEMBER_STATUSES,
+    MEMBERS,
+)
 from glance_geo.core.records.record import REMOVED, Record, Siblings
 from glance_geo.core.records.resolution import resolve
 
-# Fields that Glance can't do without, or that no user writes.
-_NEEDED = (
+# Fields that Glance requires, or that users do not write.
+_REQUIRED_FIELDS = (
     'data',
     'deactivated',
     'deleted',
@@ -34,7 +39,7 @@ _NEEDED = (
     'os_hidden',
     LOCATIONS.prefix,
     MEMBERS.prefix,
-    ANSWERS.prefix,
+    MEMBER_STATUSES.prefix,
 )
 
 
@@ -42,43 +47,58 @@ def _size(siblings: Siblings) -> int:
     return sum(len(msgpack.packb(value.data)) for value in siblings.values())
 
 
-def relieved(record: Record, most: int, longest: int) -> dict[str, Any]:
-    """Return the changes that make a record smaller: none if it is no larger
-    than it may be.
+def pruning_changes(
+    record: Record, max_bytes: int, hard_limit: int
+) -> dict[str, Any]:
+    """Return the field changes that shrink an oversized record by dropping
+    concurrent values.
 
-    :param most: bytes that it may have with all its conflicts
-    :param longest: bytes beyond which it can't be sent; then values go that
-        nobody disputes too, the largest first
+    The result is empty if the record is within ``max_bytes``.
+
+    :param max_bytes: maximum encoded size, including all concurrent values
+    :param hard_limit: size in bytes above which the record cannot be
+        replicated; if it is still exceeded, entire fields are removed too,
+        largest first
     """
     size = len(codec.encode(record))
-    if size <= most:
+    if size <= max_bytes:
         return {}
     changes: dict[str, Any] = {}
-    left: dict[str, int] = {}
+    resolved_sizes: dict[str, int] = {}
     for name, siblings in record.fields.items():
-        if not name.startswith(_NEEDED):
-            left[name] = len(msgpack.packb(resolve(name, siblings)))
-    saved = {
-        name: _size(record.fields[name]) - kept for name, kept in left.items()
+        if not name.startswith(_REQUIRED_FIELDS):
+            resolved_sizes[name] = len(msgpack.packb(resolve(name, siblings)))
+    savings = {
+        name: _size(record.fields[name]) - resolved_size
+        for name, resolved_size in resolved_sizes.items()
     }
-    for name in sorted(left, key=lambda name: (-saved[name], name)):
-        if not saved[name] or size <= most:
+    for name in sorted(
+        resolved_sizes, key=lambda name: (-savings[name], name)
+    ):
+        if not savings[name] or size <= max_bytes:
             break
         changes[name] = resolve(name, record.fields[name])
-        size -= saved[name]
-    if size <= longest:
+        size -= savings[name]
+    if size <= hard_limit:
         return changes
-    for name in sorted(left, key=lambda name: (-left[name], name)):
-        if size <= most:
+    for name in sorted(
+        resolved_sizes, key=lambda name: (-resolved_sizes[name], name)
+    ):
+        if size <= max_bytes:
             break
         changes[name] = REMOVED
-        size -= left[name]
+        size -= resolved_sizes[name]
     return changes
 
 
-def taken(record: Record, changes: dict[str, Any]) -> Record:
-    """Return the values that such changes take out, as a record of their
-    own."""
+def pruned_values(record: Record, changes: dict[str, Any]) -> Record:
+    """Return a record with the original values of the fields that pruning
+    changes.
+
+    The caller keeps this record in quarantine.
+
+    :param changes: the result of :func:`pruning_changes`
+    """
     return Record(
         record.kind,
         record.id,

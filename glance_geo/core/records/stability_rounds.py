@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finding out what all sites have, without anybody knowing what each has.
+"""Stability rounds, which determine the writes that every site has applied.
 
-A round goes from site to site. Each enters itself once, with its vector. What
-is kept is the least of all entries, and what each site had written: as much as
-two vectors, however many sites there are. Two copies of a round are united in
-whatever order they meet (the union is idempotent, commutative and associative,
-so gossip may repeat it). Once every site that takes part is in it, all have
-passed the least. Before the next round begins, all have heard of that. Pure
-functions.
+A round spreads by gossip, and each site enters its version vector once. The
+round keeps only the minimum of the vectors and the writes that each site had
+made itself, so it holds two vectors regardless of the number of sites. Merging
+two copies of a round is idempotent, commutative and associative, so gossip may
+repeat and reorder it. Once every member has entered, the minimum is stable:
+all members have applied it. The next round starts only after all members have
+learned the result.
 """
 
 from __future__ import annotations
@@ -23,26 +23,29 @@ from glance_geo.core.records.vectors import Vector
 from glance_geo.core.topology import incarnation_site, pruned_key
 
 _NUMBER_END = 1 << 40
-# No cloud has had more rounds than there were seconds since 1970, by clocks
-# that may be a year behind.
-_BEHIND_SECONDS = 366 * 86_400
+# A valid round number is at most the number of seconds since 1970. This margin
+# allows for a clock that is a year behind.
+_CLOCK_MARGIN_SECONDS = 366 * 86_400
 
 
 @dataclasses.dataclass(frozen=True)
 class Round:
-    """Where a round is, as one site knows it.
+    """One site's view of a gossip round that finds the writes that all sites
+    have.
 
-    :ivar number: later rounds have higher ones
-    :ivar starter: the site that began it; orders two of one number
-    :ivar floor: rounds before this number count no more: a site does not have
-        what it said then, since its data went backwards
-    :ivar done: the last round before it that all were in
-    :ivar entered: the sites that are in it
-    :ivar told: those of them that know that all are in it
-    :ivar least: what each of them had when it entered
-    :ivar wrote: what each of them had written itself
-    :ivar beyond: incarnation -> digest of what lies beyond a gap of it, if
-        that is the same at all
+    :ivar number: increases with each round
+    :ivar starter: site that started the round; breaks ties between equal
+        numbers
+    :ivar floor: rounds with a lower number are invalid, because a site was
+        rolled back and lost writes that it had reported
+    :ivar done: number of the last earlier round that all sites entered
+    :ivar entered: sites that have contributed their version vector
+    :ivar informed: entered sites that know that all sites have entered
+    :ivar least: minimum of the contributed version vectors
+    :ivar wrote: version vector of the writes that each entered site had made
+        itself
+    :ivar beyond: for each incarnation (writer ID) with a gap in its writes, a
+        digest of the writes after the gap, if it is equal at all entered sites
     """
 
     number: int
@@ -57,10 +60,15 @@ class Round:
 
     @property
     def id(self) -> tuple[int, str]:
+        """The round's number and starting site, which identify and order
+        rounds.
+        """
         return self.number, self.starter
 
-    def united(self, other: Round) -> Round:
-        """Return what two copies of one round tell."""
+    def merge(self, other: Round) -> Round:
+        """Merge two copies of the same round, combining the sites that have
+        entered each.
+        """
         if not (self.entered and other.entered):
             return self if self.entered else other
         return dataclasses.replace(
@@ -73,7 +81,10 @@ class Round:
         )
 
     def enter(self, entry: RoundEntry) -> Round:
-        """Return the round with a site in it: what it said first counts."""
+        """Return a copy of the round with one site's version vector added.
+
+        If the site has already entered, the round is returned unchanged.
+        """
         if entry.site in self.entered:
             return self
         own = {
@@ -81,7 +92,7 @@ class Round:
             for name, wrote in entry.vector.items()
             if incarnation_site(name) == entry.site
         }
-        return self.united(
+        return self.merge(
             dataclasses.replace(
                 self,
                 entered=frozenset((entry.site,)),
@@ -92,43 +103,54 @@ class Round:
         )
 
     def has(self, sites: Collection[str]) -> bool:
-        """Say whether all of some sites are in it."""
+        """Return True if all given sites have contributed their version vector
+        to this round.
+        """
         return self.entered.issuperset(sites)
 
 
-def check_number(its: Round, now: float) -> None:
-    """Refuse a round after which there would soon be no number left.
+def check_number(round_: Round, now: float) -> None:
+    """Reject a stability round from a peer if its number is implausibly high.
 
-    :param now: in seconds since 1970
-    :raises PeerMisbehaved: it is one
+    This prevents a peer from exhausting the range of round numbers.
+
+    :param now: current time in seconds since 1970
+    :raises PeerMisbehaved: the number is too high
     """
-    if its.number > now + _BEHIND_SECONDS:
+    if round_.number > now + _CLOCK_MARGIN_SECONDS:
         raise errors.PeerMisbehaved(
-            f'no cloud has come to round {its.number} yet'
+            f'the peer sent stability round {round_.number}, which is too high '
+            'to be a valid round number'
         )
 
 
-def latest(one: Round | None, other: Round | None) -> Round | None:
-    """Return the later one of two rounds; of one and the same, all that is
-    known of it."""
-    if one is None or other is None:
-        return one or other
-    if one == other:
-        return one  # as mostly
-    if one.id == other.id:
-        return one.united(other)
-    return max(one, other, key=lambda each: each.id)
+def latest(first: Round | None, second: Round | None) -> Round | None:
+    """Return the later of two stability rounds, or their merge if they are the
+    same round.
+
+    If one argument is None, the other is returned.
+    """
+    if first is None or second is None:
+        return first or second
+    if first == second:
+        return first  # the common case
+    if first.id == second.id:
+        return first.merge(second)
+    return max(first, second, key=lambda candidate: candidate.id)
 
 
 @dataclasses.dataclass(frozen=True)
 class RoundEntry:
-    """What a site says of itself in a round.
+    """A site's contribution to a stability round: the writes that it has
+    applied.
 
-    :ivar vector: what it has
-    :ivar beyond: what it has beyond gaps, see ``Round.beyond``
-    :ivar waits: whether its data is an older copy, so that it says nothing yet
-    :ivar last: what it had written itself when all of the vector was read: a
-        write of meanwhile may not have seen what the vector has
+    :ivar vector: the site's version vector
+    :ivar beyond: for each incarnation (writer ID) with a gap in its writes, a
+        digest of the writes after the gap
+    :ivar is_stale: the site's data was restored from an older state, so it
+        must not enter a round yet
+    :ivar last: the site's own writes after ``vector`` was read; a write made
+        in the meantime may not have seen everything in ``vector``
     """
 
     site: str
@@ -140,156 +162,186 @@ class RoundEntry:
 
 @dataclasses.dataclass(frozen=True)
 class RoundHistory:
-    """What a site remembers of rounds.
+    """The state that a site keeps about stability rounds.
 
-    :ivar going: the present one
-    :ivar done: the last that all were in
-    :ivar entered: the one that the site entered last
-    :ivar said: digest of the vector with which it did
+    A round collects the version vectors of all sites, to find the writes that
+    all have applied.
+
+    :ivar current: the latest known round
+    :ivar done: the last round that all sites entered
+    :ivar entered: ID of the last round that this site entered
+    :ivar entered_digest: digest of the version vector that this site
+        contributed to it
     """
 
-    going: Round | None = None
+    current: Round | None = None
     done: Round | None = None
     entered: tuple[int, str] = (0, '')
     said: bytes = b''
 
     def is_over(self, sites: Collection[str]) -> bool:
-        """Say whether no round goes on, and all know what came of the last:
-        another one would overtake the news."""
-        return self.going is None or (
+        """Return True if a new stability round may start.
+
+        That is the case if there has been no round, or if all given sites know
+        that the latest round is complete. An earlier start would overwrite its
+        result.
+        """
+        return self.current is None or (
             self.done is not None
-            and self.done.id == self.going.id
-            and self.going.told.issuperset(sites)
+            and self.done.id == self.current.id
+            and self.current.told.issuperset(sites)
         )
 
 
-def advanced(
-    kept: RoundHistory,
-    theirs: Round | None,
+def advance(
+    history: RoundHistory,
+    peer_round: Round | None,
     entry: RoundEntry,
     sites: Collection[str],
-    begins: bool,
+    may_start: bool,
 ) -> RoundHistory:
-    """Return what a site remembers after it heard of a round.
+    """Update a site's stability round state after gossip, entering the current
+    round.
 
-    :param theirs: what another site knows of it; None: nothing
-    :param sites: all that take part; none: they are not known
-    :param begins: whether to begin another one, if none goes on
+    :param history: the site's state so far
+    :param peer_round: a peer's copy of the current round, or None
+    :param entry: the version vector that this site contributes
+    :param sites: all member sites; empty if they are unknown
+    :param may_start: start a new round if the previous one is over
+    :returns: the new state
     """
-    going = latest(kept.going, theirs)
-    # Nobody else may enter a site; and one whose data was put back does not
-    # remember that it did, nor has any more what it said.
-    is_false = going is not None and (
-        going.done > kept.entered[0]
-        or (entry.site in going.entered and going.id > kept.entered)
+    current = latest(history.current, peer_round)
+    # A round that lists this site without its knowledge is invalid. Either a
+    # peer forged the entry, or this site was restored from a backup and has
+    # lost writes that it reported.
+    is_invalid = current is not None and (
+        current.done > history.entered[0]
+        or (entry.site in current.entered and current.id > history.entered)
     )
-    if is_false or (begins and not entry.waits and kept.is_over(sites)):
-        going = _next(going, entry.site, None if is_false else kept.done)
-    if going is None:
-        return kept
+    if is_invalid or (
+        may_start and not entry.waits and history.is_over(sites)
+    ):
+        current = _next(
+            current, entry.site, None if is_invalid else history.done
+        )
+    if current is None:
+        return history
     if not entry.waits:
-        going = going.enter(entry)
-    if entry.site in going.entered and going.id != kept.entered:
-        said = vectors.digest(entry.vector)
-        kept = dataclasses.replace(kept, entered=going.id, said=said)
-    is_done = bool(sites) and going.has(sites)
-    if is_done and entry.site in going.entered:
-        going = dataclasses.replace(going, told=going.told | {entry.site})
+        current = current.enter(entry)
+    if entry.site in current.entered and current.id != history.entered:
+        vector_digest = vectors.digest(entry.vector)
+        history = dataclasses.replace(
+            history, entered=current.id, said=vector_digest
+        )
+    is_done = bool(sites) and current.has(sites)
+    if is_done and entry.site in current.entered:
+        current = dataclasses.replace(
+            current, told=current.told | {entry.site}
+        )
     return dataclasses.replace(
-        kept, going=going, done=going if is_done else kept.done
+        history, current=current, done=current if is_done else history.done
     )
 
 
-def _next(going: Round | None, site: str, done: Round | None) -> Round:
-    """Return a round that follows another one.
+def _next(current: Round | None, site: str, done: Round | None) -> Round:
+    """Return the round that follows the current one.
 
-    :param done: the last that all were in; None: none of them counts any more
+    :param done: the last completed round, or None to invalidate all earlier
+        rounds
     """
-    number = 1 + (going.number if going else 0)
+    number = 1 + (current.number if current else 0)
     if done is None:
         return Round(number, site, number)
-    return Round(number, site, going.floor if going else 0, done.number)
+    return Round(number, site, current.floor if current else 0, done.number)
 
 
-def minimum(one: Mapping[str, int], other: Mapping[str, int]) -> Context:
-    """Return what two vectors both have."""
+def minimum(first: Mapping[str, int], second: Mapping[str, int]) -> Context:
+    """Return the version vector of the writes that both given vectors include."""
     return Vector(
         {
             name: number
-            for name in one.keys() | other.keys()
-            if (number := min(one.get(name, 0), other.get(name, 0)))
+            for name in first.keys() | second.keys()
+            if (number := min(first.get(name, 0), second.get(name, 0)))
         }
     ).compact()
 
 
-def passed(
-    done: Round | None,
-    going: Round | None,
-    mine: Mapping[str, int],
+def stable_vector(
+    completed_round: Round | None,
+    current_round: Round | None,
+    local_vector: Mapping[str, int],
     sites: Collection[str],
 ) -> Context | None:
-    """Return the writes that every site has, where what all had written when
-    they said so is here.
+    """Return the version vector of the writes that every member has applied.
 
-    :param done: the last round that all were in
-    :param going: the present one
-    :param mine: this site's vector
-    :param sites: all that take part
-    :returns: None if some site was not in it, or what one had is to come
+    Tombstones that this vector covers can be garbage-collected.
+
+    :param completed_round: the last stability round that all sites entered
+    :param current_round: the latest known round
+    :param local_vector: this site's version vector
+    :param sites: all member sites
+    :returns: None until a valid round has included every member and this site
+        has applied all writes that were reported in that round
     """
-    if done is None or not done.has(sites):
+    if completed_round is None or not completed_round.has(sites):
         return None
-    if going is not None and done.number < going.floor:
+    if (
+        current_round is not None
+        and completed_round.number < current_round.floor
+    ):
         return None
     if any(
-        vectors.gapless(number) > vectors.gapless(mine.get(name, 0))
-        for name, number in done.wrote.items()
-        # That something is settled is news, and no write that is to come.
+        vectors.gapless(number) > vectors.gapless(local_vector.get(name, 0))
+        for name, number in completed_round.wrote.items()
+        # The entry for a site's pruned incarnations is not a write to wait
+        # for.
         if name != pruned_key(incarnation_site(name))
     ):
         return None
-    return done.least
+    return completed_round.least
 
 
-def document(its: Round, base: Mapping[str, int]) -> list[Any]:
-    """Return a round as it is sent and kept.
+def to_document(round_: Round, base: Mapping[str, int]) -> list[Any]:
+    """Encode a stability round as a list, for sending or storing.
 
-    :param base: a vector that the reader has too; what is equal is left out
+    :param base: a version vector that the reader also has; the round's vectors
+        are encoded as differences from it
     """
     return [
-        its.number,
-        its.starter,
-        its.floor,
-        its.done,
-        sorted(its.entered),
-        _bits(sorted(its.entered), its.told),
-        vectors.difference(its.least, base),
-        vectors.difference(its.wrote, base),
-        dict(its.beyond),
+        round_.number,
+        round_.starter,
+        round_.floor,
+        round_.done,
+        sorted(round_.entered),
+        _to_bitmap(sorted(round_.entered), round_.told),
+        vectors.difference(round_.least, base),
+        vectors.difference(round_.wrote, base),
+        dict(round_.beyond),
     ]
 
 
-def _bits(names: Sequence[str], some: Collection[str]) -> bytes:
-    """Return a bit for each name: whether it is among some."""
+def _to_bitmap(names: Sequence[str], subset: Collection[str]) -> bytes:
+    """Return a bitmap with one bit per name, set if the name is in the subset."""
     number = sum(
-        1 << place for place, name in enumerate(names) if name in some
+        1 << index for index, name in enumerate(names) if name in subset
     )
     return number.to_bytes((len(names) + 7) // 8, 'little')
 
 
-def _of_bits(names: Sequence[str], bits: bytes) -> list[str]:
-    number = int.from_bytes(bits, 'little')
-    return [name for place, name in enumerate(names) if number >> place & 1]
+def _from_bitmap(names: Sequence[str], bitmap: bytes) -> list[str]:
+    number = int.from_bytes(bitmap, 'little')
+    return [name for index, name in enumerate(names) if number >> index & 1]
 
 
-def of_document(found: object, base: Mapping[str, int]) -> Round:
-    """Return the round that a document tells of.
+def from_document(encoded: object, base: Mapping[str, int]) -> Round:
+    """Validate and decode a stability round that :func:`to_document` encoded.
 
-    :raises PeerMisbehaved: it is malformed
+    :param base: the version vector that was used for encoding
+    :raises PeerMisbehaved: the document is malformed
     """
     try:
-        parts: list[Any] = list(found)  # type: ignore[call-overload]
-        number, starter, floor, done, entered, told, *rest = parts
+        parts: list[Any] = list(encoded)  # type: ignore[call-overload]
+        number, starter, floor, done, entered, informed, *rest = parts
         least, wrote, beyond = rest
         if not (
             type(number) is int
@@ -302,8 +354,8 @@ def of_document(found: object, base: Mapping[str, int]) -> Round:
             and isinstance(entered, list | tuple)
             and len(entered) <= fields.SITES_MAXIMUM
             and all(map(fields.is_name, entered))
-            and isinstance(told, bytes)
-            and 8 * len(told) < len(entered) + 8
+            and isinstance(informed, bytes)
+            and 8 * len(informed) < len(entered) + 8
             and isinstance(beyond, Mapping)
             and len(beyond) <= validation.INCARNATIONS_MAXIMUM
             and all(
@@ -313,15 +365,17 @@ def of_document(found: object, base: Mapping[str, int]) -> Round:
         ):
             raise ValueError
     except (TypeError, ValueError):
-        raise errors.PeerMisbehaved('round is malformed') from None
+        raise errors.PeerMisbehaved(
+            'the peer sent a malformed stability round'
+        ) from None
     return Round(
         number,
         starter,
         floor,
         done,
         frozenset(entered),
-        frozenset(_of_bits(entered, told)),
-        validation.changed(base, least),
-        validation.changed(base, wrote),
+        frozenset(_from_bitmap(entered, informed)),
+        validation.parse_vector_delta(base, least),
+        validation.parse_vector_delta(base, wrote),
         dict(beyond),
     )

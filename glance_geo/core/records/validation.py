@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The validator for records, and for the answers of peers: pure functions.
+"""Validates records, and the messages that peers send about them.
 
-Every record passes it before it is stored. ``record`` checks a complete record
-from a peer, a bundle, a file or another database. ``write`` applies the same
-rules for names and values to a local write. Only ``record`` also checks which
-site wrote a field. Fields of newer releases are accepted unchanged.
+Every record is validated before it is stored. ``check_record`` checks a
+complete record from a peer, a bundle, a file or another database.
+``check_write`` applies the same rules for names and values to a local write.
+Only ``check_record`` also checks which site wrote a field. Fields of newer
+releases are accepted unchanged.
 """
 
 import re
@@ -13,7 +14,7 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.records import codec, collisions, digests, fields, vectors
-from glance_geo.core.records.limits import called
+from glance_geo.core.records.limits import display_name
 from glance_geo.core.records.record import (
     NO_SITE,
     PENDING,
@@ -38,11 +39,15 @@ KINDS = frozenset(
         'placement',
     )
 )
-"""Kinds of records that sites exchange. A site keeps those of the kind
-``local`` for itself."""
-_MARKED = frozenset(('image', 'namespace', 'task'))
-"""Kinds of which a marker may be left. A marker of a site would undo its
-retirement."""
+(
+    'Record kinds that are replicated. Records of the kind ``local`` never '
+    'leave their site.'
+)
+_KINDS_WITH_MARKERS = frozenset(('image', 'namespace', 'task'))
+(
+    'Record kinds that may be deletion markers. A marker for a site would '
+    'undo its retirement.'
+)
 
 INCARNATIONS_MAXIMUM = 10_000
 _KEY_BYTES = 1024
@@ -52,52 +57,64 @@ _INDEXES_MAXIMUM = 256
 _REPLACED_MAXIMUM = 10_000
 _BUCKET_MAXIMUM = 4096
 _KIND = re.compile(r'[a-z][a-z_]{0,31}')
-# All have 16 digits, so that merging by text is merging by size.
+# Valid revocation times have 16 digits, so that comparing them as text, as
+# merging does, compares them as numbers.
 _REVOCATIONS = range(10**15, 10**16)
 _AHEAD_US = 86_400_000_000
-"""Difference between the clocks of sites that is accepted, as for
-certificates."""
+'Accepted clock skew between sites, the same as for certificates.'
 
 
-def record(found: Record) -> None:
-    """Check a record that came from a peer.
+def check_record(incoming: Record) -> None:
+    """Validate a complete record that was received from a peer or imported.
 
-    :raises RecordInvalid: it can't be meant; the text says why
+    This checks the key, the version vector, the field values, and that each
+    value was written by a site that may write it.
+
+    :raises RecordInvalid: the record is invalid; the message gives the reason
     """
     if (
-        found.kind == 'local'
-        or not _KIND.fullmatch(found.kind)
-        or (found.kind not in KINDS and not found.sealed)
+        incoming.kind == 'local'
+        or not _KIND.fullmatch(incoming.kind)
+        or (incoming.kind not in KINDS and not incoming.sealed)
     ):
         raise errors.RecordInvalid(
-            f'no site sends records of the kind {found.kind[:40]!r}'
+            f'the record has the kind {incoming.kind[:40]!r}, which is not '
+            'replicated between sites'
         )
-    if not is_key(found.key):
-        raise errors.RecordInvalid(f'no {found.kind} has such an id')
-    if found.sealed and found.kind in fields.OF_ONE_SITE:
-        # No release writes these kinds in a form that a site which takes part
-        # can't read.
+    if not is_key(incoming.key):
         raise errors.RecordInvalid(
-            f'a later release wrote it: who did is not known, and a '
-            f'{found.kind} speaks for itself'
+            f'the {incoming.kind} record has an invalid ID'
         )
-    _check_beside(found)
-    for context in (found.context, *(part.context for part in found.sealed)):
+    if incoming.sealed and incoming.kind in fields.SELF_WRITTEN_KINDS:
+        # No release writes these kinds in a format that a member site cannot
+        # read.
+        raise errors.RecordInvalid(
+            f'the {incoming.kind} record has the format of a later release, so '
+            'it cannot be verified that the site it describes wrote it'
+        )
+    _check_header(incoming)
+    for context in (
+        incoming.context,
+        *(part.context for part in incoming.sealed),
+    ):
         if len(context) > INCARNATIONS_MAXIMUM:
             raise errors.RecordInvalid(
-                f'a context of {len(context)} incarnations'
+                "the record's version vector has too many entries "
+                f'({len(context)})'
             )
         if (
-            not _counts(context)
+            not _is_vector(context)
             or PENDING in context.values()
-            or any(map(vectors.is_closed, context.values()))
+            or any(map(vectors.is_sealed, context.values()))
         ):
-            raise errors.RecordInvalid('a context that no site makes')
-    for name, siblings in found.fields.items():
-        _check_field(found, name, siblings)
+            raise errors.RecordInvalid(
+                "the record's version vector has an invalid name or counter"
+            )
+    for name, siblings in incoming.fields.items():
+        _check_field(incoming, name, siblings)
 
 
-def write(after: Record, changes: Mapping[str, Any]) -> None:
+def check_write(after: Record, changes: Mapping[str, Any]) -> None:
     """Check a local write.
 
     Only the changed fields are checked, so that a record which is invalid
@@ -109,7 +126,10 @@ def write(after: Record, changes: Mapping[str, Any]) -> None:
         the user
     """
     if not is_key(after.key):
-        raise errors.RecordInvalid.public(f'no {after.kind} can have this id')
+        raise errors.RecordInvalid.public(
+            f'the ID is not valid for this {after.kind}: it is empty, too '
+            'long, or contains a NUL character'
+        )
     for name, value in changes.items():
         if value is REMOVED or isinstance(value, ValueRemoval):
             continue
@@ -118,99 +138,125 @@ def write(after: Record, changes: Mapping[str, Any]) -> None:
             and fields.is_value(after.kind, name, value)
         ):
             raise errors.RecordInvalid.public(
-                f'{after.kind} {after.id}: the value of {called(name)} has '
+                f'{after.kind} {after.id}: the value of {display_name(name)} has '
                 f'the wrong type, is out of range, or is nested too deeply'
             )
 
 
-def invalid_fields(found: Record) -> list[str]:
+def invalid_fields(incoming: Record) -> list[str]:
     """Return the names of the fields for which peers would reject a record."""
     names = []
-    for name, siblings in found.fields.items():
+    for name, siblings in incoming.fields.items():
         try:
-            _check_field(found, name, siblings)
+            _check_field(incoming, name, siblings)
         except errors.RecordInvalid:
             names.append(name)
     return names
 
 
-def _check_beside(found: Record) -> None:
-    """Check what a record has beside its fields and its context."""
-    if found.is_marker and (
-        found.kind not in _MARKED
-        or found.fields
-        or found.context
-        or found.sealed
-    ):
-        raise errors.RecordInvalid(f'no {found.kind} is deleted so for good')
-    if found.extra.get(REVOKED, _REVOCATIONS[0]) not in _REVOCATIONS:
-        raise errors.RecordInvalid('certificates revoked until no time')
-    if (
-        not fields.is_plain(found.extra)
-        or len(found.extra.get(collisions.REPLACES, ())) > _REPLACED_MAXIMUM
-    ):
-        raise errors.RecordInvalid('it has entries that no site makes')
-    if found.kind in KINDS and (found.creation is None) == (
-        found.kind in collisions.CLAIMED
+def _check_header(incoming: Record) -> None:
+    """Check the parts of a record other than its fields and its context."""
+    if incoming.is_marker and (
+        incoming.kind not in _KINDS_WITH_MARKERS
+        or incoming.fields
+        or incoming.context
+        or incoming.sealed
     ):
         raise errors.RecordInvalid(
-            f'a record of the kind {found.kind} '
-            f'{"without" if found.creation is None else "with"} a creation'
+            f'the {incoming.kind} record is not a valid deletion marker'
         )
-    if found.creation is not None and not all(
-        fields.is_name(each.nonce) for each in collisions.line(found)
+    if incoming.extra.get(REVOKED, _REVOCATIONS[0]) not in _REVOCATIONS:
+        raise errors.RecordInvalid(
+            'the record has an invalid certificate revocation time'
+        )
+    if (
+        not fields.is_plain(incoming.extra)
+        or len(incoming.extra.get(collisions.REPLACES, ())) > _REPLACED_MAXIMUM
     ):
-        raise errors.RecordInvalid('a creation that no site makes')
+        raise errors.RecordInvalid(
+            'the record has malformed or oversized entries outside its fields'
+        )
+    if incoming.kind in KINDS and (incoming.creation is None) == (
+        incoming.kind in collisions.USER_KEYED_KINDS
+    ):
+        raise errors.RecordInvalid(
+            f'a record of the kind {incoming.kind} is invalid '
+            f'{"without" if incoming.creation is None else "with"} a creation '
+            'stamp'
+        )
+    if incoming.creation is not None and not all(
+        fields.is_name(creation.nonce)
+        for creation in collisions.lineage_of(incoming)
+    ):
+        raise errors.RecordInvalid(
+            "the record's creation stamp has an invalid nonce"
+        )
 
 
-def revocation(found: Record, now_us: int) -> None:
-    """Check that a site's record revokes no certificate that is yet to be
-    issued: what is revoked stays so, and the site could never come back.
+def check_revocation(site_record: Record, now_us: int) -> None:
+    """Reject a site record whose certificate revocation time is over a day in
+    the future.
 
-    :param now_us: the time here, in microseconds since 1970
-    :raises RecordInvalid: it does
+    A revocation is permanent, so it would also revoke certificates not yet
+    issued, and the site could not rejoin.
+
+    :param now_us: local time in microseconds since 1970
+    :raises RecordInvalid: the revocation time is too far ahead
     """
-    ahead = found.extra.get(REVOKED, 0) - now_us
+    ahead = site_record.extra.get(REVOKED, 0) - now_us
     if ahead > _AHEAD_US:
         raise errors.RecordInvalid(
-            f'it revokes certificates for {ahead // _AHEAD_US} days to come: '
-            f'the clock is wrong here, or where the site was retired'
+            'the site record revokes certificates up to '
+            f'{ahead // _AHEAD_US} days in the future: check the clocks of '
+            'this site and of the site that ran the retirement'
         )
 
 
-def _check_field(found: Record, name: str, siblings: Siblings) -> None:
-    if not fields.is_field(found.kind, name):
-        raise errors.RecordInvalid(f'no {found.kind} has field {name[:40]!r}')
+def _check_field(incoming: Record, name: str, siblings: Siblings) -> None:
+    if not fields.is_field(incoming.kind, name):
+        raise errors.RecordInvalid(
+            f'{name[:40]!r} is not a valid field name for a record of the '
+            f'kind {incoming.kind}'
+        )
     for dot, value in siblings.items():
-        if not covers(found.context, dot):
+        if not covers(incoming.context, dot):
             raise errors.RecordInvalid(
-                f'field {name[:40]!r} has a value that its context lacks'
+                f'field {name[:40]!r} has a value from a write that is '
+                "missing from the record's version vector"
             )
-        if not fields.is_value(found.kind, name, value.data):
+        if not fields.is_value(incoming.kind, name, value.data):
             raise errors.RecordInvalid(
-                f'field {name[:40]!r} has a value of the wrong shape'
+                f'field {name[:40]!r} has a value of the wrong type or out '
+                'of range'
             )
-        writer = fields.writer(found, name, value.data)
-        if writer is not None and not fields.is_of(dot, writer):
+        writer = fields.exclusive_writer(incoming, name, value.data)
+        if writer is not None and not fields.is_written_by(dot, writer):
             raise errors.RecordInvalid(
-                f'only site {writer} says what is in field {name[:40]!r}, '
-                f'and {dot[0]!r} wrote it'
+                f'only site {writer} may write field {name[:40]!r}, but '
+                f'{dot[0]!r} wrote it'
             )
 
 
-def word(found: Unreadable) -> None:
-    """Check what a peer says of a record that it can't send.
+def check_unreadable(notice: Unreadable) -> None:
+    """Validate a peer's notice that it has a record which it cannot read or
+    send.
 
-    :raises RecordInvalid: it can't be meant
+    :raises RecordInvalid: the key or the write ID in the notice is malformed
     """
-    if not is_key(found.key) or (
-        found.dot is not None and not _counts({found.dot[0]: found.dot[1]})
+    if not is_key(notice.key) or (
+        notice.dot is not None
+        and not _is_vector({notice.dot[0]: notice.dot[1]})
     ):
-        raise errors.RecordInvalid('word of a record that no site can have')
+        raise errors.RecordInvalid(
+            "the peer's notice of an unreadable record has an invalid key "
+            'or write ID'
+        )
 
 
 def is_key(key: object) -> bool:
-    """Say whether this is a key of a record that sites exchange."""
+    """Return True if a value is a well-formed key (``kind/id``) of a
+    replicated record.
+    """
     if not isinstance(key, str):
         return False
     kind, slash, id = key.partition('/')
@@ -224,64 +270,72 @@ def is_key(key: object) -> bool:
     )
 
 
-def _counts(value: object) -> bool:
+def _is_vector(value: object) -> bool:
     return fields.is_context(value, codec.NUMBER_END)
 
 
 def _check_length(vector: Mapping[str, int]) -> None:
     if len(vector) > INCARNATIONS_MAXIMUM:
-        raise errors.PeerMisbehaved(f'vector of {len(vector)} entries')
+        raise errors.PeerMisbehaved(
+            'the peer sent a version vector with too many entries '
+            f'({len(vector)})'
+        )
 
 
-def vector(found: object) -> Context:
-    """Return a vector that a peer sent.
+def parse_vector(value: object) -> Context:
+    """Validate and return a version vector that a peer sent.
 
-    :raises PeerMisbehaved: it is none
+    :raises PeerMisbehaved: the vector is malformed or too long
     """
-    if not _counts(found):
-        raise errors.PeerMisbehaved('vector is malformed')
-    assert isinstance(found, Mapping)
-    _check_length(found)
+    if not _is_vector(value):
+        raise errors.PeerMisbehaved("the peer's version vector is malformed")
+    assert isinstance(value, Mapping)
+    _check_length(value)
     return vectors.Vector(
         {
             name: number
-            for name, number in found.items()
+            for name, number in value.items()
             if not name.startswith(NO_SITE)
         }
     )
 
 
-def keys(found: object, maximum: int) -> list[str]:
-    """Return the keys of records that a peer asks for.
+def parse_keys(value: object, maximum: int) -> list[str]:
+    """Validate and return the list of record keys that a peer requests.
 
-    :raises PeerMisbehaved: they are malformed, or too many
+    :raises PeerMisbehaved: a key is malformed, or there are more than
+        ``maximum``
     """
     if (
-        not isinstance(found, list)
-        or len(found) > maximum
-        or not all(map(is_key, found))
+        not isinstance(value, list)
+        or len(value) > maximum
+        or not all(map(is_key, value))
     ):
-        raise errors.PeerMisbehaved('keys is malformed')
-    return found
+        raise errors.PeerMisbehaved(
+            "the peer's list of record keys is malformed or too long"
+        )
+    return value
 
 
-def bucket(found: object) -> dict[str, bytes]:
-    """Return the digests of some records, as a peer has them.
+def parse_bucket(value: object) -> dict[str, bytes]:
+    """Validate and return a peer's mapping from record keys to record digests.
 
-    :raises PeerMisbehaved: they are malformed
+    :raises PeerMisbehaved: the mapping is malformed or too large
     """
     if (
-        not isinstance(found, Mapping)
-        or len(found) > _BUCKET_MAXIMUM
+        not isinstance(value, Mapping)
+        or len(value) > _BUCKET_MAXIMUM
         or not all(
             is_key(key)
             and isinstance(digest, bytes)
             and len(digest) in (len(digests.UNREADABLE), digests.BYTES)
-            for key, digest in found.items()
+            for key, digest in value.items()
         )
     ):
-        raise errors.PeerMisbehaved('bucket is malformed')
-    return dict(found)
+        raise errors.PeerMisbehaved(
+            "the peer's bucket of record digests is malformed or too large"
+        )
+    return dict(value)
 
 
 def _is_index(value: object) -> bool:
@@ -292,120 +346,147 @@ def _is_index(value: object) -> bool:
     )
 
 
-def indexes(found: object) -> list[str]:
-    """Return the names of a peer's indexes.
+def parse_indexes(value: object) -> list[str]:
+    """Validate and return the list of index names that a peer sent.
 
-    :raises PeerMisbehaved: they are malformed
+    :raises PeerMisbehaved: the list is malformed or too long
     """
     if (
-        not isinstance(found, list)
-        or len(found) > _INDEXES_MAXIMUM
-        or not all(map(_is_index, found))
+        not isinstance(value, list)
+        or len(value) > _INDEXES_MAXIMUM
+        or not all(map(_is_index, value))
     ):
-        raise errors.PeerMisbehaved('indexes is malformed')
-    return found
+        raise errors.PeerMisbehaved(
+            "the peer's list of index names is malformed or too long"
+        )
+    return value
 
 
-def position(found: object) -> bytes:
-    """Return a position in an index.
+def parse_position(value: object) -> bytes:
+    """Validate and return a position in a record index that a peer sent.
 
-    :raises PeerMisbehaved: it is malformed
+    :raises PeerMisbehaved: the position is not a byte string, or is too long
     """
-    if not isinstance(found, bytes) or len(found) > _POSITION_MAXIMUM:
-        raise errors.PeerMisbehaved('position is malformed')
-    return found
+    if not isinstance(value, bytes) or len(value) > _POSITION_MAXIMUM:
+        raise errors.PeerMisbehaved("the peer's index position is malformed")
+    return value
 
 
-def stretch(found: Mapping[str, object]) -> tuple[str, bytes, bytes | None]:
-    """Return what a request names: an index, the position after which it
-    begins, and the last one; None: to the end.
+def parse_index_range(
+    request: Mapping[str, object],
+) -> tuple[str, bytes, bytes | None]:
+    """Validate the range of a record index that a peer's request names.
 
-    :raises PeerMisbehaved: it is malformed
+    :returns: the index name, the exclusive start position, and the inclusive
+        end position or None for the end of the index
+    :raises PeerMisbehaved: the request is malformed
     """
-    index, until = found.get('index'), found.get('until')
+    index, until = request.get('index'), request.get('until')
     if not _is_index(index):
-        raise errors.PeerMisbehaved('index is malformed')
+        raise errors.PeerMisbehaved("the peer's index name is malformed")
     return (
         str(index),
-        position(found.get('after')),
-        None if until is None else position(until),
+        parse_position(request.get('after')),
+        None if until is None else parse_position(until),
     )
 
 
-def reached(
-    found: Mapping[str, object], after: bytes, until: bytes | None
+def parse_range_end(
+    response: Mapping[str, object], after: bytes, until: bytes | None
 ) -> bytes | None:
-    """Return the end of an answer that may stop early: after its begin, and
-    not past the end that was asked for.
+    """Return the index position up to which a peer's response is complete.
 
-    :raises PeerMisbehaved: it is malformed
+    A peer may answer only the first part of the requested range.
+
+    :param after: exclusive start of the requested range
+    :param until: inclusive end of the requested range, or None for the end of
+        the index; returned if the response covers the entire range
+    :raises PeerMisbehaved: the position is malformed or outside the range
     """
-    through = found.get('through')
+    through = response.get('through')
     if through is None:
         return until
-    if not after < position(through) <= (until or position(through)):
-        raise errors.PeerMisbehaved('through is malformed')
-    return position(through)
+    if (
+        not after
+        < parse_position(through)
+        <= (until or parse_position(through))
+    ):
+        raise errors.PeerMisbehaved(
+            "the peer's response ends at an index position outside the "
+            'requested range'
+        )
+    return parse_position(through)
 
 
-def count(found: object) -> int:
-    """Return a count of records.
+def parse_count(value: object) -> int:
+    """Validate and return a number of records that a peer sent.
 
-    :raises PeerMisbehaved: it is none
+    :raises PeerMisbehaved: the value is not a non-negative integer
     """
-    if not fields.is_count(found):
-        raise errors.PeerMisbehaved('count is malformed')
-    assert isinstance(found, int)
-    return found
+    if not fields.is_count(value):
+        raise errors.PeerMisbehaved("the peer's record count is malformed")
+    assert isinstance(value, int)
+    return value
 
 
-def folded(found: Mapping[str, object]) -> tuple[bytes, int]:
-    """Return a digest over some records, and how many they are.
+def parse_range_digest(message: Mapping[str, object]) -> tuple[bytes, int]:
+    """Validate and return the combined digest and the record count in a peer's
+    message.
 
-    :raises PeerMisbehaved: they are malformed
+    :raises PeerMisbehaved: either value is malformed
     """
-    digest = found.get('digest')
+    digest = message.get('digest')
     if not isinstance(digest, bytes) or len(digest) != digests.BYTES:
-        raise errors.PeerMisbehaved('digest is malformed')
-    return digest, count(found.get('count'))
+        raise errors.PeerMisbehaved("the peer's record digest is malformed")
+    return digest, parse_count(message.get('count'))
 
 
-def page_end(
-    found: object, asked: Context
+def parse_page_trailer(
+    trailer: object, request_vector: Context
 ) -> tuple[Context, Context | None, bytes | None, bool]:
-    """Return the end of a page of records; see ``pages.Page.end``.
+    """Validate and decode the trailer that follows a page of records from a
+    peer.
 
-    :param asked: the vector that it was asked with
-    :returns: also whether the peer understands differences
-    :raises PeerMisbehaved: it is malformed
+    :param request_vector: version vector that was sent in the request
+    :returns: the peer's version vector; the vector up to which the page is
+        complete, or None for the last page; the position at which to continue
+        the deletion markers, or None; and whether the peer supports
+        delta-encoded vectors
+    :raises PeerMisbehaved: the trailer is malformed
     """
-    if isinstance(found, list | tuple) and len(found) == 4:
-        theirs, through, marked, _ = found
+    if isinstance(trailer, list | tuple) and len(trailer) == 4:
+        delta, through, marker_cursor, _ = trailer
         return (
-            changed(asked, theirs),
-            None if through is None else changed(asked, through),
-            None if marked is None else position(marked),
+            parse_vector_delta(request_vector, delta),
+            None
+            if through is None
+            else parse_vector_delta(request_vector, through),
+            None if marker_cursor is None else parse_position(marker_cursor),
             True,
         )
-    if not isinstance(found, list | tuple):
-        return vector(found), None, None, False
-    if len(found) != 3:
-        raise errors.PeerMisbehaved('the end of a page is malformed')
-    mine, through, marked = found
+    if not isinstance(trailer, list | tuple):
+        return parse_vector(trailer), None, None, False
+    if len(trailer) != 3:
+        raise errors.PeerMisbehaved(
+            "the trailer of the peer's page of records is malformed"
+        )
+    peer_vector, through, marker_cursor = trailer
     return (
-        vector(mine),
-        vector(through),
-        (None if marked is None else position(marked)),
+        parse_vector(peer_vector),
+        parse_vector(through),
+        (None if marker_cursor is None else parse_position(marker_cursor)),
         False,
     )
 
 
-def changed(base: Mapping[str, int], difference: object) -> Context:
-    """Return the vector that a peer tells by its difference from another.
+def parse_vector_delta(base: Mapping[str, int], difference: object) -> Context:
+    """Validate and decode a version vector that a peer sent as a difference
+    from ``base``.
 
-    :param base: a vector that was checked before
-    :raises PeerMisbehaved: it is malformed
+    :param base: a vector that has already been validated
+    :raises PeerMisbehaved: the difference is malformed, or the result is too
+        long
     """
-    found = vectors.applied(base, vector(difference))
-    _check_length(found)
-    return found
+    decoded = vectors.apply_difference(base, parse_vector(difference))
+    _check_length(decoded)
+    return decoded

@@ -1,14 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Vectors of sites: for each incarnation, up to where its writes are there.
+"""Version vectors of sites: for each incarnation, the last write that was
+applied.
 
-An incarnation that ended may be *closed*: all that any site has of it is
-there, also what lies beyond a gap that nobody can fill any more. Its number
-then carries a mark that is above the number of any write, so that whoever
-compares or joins vectors needs to know nothing of it.
+An incarnation is the writer ID that a site uses from one boot to the next. An
+incarnation that has ended can be *sealed*: all of its writes that any site has
+are present, including those after a gap that can no longer be filled. Its
+counter then has a flag bit that exceeds every real counter, so comparing and
+joining vectors needs no special case.
 
-A site begins an incarnation with each boot. Once all sites have the same of
-those that ended, it declares them *settled*: one entry, ``<site>.``, says up
-to which of them, in the order in which they began, everything is there.
+Once all sites have the same writes of a site's ended incarnations, that site
+*prunes* them. A single entry, ``<site>.``, then states up to which
+incarnation, in the order of their start, all writes are present.
 """
 
 import hashlib
@@ -24,97 +26,132 @@ from glance_geo.core.topology import (
     pruned_key,
 )
 
-CLOSED = 1 << 62
-"""The mark. No write has such a number."""
-SETTLED = 2 * CLOSED - 1
-"""What a vector says of an incarnation that is settled: all is there, however
-many writes there were."""
+SEALED = 1 << 62
+(
+    'Flag bit in the counter of a sealed incarnation. No write has so high '
+    'a counter.'
+)
+PRUNED = 2 * SEALED - 1
+(
+    'Counter that a vector returns for a pruned incarnation. It covers all '
+    "of the incarnation's writes."
+)
 
 
 class Vector(Context):
-    """A vector of a site: what is settled in it can be asked for, too."""
+    """A site's version vector, which can summarize old writer IDs in one
+    entry.
+
+    Old incarnations (writer IDs) whose writes all sites have are pruned from
+    the vector. ``get`` returns ``PRUNED`` for them, which covers every write.
+    """
 
     def get(self, name: str, default: Any = None) -> Any:  # type: ignore[override]
         number = super().get(name, default)
         if incarnation_order(name) is None:
             return number
-        return SETTLED if self.has_settled(name) else number
+        return PRUNED if self.has_pruned(name) else number
 
-    def has_settled(self, name: str) -> bool:
-        """Say whether an incarnation is among those that are settled."""
+    def has_pruned(self, name: str) -> bool:
+        """Return True if an incarnation (writer ID) is covered by its site's
+        summary entry.
+
+        All of its writes are then present, and it needs no entry of its own.
+        """
         order = incarnation_order(name)
         return order is not None and order <= super().get(
             pruned_key(incarnation_site(name)), 0
         )
 
     def compact(self) -> 'Vector':
-        """Return the same without entries that say nothing more."""
+        """Return a copy without the entries that a site's summary entry makes
+        redundant.
+        """
         return Vector(
             {
                 name: number
                 for name, number in self.items()
-                if not self.has_settled(name)
+                if not self.has_pruned(name)
             }
         )
 
 
-def is_closed(number: int) -> bool:
-    """Say whether a number of a vector carries the mark."""
-    return number >= CLOSED
+def is_sealed(number: int) -> bool:
+    """Return True if a version vector counter is flagged as sealed.
+
+    The flag means that the writer has ended and all of its surviving writes
+    are present.
+    """
+    return number >= SEALED
 
 
 def gapless(number: int) -> int:
-    """Return up to where the writes themselves are there, without a gap."""
-    return number & ~CLOSED
+    """Return a version vector counter without its sealed flag.
+
+    The result is the number up to which all writes are present without a gap.
+    """
+    return number & ~SEALED
 
 
-def without_marks(vector: Mapping[str, int]) -> Context:
-    """Return a vector as if nothing were closed."""
+def without_seals(vector: Mapping[str, int]) -> Context:
+    """Return a copy of a version vector with the sealed flag cleared in every
+    counter.
+    """
     return Vector({name: gapless(number) for name, number in vector.items()})
 
 
-def joined(mine: Context, theirs: Mapping[str, int]) -> Vector:
-    """Return the least vector that has seen what either has seen."""
-    return Vector(join(mine, theirs)).compact()
+def join_vectors(first: Context, second: Mapping[str, int]) -> Vector:
+    """Merge two version vectors by the maximum of each entry, dropping pruned
+    entries.
+    """
+    return Vector(join(first, second)).compact()
 
 
-def lead(vector: Mapping[str, int], other: Mapping[str, int]) -> int:
-    """Return how many writes a vector has seen that another has not."""
-    theirs = Vector(other)
+def count_writes_ahead(
+    vector: Mapping[str, int], other: Mapping[str, int]
+) -> int:
+    """Return the number of writes that version vector ``vector`` has and
+    ``other`` lacks.
+    """
+    other_vector = Vector(other)
     return sum(
-        max(0, gapless(number) - gapless(theirs.get(name, 0)))
-        for name, number in vector.items() - theirs.items()
+        max(0, gapless(number) - gapless(other_vector.get(name, 0)))
+        for name, number in vector.items() - other_vector.items()
         if name != pruned_key(incarnation_site(name))
     )
 
 
-def shortened(vector: Context, most: int, sites: Collection[str]) -> Vector:
-    """Return a vector without what somebody made up: nobody would take one
-    that is too long. What it leaves out is sent again, which is no harm.
+def shorten(
+    vector: Context, max_entries: int, sites: Collection[str]
+) -> Vector:
+    """Shorten a version vector that a faulty peer has inflated, so that peers
+    accept it.
 
-    :param most: entries
-    :param sites: those that are known: entries of others go first, then the
-        oldest ones of sites that have many
+    Entries of unknown sites are dropped, followed by the oldest entries of the
+    sites that have the most. Dropping an entry is safe: its writes are sent
+    again.
+
+    :param max_entries: maximum length of the result
+    :param sites: names of the known sites
     """
     by_site: dict[str, list[str]] = {}
     for name in sorted(vector, key=lambda name: incarnation_order(name) or 0):
         site = incarnation_site(name)
         if site in sites:
             by_site.setdefault(site, []).append(name)
-    each = most
-    while each > 1 and most < sum(
-        min(each, len(names)) for names in by_site.values()
+    per_site = max_entries
+    while per_site > 1 and max_entries < sum(
+        min(per_site, len(names)) for names in by_site.values()
     ):
-        each = each * 3 // 4
-    kept = [name for names in by_site.values() for name in names[-each:]]
-    return Vector({name: vector[name] for name in kept[:most]})
+        per_site = per_site * 3 // 4
+    retained = [
+        name for names in by_site.values() for name in names[-per_site:]
+    ]
+    return Vector({name: vector[name] for name in retained[:max_entries]})
 
 
 def digest(vector: Mapping[str, int]) -> bytes:
-    """Return 16 bytes that two vectors share if they are equal.
-
-    An entry of 0 says as much as none.
-    """
+    """Return a 16-byte hash of a version vector, ignoring entries of 0."""
     entries = sorted(entry for entry in vector.items() if entry[1])
     return hashlib.blake2b(msgpack.packb(entries), digest_size=16).digest()
 
@@ -122,13 +159,18 @@ def digest(vector: Mapping[str, int]) -> bytes:
 def difference(
     vector: Mapping[str, int], base: Mapping[str, int]
 ) -> dict[str, int]:
-    """Return the entries by which a vector differs from another one; 0 for
-    those that it does not have."""
+    """Return the entries in which a version vector differs from ``base``.
+
+    An entry that only ``base`` has is returned as 0. :func:`apply_difference`
+    restores the vector.
+    """
     if vector == base:
-        return {}  # as mostly
-    # As they are written, not what they say of what is settled.
+        return {}  # the common case
+    # Compare the literal entries, without the special lookup of pruned
+    # incarnations.
     vector, base = dict(vector), dict(base)
-    # Of hundreds mostly few differ: those are found without a loop.
+    # Usually few of hundreds of entries differ, and a set operation finds them
+    # quickly.
     return {
         name: vector.get(name, 0)
         for name, _ in vector.items() ^ base.items()
@@ -136,10 +178,14 @@ def difference(
     }
 
 
-def applied(base: Mapping[str, int], difference: Mapping[str, int]) -> Context:
-    """Return the vector that differs so from another one."""
+def apply_difference(
+    base: Mapping[str, int], difference: Mapping[str, int]
+) -> Context:
+    """Reconstruct a version vector from ``base`` and the result of
+    :func:`difference`.
+    """
     if not difference and 0 not in base.values():
-        return Vector(base)  # as mostly
+        return Vector(base)  # the common case
     return Vector(
         {
             name: number
@@ -149,9 +195,15 @@ def applied(base: Mapping[str, int], difference: Mapping[str, int]) -> Context:
     )
 
 
-def ended(vector: Mapping[str, int]) -> dict[str, Context]:
-    """Return, for each site, what a vector tells of the incarnations that
-    began before its last one, and are not settled; no site without such."""
+def ended_incarnations(vector: Mapping[str, int]) -> dict[str, Context]:
+    """Return the version vector entries of writer IDs that their sites no
+    longer use.
+
+    These are the unpruned incarnations that started before the site's latest
+    one.
+
+    :returns: the entries grouped by site name; sites without any are omitted
+    """
     by_site: dict[str, dict[str, int]] = {}
     for name in vector:
         order = incarnation_order(name)

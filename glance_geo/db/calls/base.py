@@ -75,7 +75,7 @@ class DataAPICalls:
             changes = change(stored)
             if changes is None or stored is None:
                 return changes
-            return resolution.acknowledged(stored, changes)
+            return resolution.acknowledge_deletion(stored, changes)
 
         return self._records.update(
             'image', image_id, acknowledged_change, entry

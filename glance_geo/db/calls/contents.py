@@ -14,7 +14,7 @@ from glance.common import exception
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import REMOVED
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.calls.base import check_4byte, now_us
 from glance_geo.db.calls.namespace_access import NamespaceAccess
 from glance_geo.db.calls.namespace_rows import content_rows
@@ -136,7 +136,7 @@ class NamespaceContents:
             check_4byte(dict(value))
 
         def change(stored: Any) -> dict[str, Any]:
-            current = shown(
+            current = resolved_values(
                 self._access.require_visible(context, namespace, stored)
             )
             changes: dict[str, Any] = {}
@@ -186,7 +186,7 @@ class NamespaceContents:
         def change(stored: Any) -> dict[str, Any]:
             nonlocal name
             record = self._access.require_visible(context, namespace, stored)
-            current = shown(record)
+            current = resolved_values(record)
             old_name = next(
                 (
                     row['name']

@@ -11,7 +11,7 @@ from glance.db import utils as db_utils
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.calls import rows
 from glance_geo.db.calls.base import not_found
 from glance_geo.db.records.record_store import RecordStore
@@ -111,7 +111,9 @@ class ImageAccess:
         """
         if record is None:
             raise not_found(image_id)
-        row = Row(image_fields.image_columns(record.id, shown(record)))
+        row = Row(
+            image_fields.image_columns(record.id, resolved_values(record))
+        )
         if row['deleted'] and not (
             force_show_deleted or context.can_see_deleted
         ):

@@ -13,14 +13,17 @@ from glance.common import exception
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import NodeAgent
-from glance_geo.core.records.families import OWN
+from glance_geo.core.records.families import SITE_PROPERTIES
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import FILLING, shown
+from glance_geo.core.records.resolution import (
+    UPLOADING_STATUSES,
+    resolved_values,
+)
 
 LOG = logging.getLogger(__name__)
 
 # Statuses that bind data to a queued image. Only the home site may set them.
-BINDING_STATUSES = (*FILLING, 'active')
+BINDING_STATUSES = (*UPLOADING_STATUSES, 'active')
 
 
 class _HomeElsewhere(Exception):
@@ -36,8 +39,9 @@ def _user_visible_values(record: Record | None) -> dict[str, Any]:
         if record is None
         else {
             name: value
-            for name, value in shown(record).items()
-            if name not in ('home', 'updated_at') and not OWN.has(name)
+            for name, value in resolved_values(record).items()
+            if name not in ('home', 'updated_at')
+            and not SITE_PROPERTIES.has(name)
         }
     )
 
@@ -68,7 +72,7 @@ class HomeClaims:
         """Return the image's home site and data status, or (None, None) unless
         the home is another site.
         """
-        values = shown(record)
+        values = resolved_values(record)
         home = values.get('home')
         if home in (None, self._site):
             return None, None
@@ -113,7 +117,7 @@ class HomeClaims:
         """
         self.check(record)
         home, status = self._remote_home(record)
-        if status in FILLING:
+        if status in UPLOADING_STATUSES:
             raise exception.InvalidImageStatusTransition(
                 f'Image {record.id} is {status} at site {home}, which has '
                 'its data. Import the image at that site, or delete it and '

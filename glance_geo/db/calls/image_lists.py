@@ -12,7 +12,7 @@ from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import TAGS
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import REMOVED, Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.calls import read_snapshots
 from glance_geo.db.calls.base import DataAPICalls, check_4byte, not_found
 from glance_geo.db.calls.image_access import ImageAccess
@@ -165,7 +165,7 @@ class TagCalls(DataAPICalls):
         if len(image_id) > 36:
             raise exception.ImageNotFound()
         record = self._records.get('image', image_id)
-        values = {} if record is None else shown(record)
+        values = {} if record is None else resolved_values(record)
         if (values.get('deletion') or {}).get('deleted'):
             return []
         return image_fields.tags(values)
@@ -177,7 +177,7 @@ class TagCalls(DataAPICalls):
         ``changes``.
         """
         return changes | self._placement.derive_changes(
-            None, record.id, shown(record), changes
+            None, record.id, resolved_values(record), changes
         )
 
     def image_tag_get_all(self, context, image_id):
@@ -191,7 +191,7 @@ class TagCalls(DataAPICalls):
         def change(stored: Any) -> dict[str, Any] | None:
             if stored is None:
                 raise not_found(image_id)
-            current, now = shown(stored), self._records.clock.next()
+            current, now = resolved_values(stored), self._records.clock.next()
             merged = snapshot.merged_tags(tags, image_fields.tags(current))
             changes = image_fields.tag_changes(current, merged, now)
             return self._with_placement(stored, changes) if changes else None

@@ -14,10 +14,10 @@ from glance.common import exception
 
 from glance_geo.core.interfaces.backend import Entry
 from glance_geo.core.records import image_fields
-from glance_geo.core.records.families import ANSWERS, MEMBERS
+from glance_geo.core.records.families import MEMBER_STATUSES, MEMBERS
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.calls.base import DataAPICalls, check_4byte, now_us
 from glance_geo.db.records import index_terms
 
@@ -82,7 +82,7 @@ class MemberCalls(DataAPICalls):
                 'created_at': now,
                 'can_share': bool(values.get('can_share', False)),
             },
-            ANSWERS.field(membership_id): {
+            MEMBER_STATUSES.field(membership_id): {
                 'status': values.get('status') or 'pending',
                 'updated_at': now,
             },
@@ -129,7 +129,7 @@ class MemberCalls(DataAPICalls):
             if existing['deleted']:
                 return self._new_membership(record.id, member, values)
             changes: dict[str, Any] = {
-                ANSWERS.field(existing['id']): {
+                MEMBER_STATUSES.field(existing['id']): {
                     'status': values.get('status', existing['status']),
                     'updated_at': now_us(),
                 }
@@ -137,7 +137,7 @@ class MemberCalls(DataAPICalls):
             can_share = bool(values.get('can_share', False))
             if can_share != existing['can_share']:
                 changes[MEMBERS.field(member)] = {
-                    **shown(stored)[MEMBERS.field(member)],
+                    **resolved_values(stored)[MEMBERS.field(member)],
                     'can_share': can_share,
                 }
             return changes
@@ -150,7 +150,7 @@ class MemberCalls(DataAPICalls):
         field = MEMBERS.field(membership['member'])
 
         def change(stored: Any) -> dict[str, Any]:
-            return {field: {**shown(stored)[field], 'removed': True}}
+            return {field: {**resolved_values(stored)[field], 'removed': True}}
 
         self._update_image(record.id, change, entry)
 
@@ -182,7 +182,9 @@ class MemberCalls(DataAPICalls):
     ):
         members = []
         for record in self._candidate_images(image_id, member):
-            columns = image_fields.image_columns(record.id, shown(record))
+            columns = image_fields.image_columns(
+                record.id, resolved_values(record)
+            )
             for row in image_fields.memberships(record):
                 if row['deleted'] and not include_deleted:
                     continue

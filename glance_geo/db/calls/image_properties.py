@@ -8,7 +8,7 @@ from glance.common import exception
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import COMPUTED, shown
+from glance_geo.core.records.resolution import COMPUTED, resolved_values
 from glance_geo.core.records.site_properties import IMPORT_LOCK, property_field
 from glance_geo.db.calls import rows
 from glance_geo.db.calls.base import DataAPICalls, not_found
@@ -41,7 +41,7 @@ class ImagePropertyCalls(DataAPICalls):
                 self._placement.check_upload(stored)
             self._home.check_lock(stored)
             field = self._field(name)
-            current = shown(stored).get(field)
+            current = resolved_values(stored).get(field)
             if current is not None and not current['removed']:
                 raise exception.Duplicate()
             return {field: {'value': value, 'removed': False}}
@@ -52,10 +52,14 @@ class ImagePropertyCalls(DataAPICalls):
         field = self._field(name)
 
         def change(stored: Any) -> dict[str, Any]:
-            current = shown(stored).get(field) if stored is not None else None
+            current = (
+                resolved_values(stored).get(field)
+                if stored is not None
+                else None
+            )
             if current != {'value': value, 'removed': False}:
                 raise exception.NotFound()
-            return {field: image_fields.removed(value)}
+            return {field: image_fields.property_tombstone(value)}
 
         self._update_image(image_id, change)
 
@@ -76,10 +80,14 @@ class ImagePropertyCalls(DataAPICalls):
         field = self._field(prop_ref)
 
         def change(stored: Any) -> dict[str, Any]:
-            current = shown(stored).get(field) if stored is not None else None
+            current = (
+                resolved_values(stored).get(field)
+                if stored is not None
+                else None
+            )
             if current is None:
                 raise exception.NotFound()
-            return {field: image_fields.removed(current['value'])}
+            return {field: image_fields.property_tombstone(current['value'])}
 
         record = self._update_image(image_ref, change)
         return self._property(record, prop_ref)
@@ -91,7 +99,7 @@ class ImagePropertyCalls(DataAPICalls):
         return next(
             row
             for row in rows.properties(
-                record.id, shown(record), self._records.site, False
+                record.id, resolved_values(record), self._records.site, False
             )
             if row['name'] == name
         )

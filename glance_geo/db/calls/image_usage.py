@@ -10,7 +10,7 @@ from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.calls import rows
 from glance_geo.db.calls.base import DataAPICalls
 from glance_geo.db.records import index_terms
@@ -35,7 +35,7 @@ class UsageCalls(DataAPICalls):
             raise exception.ImageNotFound()
         used = 0
         for record in self._walk(owner_id):
-            values = shown(record)
+            values = resolved_values(record)
             columns = image_fields.image_columns(record.id, values)
             if (
                 record.id != image_id

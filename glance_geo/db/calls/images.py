@@ -14,7 +14,7 @@ from glance.db import utils as db_utils
 from glance_geo.core import errors
 from glance_geo.core.records import image_fields, validation
 from glance_geo.core.records.record import REMOVED, Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.site_properties import property_fields
 from glance_geo.db.calls import read_snapshots, rows
 from glance_geo.db.calls.base import DataAPICalls, check_4byte, now_us
@@ -178,7 +178,7 @@ class ImageCalls(DataAPICalls):
                 self._home.check(record)
             if binds_data and not from_state:
                 self._home.check_no_remote_data(record)
-            current = shown(record)
+            current = resolved_values(record)
             columns = image_fields.image_columns(image_id, current)
             check_mutable(context, columns)
             if from_state and columns['status'] != from_state:
@@ -236,9 +236,9 @@ class ImageCalls(DataAPICalls):
     def image_restore(self, context, image_id):
         def change(stored: Any) -> dict[str, Any]:
             record = self._access.require_visible(context, image_id, stored)
-            status = image_fields.image_columns(image_id, shown(record))[
-                'status'
-            ]
+            status = image_fields.image_columns(
+                image_id, resolved_values(record)
+            )['status']
             if status != 'pending_delete':
                 raise exception.Conflict(
                     f'cannot restore the image from {status} to active '
@@ -261,7 +261,8 @@ class ImageCalls(DataAPICalls):
         def change(stored: Any) -> dict[str, Any]:
             record = self._access.require_visible(context, image_id, stored)
             check_mutable(
-                context, image_fields.image_columns(image_id, shown(record))
+                context,
+                image_fields.image_columns(image_id, resolved_values(record)),
             )
             return _with_deletion(record, {})
 
@@ -272,7 +273,11 @@ class ImageCalls(DataAPICalls):
 def _with_deletion(record: Record, changes: dict[str, Any]) -> dict[str, Any]:
     """Return ``changes`` plus the field changes that delete the image."""
     now = now_us()
-    deletion = changes.get('deletion') or shown(record).get('deletion') or {}
+    deletion = (
+        changes.get('deletion')
+        or resolved_values(record).get('deletion')
+        or {}
+    )
     return {
         **changes,
         # Peers must accept the deletion even if they rejected the image.

@@ -15,7 +15,7 @@ from glance_geo.core.images.site_local_stores import is_superseded
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.calls import location_scope, new_locations, rows
 from glance_geo.db.calls.base import now_us
 from glance_geo.db.calls.new_locations import LocationVerifier
@@ -72,7 +72,10 @@ class LocationChanges:
                 {
                     location['url']
                     for location in rows.locations(
-                        shown(record), self._records.site, False, False
+                        resolved_values(record),
+                        self._records.site,
+                        False,
+                        False,
                     )
                 }
                 if record
@@ -95,7 +98,7 @@ class LocationChanges:
             the data at this location
         """
         field = LOCATIONS.field(location['id'])
-        current = shown(record).get(field)
+        current = resolved_values(record).get(field)
         if current is None:
             raise exception.NotFound(
                 f'No location found with ID {location["id"]} from image '
@@ -135,7 +138,7 @@ class LocationChanges:
             location['id'] for location in locations if location.get('id')
         }
         for location in rows.locations(
-            shown(record), self._records.site, False, False
+            resolved_values(record), self._records.site, False, False
         ):
             if kept_ids and location['id'] not in kept_ids or not kept_ids:
                 changes.update(
@@ -158,7 +161,7 @@ class LocationChanges:
         :param status: ``deleted`` or ``pending_delete``
         :raises NotFound: the image has no location with this ID
         """
-        current = shown(record).get(LOCATIONS.field(location_id))
+        current = resolved_values(record).get(LOCATIONS.field(location_id))
         if current is None:
             raise exception.NotFound(
                 f'No location found with ID {location_id} from image '

@@ -18,7 +18,7 @@ from glance_geo.core.records import fields, site_properties
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.image_fields import present_properties
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 
 _UNKNOWN = '*'
 ('Placeholder for a site that is not known here yet. No site has this name.')
@@ -64,14 +64,16 @@ def _added_by_running_import(
         field
         for field in global_location_fields(values)
         if values[field]['order'][0] > since
-        and all(fields.is_of(dot, site) for dot in record.fields[field])
+        and all(
+            fields.is_written_by(dot, site) for dot in record.fields[field]
+        )
     }
 
 
 def _members(site_records: Iterable[Record]) -> tuple[set[str], set[str]]:
     """Return the names of the member sites and of the retired sites."""
     sites = {
-        record.id: bool(shown(record).get('retired'))
+        record.id: bool(resolved_values(record).get('retired'))
         for record in site_records
     }
     retired_sites = {site for site, retired in sites.items() if retired}
@@ -111,7 +113,7 @@ def removes_last(
 
     :param site: the site that makes the changes
     """
-    before = shown(record)
+    before = resolved_values(record)
     after = {**before, **changes}
     return (
         _has_active_data(before)
@@ -137,7 +139,7 @@ def removal_error(
     :returns: the reason and the remedy, for the user; None if the changes are
         allowed
     """
-    before = shown(record)
+    before = resolved_values(record)
     after = {**before, **changes}
     remaining = global_location_fields(after)
     removed = global_location_fields(before) - remaining

@@ -8,7 +8,7 @@ from glance.common import exception
 
 from glance_geo.core.interfaces.backend import Entry
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.calls.namespace_rows import namespace_row
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
@@ -41,7 +41,7 @@ class NamespaceAccess:
             deleted
         :raises MetadefForbidden: the namespace is not visible to the caller
         """
-        if record is None or shown(record).get('deleted'):
+        if record is None or resolved_values(record).get('deleted'):
             raise exception.MetadefNamespaceNotFound(namespace_name=name)
         if not _is_visible(context, namespace_row(record)):
             raise exception.MetadefForbidden(
@@ -75,7 +75,7 @@ class NamespaceAccess:
         for entry, record in self._records.found(
             'namespace.id', index_terms.ordered(namespace_id)
         ):
-            if not shown(record).get('deleted'):
+            if not resolved_values(record).get('deleted'):
                 return entry, self.require_visible(context, record.id, record)
         raise exception.MetadefNamespaceNotFound(
             f'Metadata definition namespace not found for id={namespace_id}'

@@ -12,7 +12,7 @@ import webob.exc
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 
 COLUMNS = ('display_name', 'description', 'visibility', 'protected', 'owner')
 
@@ -64,7 +64,7 @@ def namespace_row(record: Record) -> Row:
     """Convert a namespace's record to a Glance row, without its objects,
     properties, tags and associations.
     """
-    values = shown(record)
+    values = resolved_values(record)
     row = Row((name, values.get(name)) for name in COLUMNS)
     row.update(
         id=values.get('id'),
@@ -81,7 +81,7 @@ def content_rows(record: Record, kind: str) -> list[Row]:
     :param kind: ``object``, ``property``, ``label`` (a tag) or ``type`` (a
         resource type association)
     """
-    values = shown(record)
+    values = resolved_values(record)
     ordered_rows = []
     for field, data in values.items():
         if not field.startswith(f'{kind}:'):

@@ -14,7 +14,7 @@ from glance.common import exception
 
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.record import REMOVED, Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.calls.base import DataAPICalls, check_4byte, now_us
 from glance_geo.db.calls.namespace_access import NamespaceAccess
 from glance_geo.db.calls.namespace_rows import (
@@ -67,7 +67,7 @@ class NamespaceCalls(DataAPICalls):
         type_names = None if types is None else set(types.split(','))
         namespaces, has_type_match = [], type_names is None
         for record in self._records.walk(index_terms.live_index('namespace')):
-            if shown(record).get('deleted'):
+            if resolved_values(record).get('deleted'):
                 continue
             if type_names is not None and not any(
                 association['name'] in type_names
@@ -111,7 +111,9 @@ class NamespaceCalls(DataAPICalls):
         now = now_us()
 
         def create(stored: Record | None) -> dict[str, Any]:
-            if stored is not None and not shown(stored).get('deleted'):
+            if stored is not None and not resolved_values(stored).get(
+                'deleted'
+            ):
                 raise exception.MetadefDuplicateNamespace(namespace_name=name)
             timestamp = self._records.clock.next()
             return {
@@ -133,7 +135,7 @@ class NamespaceCalls(DataAPICalls):
             return namespace_row(self._rename(record, name, fields))
 
         def change(stored: Any) -> dict[str, Any]:
-            current = shown(
+            current = resolved_values(
                 self._access.require_visible(context, name, stored)
             )
             return {
@@ -152,7 +154,7 @@ class NamespaceCalls(DataAPICalls):
     def _rename(self, record: Record, name: str, fields: dict) -> Record:
         # Create the new record before deleting the old one, so that a crash in
         # between leaves both namespaces instead of none.
-        values = {**shown(record), **fields, 'updated_at': now_us()}
+        values = {**resolved_values(record), **fields, 'updated_at': now_us()}
         try:
             renamed = self._put_namespace(name, values)
         except exception.MetadefDuplicateNamespace:
@@ -168,7 +170,7 @@ class NamespaceCalls(DataAPICalls):
     ) -> Record:
         def change(stored: Any) -> dict[str, Any]:
             check(stored)
-            current = shown(stored)
+            current = resolved_values(stored)
             return {
                 'deleted': True,
                 'updated_at': now_us(),

@@ -9,7 +9,7 @@ from glance_geo.core.interfaces.backend import Entry
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import REMOVED, Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.calls.base import DataAPICalls, now_us
 from glance_geo.db.calls.namespace_access import NamespaceAccess
 from glance_geo.db.calls.namespace_rows import content_rows
@@ -17,7 +17,7 @@ from glance_geo.db.records import index_terms
 
 
 def _type_row(record: Record) -> Row:
-    values = shown(record)
+    values = resolved_values(record)
     return Row(
         id=values.get('id'),
         name=record.id,
@@ -38,7 +38,7 @@ class ResourceTypeCalls(DataAPICalls):
 
     def metadef_resource_type_get(self, context, resource_type_name):
         record = self._records.get('resource_type', resource_type_name)
-        if record is None or shown(record).get('deleted'):
+        if record is None or resolved_values(record).get('deleted'):
             raise exception.MetadefResourceTypeNotFound(
                 resource_type_name=resource_type_name
             )
@@ -50,7 +50,7 @@ class ResourceTypeCalls(DataAPICalls):
             for record in self._records.walk(
                 index_terms.live_index('resource_type')
             )
-            if not shown(record).get('deleted')
+            if not resolved_values(record).get('deleted')
         ]
 
     def metadef_resource_type_create(self, context, values):
@@ -59,7 +59,9 @@ class ResourceTypeCalls(DataAPICalls):
         name, now = values['name'], now_us()
 
         def create(stored: Record | None) -> dict[str, Any]:
-            if stored is not None and not shown(stored).get('deleted'):
+            if stored is not None and not resolved_values(stored).get(
+                'deleted'
+            ):
                 raise exception.MetadefDuplicateResourceType(
                     resource_type_name=name
                 )
@@ -126,7 +128,8 @@ class ResourceTypeCalls(DataAPICalls):
         return (
             entries.get(keys[0]),
             namespace_record,
-            type_record is not None and not shown(type_record).get('deleted'),
+            type_record is not None
+            and not resolved_values(type_record).get('deleted'),
         )
 
     def _association_in(self, record: Record, type_name: str) -> Row:
@@ -173,7 +176,7 @@ class ResourceTypeCalls(DataAPICalls):
         now = now_us()
 
         def change(stored: Any) -> dict[str, Any]:
-            current = shown(
+            current = resolved_values(
                 self._access.require_visible(context, namespace_name, stored)
             )
             if f'type:{name}' in current:

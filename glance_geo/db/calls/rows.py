@@ -19,17 +19,17 @@ from glance_geo.core.records.image_fields import (
     Row,
     from_us,
     image_columns,
-    is_aside,
+    is_displaced,
     stable_id,
     tags,
 )
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import (
     CONFLICTS,
-    FILLING,
+    UPLOADING_STATUSES,
     conflicts,
-    outcome,
-    shown,
+    resolved_values,
+    visible_content,
 )
 from glance_geo.core.records.site_properties import property_fields
 from glance_geo.core.topology import incarnation_site
@@ -90,7 +90,7 @@ def locations(
     ordered_locations = []
     show_global = (
         image_deleted
-        or _status(values) not in FILLING
+        or _status(values) not in UPLOADING_STATUSES
         or values.get('home') in (None, site)
     )
     for field, data in values.items():
@@ -188,14 +188,14 @@ def conflicts_text(record: Record) -> str | None:
         PROPERTIES.name(field): [
             {
                 'site': incarnation_site(value['incarnation']),
-                **_truncate(outcome(value['value'])),
+                **_truncate(visible_content(value['value'])),
                 'shown': value['shown'],
             }
             for value in values
         ]
         for field, values in conflicts(record).items()
     }
-    if is_aside(record):
+    if is_displaced(record):
         by_field = {
             'id': {'moved_from': record.extra['moved_from']},
             **by_field,
@@ -238,7 +238,7 @@ def image_row(
     :param scheme: URL scheme of the placeholder location that is added if only
         other sites can read the image data; None adds no placeholder
     """
-    values = shown(record)
+    values = resolved_values(record)
     row = Row(image_columns(record.id, values))
     for name in TIMES:
         row[name] = from_us(row[name])

@@ -18,7 +18,7 @@ from glance_geo.core import errors
 from glance_geo.core.records import image_fields, lifetimes
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.calls.base import DataAPICalls, now_us
 from glance_geo.db.records import index_terms
 
@@ -59,7 +59,7 @@ def _sort_key(key: str, row: Mapping[str, Any]) -> tuple[bool, Any]:
 
 
 def _row(record: Record, with_info: bool = True) -> Row:
-    values = shown(record)
+    values = resolved_values(record)
     row = Row(id=record.id)
     for name in _COLUMNS:
         value = values.get(name)
@@ -170,7 +170,7 @@ class TaskCalls(DataAPICalls):
 
         def change(stored: Any) -> dict[str, Any]:
             self._task(context, task_id, stored)
-            current = shown(stored)
+            current = resolved_values(stored)
             changes = {
                 name: value
                 for name, value in fields.items()

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from glance_geo.core.records import image_fields
-from glance_geo.core.records.families import ANSWERS, MEMBERS, TAGS
+from glance_geo.core.records.families import MEMBER_STATUSES, MEMBERS, TAGS
 from glance_geo.core.records.resolution import COMPUTED
 from glance_geo.core.records.site_properties import property_field
 
@@ -71,7 +71,7 @@ def image(
             'created_at': image_fields.to_us(member['created_at']),
             'can_share': bool(member['can_share']),
         }
-        fields[ANSWERS.field(membership_id)] = {
+        fields[MEMBER_STATUSES.field(membership_id)] = {
             'status': member['status'],
             'updated_at': image_fields.to_us(member['updated_at']),
         }

@@ -26,7 +26,7 @@ from oslo_utils import timeutils
 from glance_geo.core.interfaces.backend import Range
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import PROPERTIES, TAGS
-from glance_geo.core.records.site_properties import is_own
+from glance_geo.core.records.site_properties import is_site_local
 from glance_geo.db.lists.filters import SortOrder, parse_number
 from glance_geo.db.records import index_terms
 
@@ -205,7 +205,7 @@ def _filter_ranges(key: str, value: Any) -> RangeSet | None:
     if (
         key in image_fields.COLUMNS
         or key.endswith(('_min', '_max'))
-        or is_own(key)  # site-specific values are not indexed
+        or is_site_local(key)  # site-specific values are not indexed
     ):
         return None
     return (
@@ -227,7 +227,7 @@ def _ranges_by_filter(filters: Mapping[str, Any]) -> dict[str, RangeSet]:
                 )
         elif key == 'properties':
             for name, text in value.items():
-                if is_own(name):
+                if is_site_local(name):
                     continue
                 by_filter[PROPERTIES.field(name)] = (
                     _prefixed(

@@ -16,7 +16,7 @@ from glance_geo.core import errors
 from glance_geo.core.records import digests, image_fields
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import MADE, shown
+from glance_geo.core.records.resolution import GENERATED_KEYS, resolved_values
 from glance_geo.db.glance_sql import row_fields
 from glance_geo.db.glance_sql.source import SQLSource
 from glance_geo.db.migration.read_only import BackendReader
@@ -171,7 +171,7 @@ class GlanceSource:
     ) -> Iterator[str]:
         for batch in _batches(self._source.records(target.site), 200):
             target_values = {
-                record.key: shown(record)
+                record.key: resolved_values(record)
                 for record in target.states(
                     [f'{kind}/{id}' for kind, id, _ in batch]
                 )
@@ -185,7 +185,8 @@ class GlanceSource:
                     or _normalized(kind, values[name])
                     != _normalized(kind, value)
                     for name, value in fields.items()
-                    if kind not in DEFINITION_KINDS or name not in MADE
+                    if kind not in DEFINITION_KINDS
+                    or name not in GENERATED_KEYS
                 ):
                     yield f'{kind}/{id}'
         for batch in _batches(self._source.deleted_images(), 200):
@@ -203,7 +204,7 @@ def _new_locations(
     Returns None if the two images have different data, the stored image is
     deleted, or no location needs to be added.
     """
-    values = shown(stored)
+    values = resolved_values(stored)
     if (
         stored.kind != 'image'
         or values.get('deletion')
@@ -229,7 +230,7 @@ def has_adopted_replica(record: Record, site: str) -> bool:
     return any(
         LOCATIONS.field(name)
         == image_fields.location_field(record.id, location['url'], site)
-        for name, location in LOCATIONS.of(shown(record))
+        for name, location in LOCATIONS.of(resolved_values(record))
     )
 
 
@@ -253,7 +254,7 @@ def _normalized(kind: str, value: Any) -> Any:
     return {
         name: json.loads(part) if name == 'json_schema' else part
         for name, part in value.items()
-        if name not in MADE
+        if name not in GENERATED_KEYS
     }
 
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from glance_geo.core.records import collisions, image_fields
 from glance_geo.core.records.record import NO_SITE, Creation, Record, Sibling
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.records.record_store import RecordStore
 
 _ORIGIN = 'metadefs'
@@ -139,7 +139,7 @@ def _record(kind: str, id: str, fields: dict[str, Any]) -> Record:
         id,
         (
             Creation(0, _ORIGIN, _ORIGIN)
-            if kind in collisions.CLAIMED
+            if kind in collisions.USER_KEYED_KINDS
             else None
         ),
         {dot[0]: dot[1]},
@@ -150,7 +150,7 @@ def _record(kind: str, id: str, fields: dict[str, Any]) -> Record:
 def _load_one(store: RecordStore, record: Record) -> bool:
     """Store the record unless a live one exists. Return True if it was stored."""
     stored = store.get(record.kind, record.id)
-    if stored is not None and not shown(stored).get('deleted'):
+    if stored is not None and not resolved_values(stored).get('deleted'):
         return False
     if stored is None:
         store.import_record(record)
@@ -161,7 +161,7 @@ def _load_one(store: RecordStore, record: Record) -> bool:
         store.create(
             record.kind,
             record.id,
-            lambda stored: {**shown(record), 'loaded': True},
+            lambda stored: {**resolved_values(record), 'loaded': True},
         )
     return True
 

@@ -128,7 +128,7 @@ class RecordPages(Rounds):
                 count += 1
             whole = page.vector.get(name, 0)
             done[name] = (
-                number if whole == vectors.SETTLED else max(number, whole)
+                number if whole == vectors.PRUNED else max(number, whole)
             )
 
     def _newer_of(self, than: Mapping[str, int]) -> list[str]:

@@ -102,7 +102,7 @@ class RecordEntries:
         if record.sealed:
             raise errors.RecordTooNew(
                 f'{key.replace("/", " ", 1)} was written by a newer release '
-                f'({", ".join(codec.not_understood(record))}); upgrade site '
+                f'({", ".join(codec.unknown_parts(record))}); upgrade site '
                 f'{self.site} to read it'
             )
         return record
@@ -136,7 +136,7 @@ class RecordEntries:
         key for good."""
         entry = self.engine.get(key)
         try:
-            return entry is not None and deletion_markers.marks(
+            return entry is not None and deletion_markers.proves_deletion(
                 self.state(key, entry), creation
             )
         except UNREADABLE:
@@ -277,7 +277,7 @@ class RecordEntries:
 
     def digests(self) -> digests.Digests:
         """Return digests over all records; reads all of them."""
-        return digests.of(self.all_states())
+        return digests.summarize(self.all_states())
 
     def markers(self) -> Iterator[Record | Unreadable]:
         """Yield what is left of the records that all sites forgot."""

@@ -17,7 +17,7 @@ from glance_geo.core.records import (
 )
 from glance_geo.core.records.quarantine import DROPPED
 from glance_geo.core.records.record import PENDING, Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.records import index_check, index_terms
 from glance_geo.db.records.batches import RecordPages
 from glance_geo.db.records.entries import UNREADABLE
@@ -61,12 +61,12 @@ class RecordUpkeep(RecordPages):
         if record.kind != 'holding':
             return False
         if replica_index.is_page(record.id):
-            page = self._latest_page(replica_index.larger(record.id))
-            return page is not None and page.has_united(record)
+            page = self._latest_page(replica_index.parent_keys(record.id))
+            return page is not None and page.includes_page(record)
         page = self._page_of(record)
-        if page is not None and page.has_taken(record):
+        if page is not None and page.includes_report(record):
             return True
-        image = (shown(record).get('holding') or {}).get('image')
+        image = (resolved_values(record).get('holding') or {}).get('image')
         return isinstance(image, str) and self._has_marker(image)
 
     def _has_marker(self, image: str) -> bool:
@@ -87,7 +87,7 @@ class RecordUpkeep(RecordPages):
             return False
         site = replica_index.site_of(replica_index.owner_of(record.id))
         return any(
-            bool(shown(found).get('retired'))
+            bool(resolved_values(found).get('retired'))
             for found in self._states([f'site/{site}'])
             if isinstance(found, Record)
         )
@@ -110,7 +110,7 @@ class RecordUpkeep(RecordPages):
     def _latest_page(
         self, keys: Sequence[str]
     ) -> replica_index.IndexPage | None:
-        return replica_index.latest(
+        return replica_index.authoritative_page(
             found for found in self._states(keys) if isinstance(found, Record)
         )
 
@@ -127,7 +127,7 @@ class RecordUpkeep(RecordPages):
         left = set()
         for key, entry in self.engine.get_many(list(images)).items():
             try:
-                taken = page.has_taken(self.state(key, entry))
+                taken = page.includes_report(self.state(key, entry))
             except UNREADABLE:
                 taken = False
             if not taken or not self.purge(key, entry.token):
@@ -146,13 +146,13 @@ class RecordUpkeep(RecordPages):
         """Say whether a record, or a marker, may have been here and have
         been forgotten without a trace."""
         if record.is_marker:
-            return _is_past(lifetimes.end(record))
+            return _is_past(lifetimes.final_expiry(record))
         return (
             self.is_dead(record)
             or self._has_left(record)
             or self._is_of_nothing(record)
             or _is_past(lifetimes.expiry(record))
-            and _is_past(lifetimes.end(record))
+            and _is_past(lifetimes.final_expiry(record))
         )
 
     def tombstones(self, before_us: int) -> Iterator[tuple[Record, Any]]:
@@ -188,13 +188,13 @@ class RecordUpkeep(RecordPages):
 
         :returns: False if all of it is, or it changed since it was read
         """
-        if record.kind in deletion_markers.OF_IMAGES and not (
+        if record.kind in deletion_markers.IMAGE_DEPENDENT_KINDS and not (
             self.is_dead(record)
             or self._has_left(record)
             or self._is_of_nothing(record)
         ):
             return False
-        left = deletion_markers.left_of(record, wall_ms() * 1000)
+        left = deletion_markers.remainder_after_gc(record, wall_ms() * 1000)
         if left is None:
             return self.purge(record.key, token)
         try:
@@ -230,7 +230,7 @@ class RecordUpkeep(RecordPages):
         says it says again, if it is so."""
         if (
             not self.is_deleted_or_expired(record)
-            and record.kind not in deletion_markers.OF_IMAGES
+            and record.kind not in deletion_markers.IMAGE_DEPENDENT_KINDS
         ):
             self.add_to_quarantine(
                 DROPPED,
@@ -259,7 +259,7 @@ class RecordUpkeep(RecordPages):
             self._decoded([(key, dataclasses.replace(entry, stamp=PENDING))])
         )
         record = found if isinstance(found, Record) else None
-        if record is None or codec.not_understood(record):
+        if record is None or codec.unknown_parts(record):
             return None
         self._note_moved(record)
         return tuple(self._terms(record))

@@ -26,9 +26,9 @@ from glance_geo.core.records import (
     lifetimes,
     replica_index,
 )
-from glance_geo.core.records.families import PROPERTIES, STAGED, TAGS
+from glance_geo.core.records.families import PREFETCHES, PROPERTIES, TAGS
 from glance_geo.core.records.record import PENDING, Record
-from glance_geo.core.records.resolution import resolve, shown
+from glance_geo.core.records.resolution import resolve, resolved_values
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
@@ -124,7 +124,7 @@ def of(record: Record, numbered: bool = True) -> Iterator[Term]:
         return
     gone = gone_since(record) or lifetimes.expiry(record)
     if gone is not None:
-        if record.kind not in deletion_markers.KEPT_WHOLE:
+        if record.kind not in deletion_markers.KINDS_WITHOUT_MARKERS:
             yield Term(GONE, b'%016x/%s' % (gone, record.key.encode()))
     elif record.kind in _LISTED and not record.sealed:
         yield Term(live_index(record.kind), record.id.encode())
@@ -172,7 +172,7 @@ def gone_since(record: Record) -> int | None:
         return 0
     if record.sealed or record.kind == 'site':
         return None  # nobody deletes a site, whatever its fields say
-    values = shown(record)
+    values = resolved_values(record)
     if record.kind == 'image':
         deletion = values.get('deletion') or {}
         final = (
@@ -180,13 +180,13 @@ def gone_since(record: Record) -> int | None:
             and deletion.get('status') != 'pending_delete'
         )
         return deletion.get('deleted_at') if final else None
-    if record.kind in deletion_markers.OF_IMAGES:
+    if record.kind in deletion_markers.IMAGE_DEPENDENT_KINDS:
         holding = values.get('holding') or {}
         if (
             holding.get('total')
             or values.get(replica_index.FIELD)
             or values.get(replica_set.FIELD)
-            or any(map(STAGED.has, values))
+            or any(map(PREFETCHES.has, values))
         ):
             return None
         # One without any field is as old as can be: it is found, too.
@@ -208,7 +208,7 @@ def least(record: Record, numbered: bool) -> Iterator[Term]:
     if record.is_marker and numbered:
         # Short, there are many. Lists of a kind don't meet them.
         name = hashlib.blake2b(record.key.encode(), digest_size=8).digest()
-        end = lifetimes.end(record)
+        end = lifetimes.final_expiry(record)
         yield (
             Term(MARKERS, name)
             if end is None
@@ -273,13 +273,13 @@ def member_scope(member: str | None, status: str) -> str:
 def _image(record: Record) -> Iterator[Term]:
     if record.sealed:
         return  # not shown before it can be read
-    shows = shown(record)
+    shows = resolved_values(record)
     values = image_fields.image_columns(record.id, shows)
     members = list(image_fields.memberships(record))
     if values['deleted']:
         yield Term('image.deleted', record.id.encode())
     else:
-        if field_gc.leaves_markers(record):
+        if field_gc.has_field_tombstones(record):
             yield Term(REMOVED, record.id.encode())
         yield from _listed(record.id, values, members)
         asked = decisions.replica_demand(shows) if values['owner'] else None
@@ -339,13 +339,13 @@ def _equal(
 
 
 def _task(record: Record) -> Iterator[Term]:
-    values = shown(record)
+    values = resolved_values(record)
     if values.get('image_id'):
         yield Term('task.image', ordered(values['image_id'], record.id))
 
 
 def _namespace(record: Record) -> Iterator[Term]:
-    values = shown(record)
+    values = resolved_values(record)
     if 'id' in values:
         yield Term('namespace.id', ordered(values['id']))
 

@@ -11,7 +11,7 @@ from glance_geo.core.interfaces.backend import Entry, MetadataBackend
 from glance_geo.core.records import codec, limits
 from glance_geo.core.records.limits import Limits
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.usage import Tally
 from glance_geo.disk import free_space
@@ -90,13 +90,13 @@ class Bounds:
         :raises RecordTooLarge: naming what is, and the option
         :raises EngineUnavailable: the disk is full but for a reserve
         """
-        if limits.frees(changes):
+        if limits.is_exempt(changes):
             return
         if self._is_low(RESERVE):
             raise _full(RESERVE)
         what = after.key.replace('/', ' ', 1)
         try:
-            shows = shown(present) if present is not None else {}
+            shows = resolved_values(present) if present is not None else {}
         except (TypeError, AttributeError, LookupError):
             shows = {}  # what can't be meant makes way
         limits.check_values(what, shows, changes, self._limits.value)
@@ -108,7 +108,7 @@ class Bounds:
                 f'most {self._limits.record} can be stored. What was removed '
                 f'counts until every site has heard of it'
             )
-        owner = shown(after).get('owner')
+        owner = resolved_values(after).get('owner')
         if owner != shows.get('owner'):
             before = 0
         if owner and self._limits.project:

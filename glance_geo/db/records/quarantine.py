@@ -15,7 +15,11 @@ from glance_geo import logs
 from glance_geo.core import errors
 from glance_geo.core.images.replica_reports import shorten
 from glance_geo.core.interfaces.backend import Entry, MetadataBackend, Term
-from glance_geo.core.records.quarantine import REFUSED, TAKEN, QuarantineEntry
+from glance_geo.core.records.quarantine import (
+    REFUSED,
+    TAKEN_OUT,
+    QuarantineEntry,
+)
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.local_state import Notes, unpack, wall_ms
 
@@ -133,7 +137,7 @@ class SetAside:
         kept = [
             found
             for _, place in self._engine.scan(
-                index_terms.aside_index(TAKEN, None)
+                index_terms.aside_index(TAKEN_OUT, None)
             )
             if (found := self.get(place.rpartition('/')[2]))
         ]
@@ -143,7 +147,7 @@ class SetAside:
                 '%s, taken out of %s, is kept no longer', found.id, found.key
             )
             self.pass_over(found)
-        self.keep(TAKEN, key, why, value)
+        self.keep(TAKEN_OUT, key, why, value)
 
     def all(self, limit: int | None = None) -> Iterator[QuarantineEntry]:
         """Yield what is set aside and nobody has passed over."""

@@ -147,7 +147,7 @@ class RecordStore(RecordUpkeep):
                 changes = change(None if gone else present)
                 if changes is None:
                     return None if gone else present
-                if gone and kind in deletion_markers.NEVER_AGAIN:
+                if gone and kind in deletion_markers.KINDS_WITH_UNIQUE_IDS:
                     raise errors.IdTaken(
                         f'{kind} {id} was deleted; its id is not given again'
                     )
@@ -165,7 +165,7 @@ class RecordStore(RecordUpkeep):
                 try:
                     if kind not in OF_AGENTS:
                         self._bounds.check(present, after, changes, entry)
-                    validation.write(after, changes)
+                    validation.check_write(after, changes)
                 except (errors.GeoError, ValueError, OverflowError):
                     if not assumes_new_key:
                         raise
@@ -203,12 +203,14 @@ class RecordStore(RecordUpkeep):
                 kind,
                 id,
                 None
-                if kind not in collisions.CLAIMED
+                if kind not in collisions.USER_KEYED_KINDS
                 else self._creation(hlc),
                 dict(present.context) if present else {},
                 extra={
                     **(create or {}),
-                    **collisions.creating(present, self.creation_is_passed),
+                    **collisions.replacement_entries(
+                        present, self.creation_is_passed
+                    ),
                 },
             )
             if collisions.MOVED_FROM in base.extra:
@@ -222,7 +224,7 @@ class RecordStore(RecordUpkeep):
             self.replicates or self._has_met()
         )
         return Creation(
-            hlc + collisions.UNMET if self._may_be_unmet else hlc,
+            hlc + collisions.ISOLATED_OFFSET if self._may_be_unmet else hlc,
             self.site,
             uuid.uuid4().hex[:12],
         )
@@ -235,7 +237,7 @@ class RecordStore(RecordUpkeep):
         :raises RecordInvalid: peers would reject the record; it is quarantined
         """
         try:
-            validation.record(incoming)
+            validation.check_record(incoming)
             return self.merge(incoming)
         except errors.RecordInvalid as error:
             self.add_to_quarantine(
@@ -255,7 +257,7 @@ class RecordStore(RecordUpkeep):
             for value in siblings.values():
                 self.clock.observe(value.hlc)
         if (
-            incoming.kind in deletion_markers.OF_IMAGES
+            incoming.kind in deletion_markers.IMAGE_DEPENDENT_KINDS
             and not self.is_deleted_or_expired(incoming)
             and self.is_dead(incoming)
         ):

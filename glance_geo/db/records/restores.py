@@ -118,7 +118,7 @@ class Restores(RecordVectors):
             return '', 0
         done = self.round('done')
         number = 0 if done is None else done.least.get(self.incarnation, 0)
-        return self.incarnation, 0 if vectors.is_closed(number) else number
+        return self.incarnation, 0 if vectors.is_sealed(number) else number
 
     def _own(self, seen: Mapping[str, int]) -> list[str]:
         """Return the incarnations of this site, of some."""
@@ -140,11 +140,11 @@ class Restores(RecordVectors):
                     here,
                 )
             elif ahead > 0 or (
-                vectors.is_closed(number) and name == self._writer.incarnation
+                vectors.is_sealed(number) and name == self._writer.incarnation
             ):
                 # One that this site once closed is not its present one.
                 yield name
-        if Vector(seen).has_settled(self._writer.incarnation):
+        if Vector(seen).has_pruned(self._writer.incarnation):
             # Nor is one that it declared settled.
             yield self._writer.incarnation
 

@@ -20,7 +20,7 @@ from glance_geo.core import errors, topology
 from glance_geo.core.interfaces.backend import Range
 from glance_geo.core.records import stability_rounds, vectors
 from glance_geo.core.records.record import Context, Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.stability_rounds import (
     Round,
     RoundEntry,
@@ -76,7 +76,7 @@ class Rounds(Restores):
             nonlocal before, after
             before = _kept(present)
             begins = begin and (before.said != now or bool(ended))
-            after = stability_rounds.advanced(
+            after = stability_rounds.advance(
                 before, peer_round, entry, sites, begins
             )
             return present if after == before else _note(after)
@@ -84,7 +84,7 @@ class Rounds(Restores):
         self.local_state.change(ROUND, change)
         if after.done and after.done != before.done:
             self._close(after.done, ended, entry)
-        return after.going
+        return after.current
 
     def _taking_part(self) -> set[str]:
         """Return the names of the sites that take part; none, if one can't be
@@ -121,7 +121,7 @@ class Rounds(Restores):
     def _beyond(self) -> dict[str, bytes]:
         """Return, for each incarnation of which writes are here beyond what
         is here whole, a digest of both; of closed ones too."""
-        mine = vectors.without_marks(self.vector())
+        mine = vectors.without_seals(self.vector())
         names = [
             index.removeprefix(index_terms.SEEN)
             for index in self.engine.indexes(index_terms.SEEN)
@@ -153,7 +153,7 @@ class Rounds(Restores):
         Of the last writes, not of the vector: a name that was lost before
         anything was written under it has none, whatever number it began with.
         """
-        ended = vectors.ended(mine)
+        ended = vectors.ended_incarnations(mine)
         names = [name for its in ended.values() for name in its]
         found, _ = self.engine.scan_and_get(
             [
@@ -169,7 +169,7 @@ class Rounds(Restores):
         # The vector need not name an incarnation with a gap: a single record
         # may be all that is left of an incarnation that a restore abandoned.
         unclosed = [
-            name for name in beyond if not vectors.is_closed(mine.get(name, 0))
+            name for name in beyond if not vectors.is_sealed(mine.get(name, 0))
         ]
         return {
             topology.pruned_key(site): vectors.digest(
@@ -189,7 +189,7 @@ class Rounds(Restores):
             name
             for name in entry.beyond.keys() - {self.incarnation}
             if name != topology.pruned_key(incarnation_site(name))
-            and not vectors.is_closed(entry.vector.get(name, 0))
+            and not vectors.is_sealed(entry.vector.get(name, 0))
         }
         if not names:
             return set()
@@ -198,7 +198,8 @@ class Rounds(Restores):
             *(
                 record.id
                 for record in self._sites()
-                if shown(record).get('retired') and self.is_passed(record)
+                if resolved_values(record).get('retired')
+                and self.is_passed(record)
             ),
         }
         return {name for name in names if incarnation_site(name) in over}
@@ -221,7 +222,7 @@ class Rounds(Restores):
         """
         mine = entry.vector
         closed = {
-            name: mine.get(name, 0) | vectors.CLOSED
+            name: mine.get(name, 0) | vectors.SEALED
             for name in ended
             if done.beyond.get(name) == entry.beyond[name]
         }
@@ -247,7 +248,7 @@ class Rounds(Restores):
             )
             orders = [
                 order
-                for name in vectors.ended(mine)[self.site]
+                for name in vectors.ended_incarnations(mine)[self.site]
                 if (order := incarnation_order(name) or 0) < known
             ]
             # Somebody may have made up a later name than the present one.
@@ -277,7 +278,7 @@ def _kept(note: Mapping[str, Any]) -> RoundHistory:
     going, done = (
         None
         if note.get(which) is None
-        else stability_rounds.of_document(note[which], {})
+        else stability_rounds.from_document(note[which], {})
         for which in (_GOING, _DONE)
     )
     number, starter, said = note.get(_ENTERED) or (0, '', b'')
@@ -287,8 +288,8 @@ def _kept(note: Mapping[str, Any]) -> RoundHistory:
 def _note(kept: RoundHistory) -> dict[str, Any]:
     return {
         **{
-            which: stability_rounds.document(its, {})
-            for which, its in ((_GOING, kept.going), (_DONE, kept.done))
+            which: stability_rounds.to_document(its, {})
+            for which, its in ((_GOING, kept.current), (_DONE, kept.done))
             if its is not None
         },
         _ENTERED: [*kept.entered, kept.said],

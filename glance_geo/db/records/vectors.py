@@ -11,7 +11,7 @@ from glance_geo.core.interfaces.backend import Entry, MetadataBackend
 from glance_geo.core.records import stability_rounds, validation, vectors
 from glance_geo.core.records.record import Context, Record, covers, includes
 from glance_geo.core.records.record import join as union
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.records.vectors import Vector
 from glance_geo.db.records import index_terms, writers
@@ -75,7 +75,7 @@ class RecordVectors(RecordEntries):
         """Note that everything up to here has been absorbed."""
 
         def join(present: Context) -> Context:
-            joined = vectors.joined(present, seen)
+            joined = vectors.join_vectors(present, seen)
             joined.pop(CHANGED, None)
             self._keep_settled(
                 {
@@ -86,7 +86,7 @@ class RecordVectors(RecordEntries):
             if len(joined) <= _ENTRIES_MAXIMUM:
                 return joined
             sites = {key.removeprefix('site/') for key in self._site_entries()}
-            return vectors.shortened(
+            return vectors.shorten(
                 joined, _ENTRIES_MAXIMUM, sites | {self.site}
             )
 
@@ -143,7 +143,9 @@ class RecordVectors(RecordEntries):
         :param which: ``going``, or ``done``: the last that all were in
         """
         kept = self.local_state.get(ROUND).get(which)
-        return None if kept is None else stability_rounds.of_document(kept, {})
+        return (
+            None if kept is None else stability_rounds.from_document(kept, {})
+        )
 
     def stable_vector(
         self, sites: Collection[str] | None = None
@@ -153,7 +155,7 @@ class RecordVectors(RecordEntries):
 
         :param sites: all that take part; None: by their records
         """
-        return stability_rounds.passed(
+        return stability_rounds.stable_vector(
             self.round('done'),
             self.round('going'),
             self.vector(),
@@ -190,7 +192,7 @@ class RecordVectors(RecordEntries):
             values, takes_part = known.get(key, ((), False))
             if values != entry.values:
                 site = self.read(key, entry)
-                takes_part = not shown(site).get('retired')
+                takes_part = not resolved_values(site).get('retired')
             found[key] = entry.values, takes_part
         self._known_members = found
         return [

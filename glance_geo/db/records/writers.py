@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from glance_geo.core import errors, topology
 from glance_geo.core.interfaces.backend import Entry, MetadataBackend, Trait
 from glance_geo.core.records import codec
-from glance_geo.core.records.record import Record, number, renumbered
+from glance_geo.core.records.record import Record, assign_counter, renumber
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.fence import Fence
 from glance_geo.db.records.identity import Identity
@@ -274,7 +274,7 @@ class NumberingWriter:
             # Put back under a running process: this number was used. It is
             # written anew under the next name, as all since.
             self._again(name.incarnation, done.number - 1)
-        return number(after, name.incarnation, done.number)
+        return assign_counter(after, name.incarnation, done.number)
 
     def _again(self, incarnation: str, above: int) -> None:
         """Number anew what was numbered twice."""
@@ -317,7 +317,7 @@ class NumberingWriter:
             try:
                 while True:
                     name = self.name()
-                    after = renumbered(
+                    after = renumber(
                         record, incarnation, above, name.incarnation
                     )
                     if after is None:

@@ -24,7 +24,10 @@ from glance_geo.core.interfaces.progress import (
 )
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import acknowledged, shown
+from glance_geo.core.records.resolution import (
+    acknowledge_deletion,
+    resolved_values,
+)
 from glance_geo.db.calls.base import now_us
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations.adoption import source_store, verification
@@ -55,7 +58,7 @@ def _users(records: RecordStore) -> _Users:
     """Return who needs which bits: also images that may be restored."""
     found: _Users = collections.defaultdict(set)
     for record in records.list_strict('image'):
-        for field, data in shown(record).items():
+        for field, data in resolved_values(record).items():
             if (
                 LOCATIONS.has(field)
                 and data['site']
@@ -148,7 +151,10 @@ class Deleter:
         """Verify the new copy; repair it from the old one if need be."""
         wanted = verification.recorded(record)
         # A location that is removed was compared by an earlier run.
-        if wanted.value is None and not shown(record)[copy.field]['removed']:
+        if (
+            wanted.value is None
+            and not resolved_values(record)[copy.field]['removed']
+        ):
             wanted = verification.computed(
                 wanted.algorithm, self.old.read(copy.url)
             )
@@ -172,7 +178,9 @@ class Deleter:
         """
 
         def change(present: Any) -> Any:
-            data = shown(present).get(copy.field) if present else None
+            data = (
+                resolved_values(present).get(copy.field) if present else None
+            )
             if data is None or (
                 needs and needs not in source_store.geo_locations(present)
             ):
@@ -181,6 +189,6 @@ class Deleter:
                     'the image was changed meanwhile; run the command again',
                 )
             gone = site_local_stores.mark_superseded(data, status, now_us())
-            return acknowledged(present, {copy.field: gone})
+            return acknowledge_deletion(present, {copy.field: gone})
 
         self.records.update('image', copy.image, change)

@@ -18,7 +18,7 @@ from glance_geo.core.interfaces.progress import (
 from glance_geo.core.placement import defaults
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.calls.location_changes import LocationChanges
 from glance_geo.db.calls.new_locations import skip_verification
 from glance_geo.db.calls.placement import ImagePlacement
@@ -86,7 +86,7 @@ def migrate(
 def _conflict(record: Record, site: str) -> str | None:
     """Return why an existing record keeps a site's image from being adopted;
     None if the record is that image."""
-    values = shown(record)
+    values = resolved_values(record)
     # A deletion marker has no fields.
     owner = values.get('home') or (record.creation and record.creation.site)
     if owner in (None, site) or has_adopted_replica(record, site):
@@ -221,7 +221,7 @@ class Copier:
                 'status': 'active',
             },
         )
-        values = shown(record)
+        values = resolved_values(record)
         if defaults.FIELD not in values:
             # An image from another database has never met this site's default
             # placement, which is looked up when an image gets its owner.

@@ -15,7 +15,7 @@ from glance_geo.core.interfaces.progress import ProgressReporter
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.calls import location_scope
 from glance_geo.db.records.record_store import RecordStore
 
@@ -108,7 +108,7 @@ class OldCopy(NamedTuple):
 
 def columns(record: Record) -> dict[str, Any]:
     """Return an image's status, size, hashes, and so on, as Glance has."""
-    return dict(image_fields.image_columns(record.id, shown(record)))
+    return dict(image_fields.image_columns(record.id, resolved_values(record)))
 
 
 def has_data(record: Record | None) -> bool:
@@ -126,7 +126,7 @@ def geo_locations(record: Record | None) -> list[GeoLocation]:
     """Return the geo locations from which Glance serves an image."""
     if record is None or not has_data(record):
         return []
-    values = shown(record)
+    values = resolved_values(record)
     active = {
         values[field]['url']
         for field in location_scope.global_location_fields(values)
@@ -138,7 +138,7 @@ def geo_locations(record: Record | None) -> list[GeoLocation]:
 
 def _of_image(record: Record, site: str, old: OldStore) -> Iterator[OldCopy]:
     image = columns(record)
-    for field, data in shown(record).items():
+    for field, data in resolved_values(record).items():
         if not LOCATIONS.has(field) or data['site'] != site:
             continue
         # A deletion that was interrupted is to be finished.

@@ -23,7 +23,7 @@ from typing import Any
 from glance_geo.core import errors, overlay, topology
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.topology import Address
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.membership import Nodes
@@ -43,13 +43,15 @@ REVOKED_KEYS = 'revoked keys'
 
 def named_by(record: Record) -> Iterable[str]:
     """Return the sites that a site names: in its ``peers``, or invited."""
-    peers = (shown(record).get('site') or {}).get('peers') or ()
+    peers = (resolved_values(record).get('site') or {}).get('peers') or ()
     return {*peers, *invited_by(record)}
 
 
 def invited_by(record: Record | None) -> Iterable[str]:
     """Return the sites that a site names beside those in its ``peers``."""
-    return () if record is None else shown(record).get(_INVITED) or ()
+    return (
+        () if record is None else resolved_values(record).get(_INVITED) or ()
+    )
 
 
 def name(log: SiteRecords, own: str, *sites: str) -> None:
@@ -73,7 +75,7 @@ def address_of(record: Record) -> Address | None:
     """Return where a site says that it is reached; None: it advertises no
     address."""
     return topology.parse_address(
-        (shown(record).get('site') or {}).get('address')
+        (resolved_values(record).get('site') or {}).get('address')
     )
 
 

@@ -15,7 +15,7 @@ from glance_geo.core import coordinates
 from glance_geo.core.coordinates import Position, RTTSample
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.sync.peer_sync import PeerSync
 
 FIELD = 'position'
@@ -32,7 +32,7 @@ def position(record: Record | None) -> Position | None:
     return (
         None
         if record is None
-        else coordinates.decode_position(shown(record).get(FIELD))
+        else coordinates.decode_position(resolved_values(record).get(FIELD))
     )
 
 

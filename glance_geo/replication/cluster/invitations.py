@@ -13,7 +13,7 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import REVOKED, Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.cluster import admission, membership
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki.certificates import Certificate
@@ -39,7 +39,7 @@ def check_new(log: SiteRecords, site: str) -> None:
             f'there was a site {site}, which was retired: use another name, '
             f'or take that one back with "glance-geo site admit {site}"'
         )
-    if shown(record).get('site'):
+    if resolved_values(record).get('site'):
         raise errors.PeerRefused(
             f'there is a site {site} already: use another name'
         )

@@ -17,7 +17,7 @@ from typing import Any
 from glance_geo.core import errors, topology
 from glance_geo.core.interfaces.records import RecordReader, SiteRecords
 from glance_geo.core.records.record import REVOKED, Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.topology import (
     Address,
     NodeName,
@@ -38,7 +38,11 @@ Nodes = Mapping[NodeName, Address | None]
 
 def retired(record: Record | None) -> dict[str, Any] | None:
     """Return when and where a site was retired; None: it was not."""
-    return None if record is None else shown(record).get('retired') or None
+    return (
+        None
+        if record is None
+        else resolved_values(record).get('retired') or None
+    )
 
 
 def revoked(record: Record | None) -> int:
@@ -52,7 +56,7 @@ def nodes_of(record: Record | None, site: str) -> Nodes:
 
     :param record: the site's; None: there is none yet
     """
-    said = {} if record is None else shown(record).get('site') or {}
+    said = {} if record is None else resolved_values(record).get('site') or {}
     # It tells of its own nodes only, and not of so many that all have to
     # keep connections to them.
     found = [
@@ -106,7 +110,7 @@ def read_pages(log: RecordReader) -> bool:
     :raises RecordCorrupt, RecordTooNew: a site's record can't be read
     """
     return all(
-        (shown(record).get('site') or {}).get('pages')
+        (resolved_values(record).get('site') or {}).get('pages')
         for record in log.sites()
         if not retired(record)
     )
@@ -114,7 +118,7 @@ def read_pages(log: RecordReader) -> bool:
 
 def leaving(record: Record | None) -> bool:
     """Say whether a site is about to leave, and hands on what it has."""
-    return record is not None and bool(shown(record).get('leaving'))
+    return record is not None and bool(resolved_values(record).get('leaving'))
 
 
 def set_leaving(log: SiteRecords, site: str, leaves: bool) -> bool:

@@ -12,7 +12,7 @@ from glance_geo.core.images.replica_reports import as_removed, shorten
 from glance_geo.core.interfaces.records import RecordReader, SiteRecords
 from glance_geo.core.records import replica_index, validation, vectors
 from glance_geo.core.records.record import REVOKED, Context, Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import (
     ReplicaMap,
     has_enough_shards,
@@ -182,7 +182,7 @@ def release(log: SiteRecords, site: str, by: str, vector: object) -> None:
     :param vector: what it has
     :raises PeerRefused: the text says what is missing here
     """
-    retire(log, site, by, False, validation.vector(vector))
+    retire(log, site, by, False, validation.parse_vector(vector))
 
 
 def end_holdings(log: SiteRecords, of: str, name: str) -> None:
@@ -197,19 +197,19 @@ def end_holdings(log: SiteRecords, of: str, name: str) -> None:
 
 def _is_held_by(record: Record, of: str, name: str) -> bool:
     """Say whether a record tells what a site holds, or a node."""
-    page = replica_index.of(record)
+    page = replica_index.read_page(record)
     if page is None:
         return any(holding[of] == name for holding in live_reports([record]))
     if of == 'site':
         return replica_index.site_of(page.owner) == name
-    return page.owner.removesuffix(replica_index.FILES) == name
+    return page.owner.removesuffix(replica_index.IPFS_SUFFIX) == name
 
 
 def _ended(present: Record | None) -> dict[str, Any] | None:
     """Change a holding, or a page, to that of a node which has nothing."""
-    if replica_index.of(present) is not None:
+    if replica_index.read_page(present) is not None:
         return {replica_index.FIELD: None}
-    holding = shown(present).get('holding') if present else None
+    holding = resolved_values(present).get('holding') if present else None
     if not holding or not holding['total']:
         return None
     return {'holding': as_removed(holding)}

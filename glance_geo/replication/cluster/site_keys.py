@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.cluster import membership
 
 FIELD = 'location_keys'
@@ -66,7 +66,7 @@ class SiteKeys:
                 self._site,
                 lambda record: (
                     None
-                    if record and shown(record).get(FIELD) == present
+                    if record and resolved_values(record).get(FIELD) == present
                     else {FIELD: present}
                 ),
             )
@@ -75,7 +75,7 @@ class SiteKeys:
         """Return this site's keys, and how those of others differ."""
         own, error = self._keys()
         differ = {
-            record.id: difference(own, shown(record).get(FIELD))
+            record.id: difference(own, resolved_values(record).get(FIELD))
             for record in self._log.list('site')
             if record.id != self._site and not membership.retired(record)
         }

@@ -11,7 +11,7 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.placement import capacity
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.topology import Address, NodeName
 from glance_geo.replication.cluster import admission, membership
 
@@ -27,7 +27,7 @@ def release() -> str | None:
 
 def _free(stated: Record | None) -> int | None:
     """Return how much room a site said it has; None: it did not."""
-    said = {} if stated is None else shown(stated).get('site') or {}
+    said = {} if stated is None else resolved_values(stated).get('site') or {}
     return said.get('free')
 
 
@@ -98,7 +98,7 @@ class Standing:
         }
 
         def change(record: Record | None) -> Mapping[str, Any] | None:
-            is_so = record and shown(record).get('site') == present
+            is_so = record and resolved_values(record).get('site') == present
             return None if is_so else {'site': present}
 
         if change(stated):

@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import collisions, image_fields, validation
-from glance_geo.core.records.limits import called
+from glance_geo.core.records.limits import display_name
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import conflicts, shown
+from glance_geo.core.records.resolution import conflicts, resolved_values
 
 PAGE = 20
 """How many images are shown at a time."""
@@ -36,7 +36,7 @@ class View(NamedTuple):
 
 def _why_invalid(record: Record) -> str | None:
     names = validation.invalid_fields(record)
-    return f'invalid value of {called(names[0])}' if names else None
+    return f'invalid value of {display_name(names[0])}' if names else None
 
 
 class Catalogue:
@@ -63,12 +63,12 @@ class Catalogue:
         if not self._log.replicates and _why_invalid(record):
             with self._lock:
                 self._invalid.add(record.key)
-        if record.kind in collisions.CLAIMED:
+        if record.kind in collisions.USER_KEYED_KINDS:
             self._note_conflicts(record.key, self._is_in_conflict(record))
         if self.lists_images and record.kind == 'image':
             self._note_image(record)
         if self.lists_images and record.kind == 'holding':
-            holding = shown(record).get('holding') or {}
+            holding = resolved_values(record).get('holding') or {}
             if holding.get('pull'):
                 self._note_moving(holding['image'])
 
@@ -91,7 +91,7 @@ class Catalogue:
     # -- conflicts --------------------------------------------------------
     def _is_in_conflict(self, record: Record) -> bool:
         return bool(
-            conflicts(record) or image_fields.is_aside(record)
+            conflicts(record) or image_fields.is_displaced(record)
         ) and not self._log.is_deleted_or_expired(record)
 
     def _note_conflicts(self, key: str, has_some: bool) -> None:
@@ -128,7 +128,7 @@ class Catalogue:
         if self._log.is_deleted_or_expired(record):
             self.forget(record.id)
             return
-        values = shown(record)
+        values = resolved_values(record)
         created = values.get('created_at')
         with self._lock:
             self._images[record.id] = (

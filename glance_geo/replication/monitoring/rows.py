@@ -17,7 +17,7 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import PROPERTIES
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import conflicts, shown
+from glance_geo.core.records.resolution import conflicts, resolved_values
 from glance_geo.core.topology import NodeName, incarnation_site
 from glance_geo.replication.monitoring.catalogue import PAGE, Catalogue
 from glance_geo.replication.replicas import replica_status
@@ -146,7 +146,7 @@ class Rows:
             {
                 'kind': record.kind,
                 'id': record.id,
-                'name': shown(record).get('name'),
+                'name': resolved_values(record).get('name'),
                 'fields': list(itertools.islice(_fields(record), _NAMED)),
             }
             for record in self._log.states(keys)
@@ -166,7 +166,7 @@ def _furthest(found: Iterable[Place]) -> list[Place]:
 
 def _fields(record: Record) -> Iterator[str]:
     """Yield each field that has a conflict, with the sites that wrote it."""
-    if image_fields.is_aside(record):
+    if image_fields.is_displaced(record):
         yield 'id (created at two sites)'
     for field, values in conflicts(record).items():
         sites = {incarnation_site(its['incarnation']) for its in values}

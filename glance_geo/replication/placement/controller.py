@@ -33,7 +33,7 @@ from glance_geo.core.placement.planner import (
 )
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.cluster import distances, membership
 from glance_geo.replication.placement.coordinator import Coordinator
 from glance_geo.replication.placement.exclusions import Refusals
@@ -331,7 +331,7 @@ class Decider(Holder):
     def _standing(self, record: Record) -> PlannerSite:
         """Return a site as the planner has it. A site that has not reported
         its free space is given no replicas."""
-        free = (shown(record).get('site') or {}).get('free') or 0
+        free = (resolved_values(record).get('site') or {}).get('free') or 0
         told, planned = self._planned.get(record.id, (free, {}))
         if told != free:
             planned = {}  # it is among what the site has taken by now

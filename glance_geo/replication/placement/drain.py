@@ -416,7 +416,9 @@ class Departure:
             if self._log.replicates:
                 return sync.peer.site
             try:
-                theirs = validation.vector(sync.peer.digest({}).get('vector'))
+                theirs = validation.parse_vector(
+                    sync.peer.digest({}).get('vector')
+                )
             except errors.GeoError:
                 continue
             if not retirement.lacking(self._site, mine, theirs):

@@ -27,7 +27,10 @@ from glance_geo.core.images.replica_reports import (
 from glance_geo.core.interfaces.chunks import ChunkCounts
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.placement.replica_set import ReplicaSet
-from glance_geo.core.records.resolution import FILLING, shown
+from glance_geo.core.records.resolution import (
+    UPLOADING_STATUSES,
+    resolved_values,
+)
 from glance_geo.replication.replicas.leases import Copy
 from glance_geo.replication.replicas.shards import spread
 from glance_geo.replication.sync import home
@@ -213,14 +216,14 @@ class Heirs:
     def _give_home(self, bits: ImageInfo) -> None:
         """Let another site take the upload of an image without data."""
         record = self._log.get('image', bits.image)
-        values = {} if record is None else shown(record)
+        values = {} if record is None else resolved_values(record)
         state = (values.get('data') or {}).get('status')
         if state == 'uploading':
             raise Stuck(
                 'its data is staged here and has not been imported: import '
                 'the image or delete it'
             )
-        if state in FILLING:
+        if state in UPLOADING_STATUSES:
             age = time.time() - (values.get('updated_at') or 0) / 1e6
             if age > _ABANDONED_UPLOAD_SECONDS:
                 raise Stuck(

@@ -14,7 +14,7 @@ from typing import Any
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.placement import replica_set
-from glance_geo.core.records.families import STAGED
+from glance_geo.core.records.families import PREFETCHES
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement.coordinator import Coordinator
@@ -32,7 +32,7 @@ def _ended(placement: Record | None) -> dict[str, Any] | None:
     """Return the changes that end all that a placement's record asks for;
     None: it asks for nothing."""
     found: dict[str, Any] = {
-        STAGED.field(site): REMOVED
+        PREFETCHES.field(site): REMOVED
         for site in decisions.prefetch_requests(placement)
     }
     if decisions.replica_set_of(placement) is not None:

@@ -17,7 +17,7 @@ from typing import Any
 from glance_geo import logs
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.records.families import STAGED
+from glance_geo.core.records.families import PREFETCHES
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.replication.placement.coordinator import Coordinator
 from glance_geo.replication.replicas.watcher import Holder
@@ -138,7 +138,7 @@ class Stager(Holder):
                 for site, its in decisions.prefetch_requests(present).items()
                 if is_gone or its.until <= now
             )
-            return {STAGED.field(site): REMOVED for site in over} or None
+            return {PREFETCHES.field(site): REMOVED for site in over} or None
 
         try:
             self._log.update('placement', image, change)

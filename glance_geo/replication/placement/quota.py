@@ -21,7 +21,7 @@ from glance_geo.core.placement.quota import (
     ReplicaQuotas,
 )
 from glance_geo.core.records.record import REMOVED, Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.placement.coordinator import Coordinator
 from glance_geo.replication.replicas.watcher import Holder
 from glance_geo.replication.runtime.worker import Worker
@@ -111,7 +111,7 @@ class Allower(Holder):
 
         def change(present: Record | None) -> dict[str, Any] | None:
             nonlocal was_refused
-            values = {} if present is None else shown(present)
+            values = {} if present is None else resolved_values(present)
             deletion = values.get('deletion') or {}
             was_refused = bool(values.get(quota.FIELD)) and not (
                 deletion.get('deleted') or deletion.get('status')

@@ -15,14 +15,16 @@ from glance_geo.core import errors
 from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.replicas.watcher import Holder
 from glance_geo.replication.runtime.worker import Worker
 
 
 def _completion(record: Record | None) -> dict[str, Any] | None:
     """Return the change that completes a deletion; None if none is needed."""
-    deletion = {} if record is None else shown(record).get('deletion') or {}
+    deletion = (
+        {} if record is None else resolved_values(record).get('deletion') or {}
+    )
     if (
         record is None
         or deletion.get('deleted')

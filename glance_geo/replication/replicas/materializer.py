@@ -19,7 +19,7 @@ from glance_geo.core.images.replica_reports import (
     is_complete_replica,
 )
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.site_properties import is_locked
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement.coordinator import Coordinator
@@ -127,7 +127,9 @@ class Materializer(Holder):
         store = None if bits is None else self._lacks(bits)
         if record is None or bits is None or store is None:
             return None
-        return _Lacking(bits, store, is_locked(shown(record), self._site))
+        return _Lacking(
+            bits, store, is_locked(resolved_values(record), self._site)
+        )
 
     def _is_whole_here(self, bits: ImageInfo) -> bool:
         # Glance would read the rest from other sites, before all that waits.

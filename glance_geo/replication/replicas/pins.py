@@ -28,8 +28,8 @@ from glance_geo.core.images.unreferenced import COPY, obsolete_references
 from glance_geo.core.interfaces.pins import FilePins, PinReference
 from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.replica_index import FILES
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.replica_index import IPFS_SUFFIX
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import read_reports
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas.attempts import Attempts
@@ -85,7 +85,7 @@ class PinHolder(Holder):
             'pinner', self._work, _RETRY_SECONDS
         )
         self.attempts = Attempts(self._queue.next_retry)
-        self._telling = Telling(log, node, FILES)
+        self._telling = Telling(log, node, IPFS_SUFFIX)
         self._came: tuple[str, int] = '', 0
         self._failed: dict[str, tuple[str, int]] = {}
         self.state = PinState()
@@ -300,8 +300,12 @@ class PinHolder(Holder):
 
     def holdings(self, image: str) -> list[dict[str, Any]]:
         """Return what is on its way of an image at this moment."""
-        record = self._log.get('holding', report_id(image, self._node) + FILES)
-        told = None if record is None else shown(record).get('holding')
+        record = self._log.get(
+            'holding', report_id(image, self._node) + IPFS_SUFFIX
+        )
+        told = (
+            None if record is None else resolved_values(record).get('holding')
+        )
         pull = self.attempts.pull(image)
         return [{**told, 'pull': pull}] if told and pull else []
 

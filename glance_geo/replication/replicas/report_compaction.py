@@ -18,8 +18,8 @@ from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import replica_index, report_compaction
 from glance_geo.core.records.record import Context, Record, includes
-from glance_geo.core.records.replica_index import FIELD, FILES, IndexPage
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.replica_index import FIELD, IPFS_SUFFIX, IndexPage
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.vectors import Vector
 from glance_geo.core.replicas import report_from_page
 from glance_geo.core.topology import incarnation_site
@@ -47,7 +47,7 @@ class Gatherer:
         self._log = log
         # Owner of pages -> image -> whether what is told of it has settled.
         self._singles: dict[str, dict[str, bool]] = (
-            {node: {}, f'{node}{FILES}': {}} if node else {}
+            {node: {}, f'{node}{IPFS_SUFFIX}': {}} if node else {}
         )
         self._parts: dict[str, set[str]] = {}
         # (owner, part) whose pages may have few images by now.
@@ -65,9 +65,9 @@ class Gatherer:
         :returns: the holdings that are told by it
         """
         if self._log.replicates:
-            yield shown(record).get('holding')
+            yield resolved_values(record).get('holding')
             return
-        page = replica_index.of(record)
+        page = replica_index.read_page(record)
         if page is not None:
             self._has_pages[page.owner] = True
             yield from self._gathered(page)
@@ -99,10 +99,10 @@ class Gatherer:
         if self._has_pages[owner] and self._log.is_dead(single):
             self._log.drop(single.key)
             return
-        holding = shown(single).get('holding')
+        holding = resolved_values(single).get('holding')
         if owner in self._singles:
             self._singles[owner][replica_index.image_of(single.id)] = (
-                report_compaction.is_settled(holding or {})
+                report_compaction.is_finished(holding or {})
             )
         yield holding
 
@@ -163,20 +163,20 @@ class Gatherer:
             long = [
                 part
                 for part, its in found.items()
-                if len(its) > report_compaction.SPLIT
+                if len(its) > report_compaction.SPLIT_THRESHOLD
                 and len(part) < replica_index.DEPTH
             ]
             if not long:
                 return found
             for part in long:
                 id = replica_index.page_id(owner, part)
-                page = replica_index.of(self._log.get('holding', id))
+                page = replica_index.read_page(self._log.get('holding', id))
                 self._parts[owner].discard(part)
                 self._parts[owner] |= set(
                     self._split(
                         page
                         or IndexPage(
-                            owner, report_compaction.value_of({}, {})
+                            owner, report_compaction.encode_page({}, {})
                         ),
                         part,
                     )
@@ -188,7 +188,7 @@ class Gatherer:
     ) -> Mapping[str, list[str]]:
         found = collections.defaultdict(list)
         for image in images:
-            whole = replica_index.part_of(image)
+            whole = replica_index.image_prefix(image)
             found[
                 next(
                     (
@@ -209,7 +209,7 @@ class Gatherer:
 
     def _find_parts(self, owner: str, part: str = '') -> Iterator[str]:
         record = self._log.get('holding', replica_index.page_id(owner, part))
-        page = replica_index.of(record)
+        page = replica_index.read_page(record)
         if page is not None:
             # Perhaps it was about to be split when the agent ended, or had
             # just been written in the place of smaller ones.
@@ -240,14 +240,14 @@ class Gatherer:
         id = replica_index.page_id(owner, part)
 
         def change(present: Record | None) -> dict[str, Any] | None:
-            value = report_compaction.taking(
-                replica_index.of(present), owner, singles, mine
+            value = report_compaction.compact_reports(
+                replica_index.read_page(present), owner, singles, mine
             )
-            fits = replica_index.is_sound(value)
+            fits = replica_index.is_valid_page(value)
             return {FIELD: value} if value['taken'] and fits else None
 
         self._note(id, singles)
-        page = replica_index.of(self._log.update('holding', id, change))
+        page = replica_index.read_page(self._log.update('holding', id, change))
         for image in set(images) - set(page.taken if page else ()):
             # Not again before it changes.
             if image in self._singles[owner]:
@@ -261,7 +261,7 @@ class Gatherer:
         chunks that is made anew asks for that."""
         noted = self._log.load_page_images(id)
         for single in singles:
-            holding = shown(single).get('holding') or {}
+            holding = resolved_values(single).get('holding') or {}
             if holding.get('manifest') and holding['total']:
                 noted[holding['image']] = bytes.fromhex(holding['manifest'])
             else:
@@ -271,10 +271,10 @@ class Gatherer:
     def _split_if_long(self, page: IndexPage, part: str) -> Iterator[str]:
         """Split a page if it is too long; yield the parts of what there is
         then."""
-        if part and len(page) <= report_compaction.UNITE:
+        if part and len(page) <= report_compaction.MERGE_THRESHOLD:
             self._shrunk.add((page.owner, part[:-1]))
         if (
-            len(page) <= report_compaction.SPLIT
+            len(page) <= report_compaction.SPLIT_THRESHOLD
             or len(part) == replica_index.DEPTH
         ):
             yield part
@@ -289,14 +289,14 @@ class Gatherer:
         """
         id = replica_index.page_id(page.owner, part)
         noted = self._log.load_page_images(id)
-        for its, value in report_compaction.parted(page, part).items():
+        for its, value in report_compaction.split_page(page, part).items():
             smaller = replica_index.page_id(page.owner, its)
             self._log.save_page_images(
                 smaller,
                 {
                     image: manifest
                     for image, manifest in noted.items()
-                    if replica_index.part_of(image).startswith(its)
+                    if replica_index.image_prefix(image).startswith(its)
                 },
             )
             self._write(smaller, value)
@@ -320,24 +320,24 @@ class Gatherer:
         if not parts <= self._parts_of(owner):
             return
         smaller = self._smaller(owner, part)
-        if report_compaction.UNITE < sum(
-            len(page) for page in map(replica_index.of, smaller) if page
+        if report_compaction.MERGE_THRESHOLD < sum(
+            len(page) for page in map(replica_index.read_page, smaller) if page
         ):
             return
         mine = _own(owner, upto)
         if not all(
-            includes(mine, replica_index.own_writes(each, owner))
+            includes(mine, replica_index.owner_writes(each, owner))
             for each in smaller
         ):
             self._shrunk.add((owner, part))  # once that was followed
             return
-        value = report_compaction.united(
+        value = report_compaction.merge_pages(
             smaller,
             owner,
             (
                 image
                 for image in self._singles[owner]
-                if replica_index.part_of(image).startswith(part)
+                if replica_index.image_prefix(image).startswith(part)
             ),
             mine,
         )
@@ -355,7 +355,9 @@ class Gatherer:
     def _end_united(self, page: IndexPage, part: str) -> None:
         """End the smaller pages that one was written in the place of."""
         for each in self._smaller(page.owner, part):
-            if replica_index.of(each) is not None and page.has_united(each):
+            if replica_index.read_page(
+                each
+            ) is not None and page.includes_page(each):
                 self._write(each.id, None)
                 self._log.save_page_images(each.id, {})
 

@@ -13,7 +13,7 @@ from glance_geo.core.images.replica_reports import ReportUrgency
 from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records import replica_index
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.replicas.chunk_counts import Budget
 
 # How transfers are getting on: with 500 sites that all fetch, each hears of 16
@@ -117,10 +117,10 @@ class Telling:
         :param its: the names of the bits that are meant; none: any
         """
         page = replicas.read_page(self._log, image, self._owner)
-        if page is None or (present and not page.has_taken(present)):
-            return shown(present).get('holding') if present else None
+        if page is None or (present and not page.includes_report(present)):
+            return resolved_values(present).get('holding') if present else None
         if its:
-            whole = page.find(image, replica_index.bits_of(its))
+            whole = page.find(image, replica_index.data_id_of(its))
             if whole is not None:
                 return replicas.report_from_page(
                     self._owner, image, whole, its

@@ -21,7 +21,10 @@ from glance_geo.core.images.site_local_stores import (
 )
 from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import acknowledged, shown
+from glance_geo.core.records.resolution import (
+    acknowledge_deletion,
+    resolved_values,
+)
 from glance_geo.replication.replicas.watcher import Holder
 from glance_geo.replication.runtime.work_queue import WorkQueue
 from glance_geo.replication.runtime.worker import Worker
@@ -120,10 +123,10 @@ class OwnStores(Holder):
         LOG.info('Image %s was deleted: freed in store %s', image, own.store)
 
         def change(present: Any) -> Mapping[str, Any] | None:
-            data = shown(present).get(own.field) if present else None
+            data = resolved_values(present).get(own.field) if present else None
             if data is None or data['removed']:
                 return None
-            return acknowledged(
+            return acknowledge_deletion(
                 present,
                 {
                     own.field: {

@@ -118,7 +118,7 @@ class ImageFollower:
         """Look at every record that is new since the last time; return how
         many of images there were."""
         # What is closed may still come, by an audit.
-        vector = vectors.without_marks(self._log.vector())
+        vector = vectors.without_seals(self._log.vector())
         seen = 0
         for record in self._log.newer(self._cursor):
             if not isinstance(record, Record):

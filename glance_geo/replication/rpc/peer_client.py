@@ -112,8 +112,10 @@ class PeerClient(Exchanges):
                 )
             yield frames
             if frames.last is not None:
-                theirs, _, _, knows_differences = validation.page_end(
-                    framing.unpack(frames.last), vector
+                theirs, _, _, knows_differences = (
+                    validation.parse_page_trailer(
+                        framing.unpack(frames.last), vector
+                    )
                 )
                 self._heard.vector = theirs if knows_differences else None
 
@@ -164,7 +166,7 @@ class PeerClient(Exchanges):
         return (
             None
             if found is None
-            else stability_rounds.of_document(found, base)
+            else stability_rounds.from_document(found, base)
         )
 
     def _round(self, mine: Round | None, base: Context) -> dict[str, Any]:
@@ -174,7 +176,7 @@ class PeerClient(Exchanges):
                 'base': vectors.digest(base) if base else None,
                 'round': None
                 if mine is None
-                else stability_rounds.document(mine, base),
+                else stability_rounds.to_document(mine, base),
             },
         )
 

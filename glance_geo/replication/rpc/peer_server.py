@@ -281,7 +281,7 @@ class PeerServer:
         found = self._log.join_round(
             None
             if theirs is None
-            else stability_rounds.of_document(theirs, shared),
+            else stability_rounds.from_document(theirs, shared),
             peer,
         )
         return messages.packed(
@@ -289,18 +289,22 @@ class PeerServer:
                 'round': (
                     None
                     if found is None
-                    else stability_rounds.document(found, shared)
+                    else stability_rounds.to_document(found, shared)
                 )
             }
         )
 
     def _states(self, peer: str, document: dict[str, Any]) -> webob.Response:
-        keys = validation.keys(document.get('keys'), messages.NAMES_MAXIMUM)
+        keys = validation.parse_keys(
+            document.get('keys'), messages.NAMES_MAXIMUM
+        )
         return messages.streamed(sendable(self._log.states(keys), {}), b'')
 
     def _hint(self, peer: str, document: dict[str, Any]) -> webob.Response:
         news = document.get('news')
-        self._hinted(peer, None if news is None else validation.vector(news))
+        self._hinted(
+            peer, None if news is None else validation.parse_vector(news)
+        )
         return webob.Response(status=204)
 
     def _records(self, peer: str, document: dict[str, Any]) -> webob.Response:
@@ -320,7 +324,7 @@ class PeerServer:
         return messages.streamed(
             itertools.chain(shown, sendable(page.found, vector)),
             lambda: framing.pack(
-                page.end_beside(vector) if knows_differences else page.end()
+                page.delta_trailer(vector) if knows_differences else page.end()
             ),
         )
 
@@ -341,7 +345,7 @@ class PeerServer:
         return self._log.newer_page(
             vector,
             framing.PAGE,
-            None if marked is None else validation.position(marked),
+            None if marked is None else validation.parse_position(marked),
         )
 
     def _help_to_begin(self, peer: str, fetches: bool) -> None:

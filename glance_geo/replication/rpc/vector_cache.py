@@ -71,11 +71,13 @@ class Told:
         base = document.get('base')
         if base is None:
             return (
-                validation.vector(document.get('vector')),
+                validation.parse_vector(document.get('vector')),
                 document.get('differences') is True,
             )
         return (
-            validation.changed(self.recall(base), document.get('changed')),
+            validation.parse_vector_delta(
+                self.recall(base), document.get('changed')
+            ),
             True,
         )
 

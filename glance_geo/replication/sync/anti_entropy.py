@@ -83,7 +83,9 @@ class Audit:
         :raises PeerMisbehaved: the peer never ends
         """
         if self._indexes is None:
-            theirs = validation.indexes(self._peer.digest({}).get('indexes'))
+            theirs = validation.parse_indexes(
+                self._peer.digest({}).get('indexes')
+            )
             self._indexes = sorted({*self._log.kind_indexes(), *theirs})
         if self._indexes:
             before = self.done.compared + self.done.merged
@@ -106,11 +108,11 @@ class Audit:
         here, until = self._log.list_digests(index, self._after, None, STRETCH)
         asked = {'index': index, 'after': self._after, 'until': until}
         answer = self._peer.digest(asked)
-        digest, count = validation.folded(answer)
+        digest, count = validation.parse_range_digest(answer)
         # The peer may have more there than it reads at a time.
-        until = validation.reached(answer, self._after, until)
+        until = validation.parse_range_end(answer, self._after, until)
         here = _up_to(here, until)
-        if digests.folded(here) != digest or len(here) != count:
+        if digests.combine(here) != digest or len(here) != count:
             until = self._heal(index, until)
         else:
             self.done.compared += len(here)
@@ -129,8 +131,8 @@ class Audit:
                 'each': True,
             }
         )
-        there = validation.bucket(answer.get('records'))
-        until = validation.reached(answer, self._after, until)
+        there = validation.parse_bucket(answer.get('records'))
+        until = validation.parse_range_end(answer, self._after, until)
         # Read anew: the two were not read at one time.
         here, until = self._log.list_digests(
             index, self._after, until, STRETCH
@@ -192,9 +194,9 @@ def answer(log: SiteRecords, document: Mapping[str, Any]) -> dict[str, Any]:
             'vector': vector,
             'indexes': list(log.kind_indexes()),
         }
-    index, after, until = validation.stretch(document)
+    index, after, until = validation.parse_index_range(document)
     if index not in log.kind_indexes():
-        return {'digest': digests.folded(()), 'count': 0, 'records': {}}
+        return {'digest': digests.combine(()), 'count': 0, 'records': {}}
     if document.get('counts'):
         count, through = log.count_records(index, after, _COUNTED)
         return {'count': count, 'through': through}
@@ -207,7 +209,7 @@ def answer(log: SiteRecords, document: Mapping[str, Any]) -> dict[str, Any]:
             'through': through,
         }
     return {
-        'digest': digests.folded(found),
+        'digest': digests.combine(found),
         'count': len(found),
         'through': through,
     }
@@ -219,7 +221,7 @@ def total(peer: PeerClient, indexes: object) -> int:
     :param indexes: those that it says it has
     """
     records = 0
-    for index in validation.indexes(indexes):
+    for index in validation.parse_indexes(indexes):
         after: bytes | None = b''
         while after is not None:
             said = peer.digest(
@@ -230,10 +232,10 @@ def total(peer: PeerClient, indexes: object) -> int:
                     'counts': True,
                 }
             )
-            after = validation.reached(
+            after = validation.parse_range_end(
                 {'through': said.get('through')}, after, None
             )
-            records += validation.count(said.get('count'))
+            records += validation.parse_count(said.get('count'))
     return records
 
 

@@ -113,7 +113,7 @@ def fetch(
             with contextlib.suppress(
                 errors.RecordCorrupt, errors.RecordTooNew
             ):
-                readable += isinstance(codec.received(frame), Record)
+                readable += isinstance(codec.decode_frame(frame), Record)
             done += 1
             size += len(frame)
             progress('fetch', done, max(done, total))
@@ -158,7 +158,7 @@ def unseen(log: SiteRecords, seen: Context) -> list[Record]:
     """
     # What was closed or settled without a retired site says nothing of what it
     # has: only the numbers count, one by one.
-    seen = dict(vectors.without_marks(seen))
+    seen = dict(vectors.without_seals(seen))
     return [
         record
         for record in log.newer(seen)

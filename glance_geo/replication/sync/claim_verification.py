@@ -41,7 +41,7 @@ def ask(peer: PeerClient, attested: Attestations) -> Latest | None:
     try:
         answer = peer.digest({'latest': True})
         name = answer.get('incarnation')
-        number = validation.vector(answer.get('vector')).get(str(name))
+        number = validation.parse_vector(answer.get('vector')).get(str(name))
         if isinstance(signed := answer.get('attested'), bytes):
             attested.take(signed)
     except errors.GeoError:

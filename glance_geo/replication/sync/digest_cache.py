@@ -179,7 +179,7 @@ class OwnDigests:
 
     def _follow(self, touched: set[str]) -> None:
         # What is closed may still come, by an audit.
-        vector = vectors.without_marks(self._log.vector())
+        vector = vectors.without_seals(self._log.vector())
         if vector != self._cursor:
             for found in self._log.newer(self._cursor):
                 self._note(found)
@@ -239,7 +239,7 @@ class OwnDigests:
 
     def _begin(self) -> None:
         began = time.monotonic()
-        vector = vectors.without_marks(self._log.vector())
+        vector = vectors.without_seals(self._log.vector())
         incarnation = self._log.incarnation
         if self._incarnation != incarnation:
             self._cursor = vector

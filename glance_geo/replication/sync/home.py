@@ -8,7 +8,7 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import shown
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.site_properties import is_locked
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync.ingest import take_one
@@ -28,7 +28,7 @@ def hand_over(log: SiteRecords, site: str, image: str, to: str) -> Record:
     def change(present: Record | None) -> dict[str, Any] | None:
         if present is None:
             raise errors.PeerRefused(f'site {site} knows no image {image}')
-        values = shown(present)
+        values = resolved_values(present)
         home = values.get('home')
         if home == to:
             return None
@@ -58,7 +58,7 @@ def claim(
     :raises PeerRefused: it has begun to fill the image itself
     """
     known = log.get('image', image_id)
-    home = shown(known).get('home') if known is not None else None
+    home = resolved_values(known).get('home') if known is not None else None
     if home == site:
         return
     peer = peers.get(home or '')

@@ -30,8 +30,8 @@ def validate(record: Record) -> None:
 
     :raises RecordInvalid: it can't be meant
     """
-    validation.record(record)
-    validation.revocation(record, time.time_ns() // 1000)
+    validation.check_record(record)
+    validation.check_revocation(record, time.time_ns() // 1000)
 
 
 def read_one(encoded: bytes, key: str) -> Record:
@@ -119,9 +119,9 @@ class Intake:
         """
         record = None
         try:
-            found = codec.received(frame)
+            found = codec.decode_frame(frame)
             if isinstance(found, Unreadable):
-                validation.word(found)
+                validation.check_unreadable(found)
                 self._lacks(found)
                 return
             record = found

@@ -16,7 +16,12 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import validation
-from glance_geo.core.records.digest_tree import DEPTH, DIGITS, SUM_BYTES, place
+from glance_geo.core.records.digest_tree import (
+    DEPTH,
+    DIGITS,
+    SUM_BYTES,
+    key_hash,
+)
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync.anti_entropy import Audit, Audited
@@ -147,8 +152,8 @@ def _told(part: str, found: object) -> bytes | dict[str, bytes]:
         if not _are_sums(found) or len(part) == DEPTH:
             raise errors.PeerMisbehaved('the sums of a range are malformed')
         return found
-    its = validation.bucket(found)
-    if not all(place(key).startswith(part) for key in its):
+    its = validation.parse_bucket(found)
+    if not all(key_hash(key).startswith(part) for key in its):
         raise errors.PeerMisbehaved('a range has records of another one')
     return its
 
@@ -296,7 +301,7 @@ def _in_parts(
             {
                 key: digest
                 for key, digest in its.items()
-                if place(key).startswith(name + digit)
+                if key_hash(key).startswith(name + digit)
             },
         )
         for digit in DIGITS

@@ -80,7 +80,7 @@ class Paging:
                 count += 1
                 yield frame
             last = frames.last
-        theirs, through, marked, _ = validation.page_end(
+        theirs, through, marked, _ = validation.parse_page_trailer(
             framing.unpack(last or b''), self._through
         )
         if self.vector is None:

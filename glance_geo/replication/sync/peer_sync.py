@@ -318,8 +318,8 @@ class PeerSync:
             return {}
         theirs = join(self.peer.vector or {}, self.shown or {})
         return {
-            'writes_to_send': vectors.lead(mine, theirs),
-            'writes_to_receive': vectors.lead(theirs, mine),
+            'writes_to_send': vectors.count_writes_ahead(mine, theirs),
+            'writes_to_receive': vectors.count_writes_ahead(theirs, mine),
         }
 
     def status(self) -> dict[str, Any]:

@@ -15,7 +15,10 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import codec, field_gc, sibling_pruning
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import acknowledged, shown
+from glance_geo.core.records.resolution import (
+    acknowledge_deletion,
+    resolved_values,
+)
 from glance_geo.replication.rpc import framing
 
 LOG = logging.getLogger(__name__)
@@ -27,7 +30,7 @@ _EAGER = 0.25
 
 def home(record: Record, sites: Collection[str]) -> str | None:
     """Return the site that tidies a record up, of those that take part."""
-    first: str | None = shown(record).get('home')
+    first: str | None = resolved_values(record).get('home')
     if first is None and record.creation is not None:
         first = record.creation.site
     return first if first in sites else min(sites, default=None)
@@ -46,7 +49,7 @@ def fold(log: SiteRecords, site: str, sites: Collection[str]) -> int:
     def change(present: Any) -> Mapping[str, Any] | None:
         if present is None or present.sealed:
             return None
-        return field_gc.folded(present, passed) or None
+        return field_gc.gc_changes(present, passed) or None
 
     done = 0
     for record in log.images_with_field_tombstones():
@@ -89,7 +92,7 @@ def _relieve_one(log: SiteRecords, record: Record) -> bool:
     def change(present: Any) -> Mapping[str, Any] | None:
         if present is None or present.sealed:
             return None
-        changes = sibling_pruning.relieved(
+        changes = sibling_pruning.pruning_changes(
             present, codec.MAX_RECORD_BYTES, framing.RECORD_MAXIMUM
         )
         if not changes:
@@ -100,9 +103,9 @@ def _relieve_one(log: SiteRecords, record: Record) -> bool:
             present.key,
             f'it had {size} bytes, as many sites '
             f'wrote it at once: these values made way',
-            codec.encode(sibling_pruning.taken(present, changes)),
+            codec.encode(sibling_pruning.pruned_values(present, changes)),
         )
-        return acknowledged(present, changes)
+        return acknowledge_deletion(present, changes)
 
     before = record.context
     after = log.update(record.kind, record.id, change)
