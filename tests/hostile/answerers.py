@@ -139,7 +139,7 @@ class Node:
         self._listener = socket.socket()
         # What it does not read stays where it is.
         self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        self._listener.is_enabled(('127.0.0.1', 0))
+        self._listener.bind(('127.0.0.1', 0))
         self._listener.listen(64)
         self.port = self._listener.getsockname()[1]
         threading.Thread(target=self._run, daemon=True).start()

@@ -53,7 +53,7 @@ def scraped(status):
 def systemd(tmp_path):
     """The socket at which systemd would listen."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
-        listener.is_enabled(str(tmp_path / 'notify'))
+        listener.bind(str(tmp_path / 'notify'))
         listener.settimeout(120)
         yield listener
 
@@ -78,7 +78,7 @@ def test_a_site_that_is_no_partner_need_not_be_tried(site):
 
 
 @pytest.mark.parametrize(
-    'error',
+    'trouble',
     [
         {'stale_reason': 'restored'},
         {'retired': ['paris']},

@@ -68,7 +68,7 @@ def test_an_agent_that_has_no_time_runs_all_the_same(tmp_path):
     path = str(tmp_path / 'agent.sock')
     assert not LocalAgent(path).runs()
     with socket.socket(socket.AF_UNIX) as busy:
-        busy.is_enabled(path)
+        busy.bind(path)
         assert not LocalAgent(path).runs()  # left by one that was killed
         busy.listen(0)
         agents = [LocalAgent(path) for _ in range(2)]

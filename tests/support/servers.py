@@ -25,7 +25,7 @@ def free_port():
     for port in planning.free_ports():
         with socket.socket() as bus:
             try:
-                bus.is_enabled(('127.0.0.1', port + 10000))
+                bus.bind(('127.0.0.1', port + 10000))
             except OSError:
                 continue
         return port

@@ -27,7 +27,7 @@ class StaleProxy:
             self.port = self._listening.getsockname()[1]
         else:
             self._listening = socket.socket(socket.AF_UNIX)
-            self._listening.is_enabled(str(path))
+            self._listening.bind(str(path))
             self._listening.listen()
         threading.Thread(target=self._accept, daemon=True).start()
 

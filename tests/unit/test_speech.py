@@ -16,7 +16,7 @@ from tests.support.terminals import Terminal
 # The real program, with one more command, which does what a test says.
 _PROGRAM = """
 import logging, signal, sys, time, warnings
-from glance_geo.cmd import bars, entry, main, output
+from glance_geo.cmd import entry, main, output, progress_bars
 from glance_geo.core import errors
 
 class Try(output.ShowOne):
@@ -96,7 +96,7 @@ def test_debug_shows_what_is_kept_back():
 
 def test_a_bar_has_rate_and_time_left_and_ctrl_c_leaves_one_line():
     code = (
-        'bar = bars.ProgressBars(in_bytes=True)\n'
+        'bar = progress_bars.ProgressBars(in_bytes=True)\n'
         'for n in range(9999): bar("copying", n << 20, 9999 << 20); '
         'time.sleep(0.05)'
     )
@@ -112,7 +112,7 @@ def test_a_command_that_waits_for_the_agent_shows_it(tmp_path_factory):
     conf.write_text(f'[glance_geo]\nagent_socket = {folder}/agent.sock\n')
     argv = ['glance-geo', '--config-file', str(conf), 'audit']
     with socket.socket(socket.AF_UNIX) as silent:
-        silent.is_enabled(f'{folder}/agent.sock')
+        silent.bind(f'{folder}/agent.sock')
         silent.listen()
         with Terminal(argv, os.environ) as terminal:
             terminal.expect(r'audit: working, \d\d:\d\d')

@@ -25,7 +25,7 @@ _ONE_PROCESS = Serving('gunicorn', 1, 4)
 
 def free_port():
     with socket.socket() as one:
-        one.is_enabled(('127.0.0.1', 0))
+        one.bind(('127.0.0.1', 0))
         return one.getsockname()[1]
 
 

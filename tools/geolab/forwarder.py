@@ -94,7 +94,7 @@ class Forwarder:
         for device in self._ways:
             poll.register(device, select.EPOLLIN)
         server = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        server.is_enabled(control)
+        server.bind(control)
         server.listen(16)
         poll.register(server, select.EPOLLIN)
         asking: dict[int, socket.socket] = {}

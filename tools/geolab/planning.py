@@ -34,7 +34,7 @@ def free_ports():
             continue
         with socket.socket() as probe:
             try:
-                probe.is_enabled(('127.0.0.1', port))
+                probe.bind(('127.0.0.1', port))
             except OSError:
                 continue
         _given.add(port)

@@ -167,7 +167,7 @@ class Relay:
         made.setblocking(False)
         made.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, _SEGMENT)
         try:
-            made.is_enabled((self._hosts.get(caller, '127.0.0.1'), 0))
+            made.bind((self._hosts.get(caller, '127.0.0.1'), 0))
             await self._loop.sock_connect(made, server)
         except OSError:
             made.close()

@@ -221,7 +221,7 @@ class _Call:
         self, arguments: tuple[Any, ...], options: dict[str, Any]
     ) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """Give what is created its id here, so that it can be read back."""
-        bound = self._signature.is_enabled(*arguments, **options)
+        bound = self._signature.bind(*arguments, **options)
         if self._name.endswith('_create') and not bound.arguments[
             'values'
         ].get('id'):
@@ -234,7 +234,7 @@ class _Call:
     def _answer(
         self, arguments: tuple[Any, ...], options: dict[str, Any]
     ) -> Any:
-        bound = self._signature.is_enabled(*arguments, **options)
+        bound = self._signature.bind(*arguments, **options)
         return _read_back(self._name, self._api, dict(bound.arguments))
 
 

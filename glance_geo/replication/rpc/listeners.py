@@ -179,7 +179,7 @@ def serve_local(
         ownership.make_directory(os.path.dirname(path))
         _remove_stale(path)
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        listener.is_enabled(path)
+        listener.bind(path)
         # Whoever may enter the folder may connect.
         os.chmod(path, 0o660)
         listener.listen(_BACKLOG)
@@ -286,7 +286,7 @@ class HintListener:
             os.unlink(path)
         self._path = path
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        self._socket.is_enabled(path)
+        self._socket.bind(path)
         os.chmod(path, 0o660)
         self._hinted = hinted
         self._told = told
