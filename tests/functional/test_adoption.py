@@ -148,6 +148,7 @@ def test_p1_a_stock_glance_is_adopted_though_the_command_is_killed(lab, rng):
         | dict.fromkeys(('middle', 'large'), 'copied')
         | {name: name for name in _BAD},
     )
+    assert adopt(lab, '--image', 'small') == (0, {'small': 'present'})
     assert paris.show(ids['large'])['os_distro'] == 'changed since'
     assert all(path.read_bytes() == its for path, its in before.items())
 

@@ -225,5 +225,5 @@ def upkeep(agent):
     agent.storage.stager.once()
     calls = SimpleNamespace(call=agent.local_server._answer)
     found, _ = prefetch_status.look(log, calls)
-    as_json([commands._for_programs(each) for each in found])
+    as_json([commands._make_detail_row(each) for each in found])
     return as_json(agent.status())

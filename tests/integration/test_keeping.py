@@ -146,7 +146,7 @@ def test_p9_what_lacks_copies_is_told_everywhere(start, monkeypatch):
         )
         agent = SimpleNamespace(call=lambda path, its, a=asked: a(its))
         found = operations.where(site.records, agent, IMAGE, site.name, ())
-        first = next(images._notes(found))
+        first = next(images._format_notes(found))
         assert '1 of 2 copies are good' in first
         assert first.endswith(': rennes: waiting')
     # One site alone reports it, and not what is on its way.

@@ -200,7 +200,7 @@ def test_times_that_are_none_or_past_are_refused(text, capsys):
 def test_a_time_of_day_is_the_next_one():
     now = time.time()
     for text in ('00:00', '6:00', '23:59'):
-        found = commands._by(text) / 1e6
+        found = commands._parse_deadline(text) / 1e6
         assert now < found <= now + 25 * 3600
         assert time.strftime('%H:%M', time.localtime(found)) == f'{text:0>5}'
 

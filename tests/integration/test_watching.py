@@ -139,7 +139,7 @@ def test_a_picture_takes_the_place_of_the_one_before(monkeypatch):
     screen.clear()
     first, second, last = re.split('\x1b\\[[0-9]F\x1b\\[J', stream.getvalue())
     assert re.sub('\x1b[^a-z]*[a-z]', '', first) == 'a\nb\n'
-    assert len(second.splitlines()) == 6 and '…' in second
+    assert len(second.splitlines()) == 6 and '...' in second
     assert not last
 
 
@@ -241,7 +241,7 @@ def test_somebody_who_has_seen_enough_ends_it(monkeypatch, capsys):
     def interrupted(*_):
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(images.ImageShow, '_search', interrupted)
+    monkeypatch.setattr(images.ImageShow, '_make_poller', interrupted)
     assert main.main(['image', 'show', IMAGE, '--watch']) == 130
     assert 'Traceback' not in capsys.readouterr().err
     assert main.main(['image', 'show', IMAGE, '--watch', '-f', 'csv']) == 1

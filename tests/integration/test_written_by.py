@@ -465,7 +465,7 @@ def test_the_commands_say_what_is_wrong(operator, capsys):
     paris, run = operator
     with pytest.raises(SystemExit):
         run('writes', '--since', 'noon')
-    assert "'noon' is no time" in capsys.readouterr().err
+    assert "'noon' is not a valid time" in capsys.readouterr().err
     with pytest.raises(errors.ConfigurationInvalid, match='wrote nothing'):
         run('revert', '--record', 'image/none')
     paris.records.update('site', 'nantes', lambda present: {'retired': None})
