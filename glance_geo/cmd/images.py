@@ -103,9 +103,9 @@ def _make_table_row(replica, now):
 
 
 def _format_present(progress):
-    if progress.wanted is None or progress.state is State.NONE:
+    if progress.total_bytes is None or progress.state is State.NONE:
         return ''
-    return cells.size(progress.held, progress.wanted)
+    return cells.size(progress.present_bytes, progress.total_bytes)
 
 
 def _format_sources(progress):
@@ -131,8 +131,8 @@ def _format_next_event(progress, now):
         seconds = (progress.next_attempt - now) / _MICROSECONDS
         return f'retry in {cells.duration(seconds)}'
     # Sites do not report every attempt, so only the backoff is known.
-    if progress.pause is not None:
-        return f'retry in < {cells.duration(progress.pause)}'
+    if progress.retry_seconds is not None:
+        return f'retry in < {cells.duration(progress.retry_seconds)}'
     return ''
 
 

@@ -373,8 +373,8 @@ def _make_detail_row(status):
         status.site,
         _format_state(status),
         progress.percent,
-        progress.held,
-        progress.wanted,
+        progress.present_bytes,
+        progress.total_bytes,
         _format_timestamp(status.request.by),
         _format_timestamp(status.expected),
         status.is_late,
@@ -386,13 +386,13 @@ def _make_detail_row(status):
 
 def _make_table_row(status):
     progress = status.progress
-    total = progress.wanted
+    total = progress.total_bytes
     return (
         _format_image_name(status),
         status.site,
         _format_state(status),
         progress.percent,
-        None if total is None else cells.size(progress.held, total),
+        None if total is None else cells.size(progress.present_bytes, total),
         _format_timestamp(status.request.by),
         _format_timestamp(status.expected),
     )

@@ -109,8 +109,8 @@ class Placement:
         image_info: ImageInfo,
         include_prefetch: bool = True,
     ):
-        self._log = records
-        self._bits = image_info
+        self._records = records
+        self._image_info = image_info
         self._include_prefetch = include_prefetch
         self._zones = policy.zone_patterns(image_info.properties)
 
@@ -122,33 +122,40 @@ class Placement:
             unknown sites that the policy names
         """
         decision = policy.decide(
-            self._bits.properties,
-            self._bits.home,
+            self._image_info.properties,
+            self._image_info.home,
             site,
             sites,
             self._zone(site),
-            self.chosen,
+            self.selected_replicas,
         )
-        if self._bits.refused and decision.allowed and site != self._bits.home:
+        if (
+            self._image_info.quota_denial
+            and decision.allowed
+            and site != self._image_info.home
+        ):
             decision = Decision(
-                False, True, f'{self._bits.refused}; downloaded on demand'
+                False,
+                True,
+                f'{self._image_info.quota_denial}; downloaded on demand',
             )
-        if self._bits.default_origin is not None:
+        if self._image_info.default_origin is not None:
             decision = dataclasses.replace(
-                decision, why=f'{decision.why} ({self._bits.default_origin})'
+                decision,
+                why=f'{decision.why} ({self._image_info.default_origin})',
             )
         if decision.wanted and not decision.share or not decision.allowed:
             return decision
         return prefetch.apply_request(decision, self.requests.get(site))
 
     @functools.cached_property
-    def chosen(self) -> ReplicaSet | None:
+    def selected_replicas(self) -> ReplicaSet | None:
         """The sites that were selected to store the image, or None if its
         policy needs no selection or none has been made yet.
         """
         return (
             replica_set_of(self._record)
-            if self._bits.needs_replica_set
+            if self._image_info.needs_replica_set
             else None
         )
 
@@ -157,10 +164,10 @@ class Placement:
         """The sites that each store a shard of the image, or None if the image
         does not use the spread policy.
         """
-        selection = self.chosen
+        selection = self.selected_replicas
         if (
             selection is None
-            or self._bits.properties.get('geo_policy') != policy.SPREAD
+            or self._image_info.properties.get('geo_policy') != policy.SPREAD
             # Ignore a selection that was made for another policy.
             or not 0 < selection.each <= len(selection.sites)
         ):
@@ -177,7 +184,7 @@ class Placement:
     @functools.cached_property
     def _record(self) -> Record | None:
         try:
-            return self._log.get('placement', self._bits.image)
+            return self._records.get('placement', self._image_info.image)
         except (errors.RecordCorrupt, errors.RecordTooNew):
             return None
 
@@ -189,14 +196,16 @@ class Placement:
 
         :param sites: all member sites
         """
-        properties = self._bits.properties
-        if not self._bits.needs_replica_set or not self.is_in_zones(site):
+        properties = self._image_info.properties
+        if not self._image_info.needs_replica_set or not self.is_in_zones(
+            site
+        ):
             return 1  # this replica does not substitute for a required one
-        if self.chosen is None:
+        if self.selected_replicas is None:
             return (
                 policy.parse_replica_count(properties.get('geo_replicas')) or 1
             )
-        return max(1, len({*self.chosen.sites}.intersection(sites)))
+        return max(1, len({*self.selected_replicas.sites}.intersection(sites)))
 
     def is_in_zones(self, site: str) -> bool:
         """Return True if ``geo_zones`` allows the image's data at a site."""
@@ -210,7 +219,7 @@ class Placement:
         """
         if not self.is_in_zones(site):
             raise errors.PlacementForbidden.public(
-                f'the data of image {self._bits.image} may not be stored at '
+                f'the data of image {self._image_info.image} may not be stored at '
                 f'site {site}, which is outside geo_zones='
                 f'{",".join(self._zones)}. Use a site in those zones, or '
                 f'change the property'
@@ -221,7 +230,7 @@ class Placement:
         if policy.is_in_zones(self._zones, site):
             return ''
         try:
-            return zone_of(self._log.get('site', site))
+            return zone_of(self._records.get('site', site))
         except (errors.RecordCorrupt, errors.RecordTooNew):
             return ''  # an unknown zone must not grant access
 
@@ -229,16 +238,20 @@ class Placement:
         """Return those of ``sites`` at which placement requires the image's
         data.
         """
-        properties = self._bits.properties
+        properties = self._image_info.properties
         # Every other policy requires the data only at sites that are named
         # explicitly.
         named = (
             sites
             if properties.get('geo_policy') == 'everywhere'
             else {
-                self._bits.home or '',
+                self._image_info.home or '',
                 *policy.parse_list(properties.get('geo_sites')),
-                *(self.chosen.sites if self.chosen else ()),
+                *(
+                    self.selected_replicas.sites
+                    if self.selected_replicas
+                    else ()
+                ),
                 *self.requests,
             }
         )

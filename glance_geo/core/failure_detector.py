@@ -60,7 +60,7 @@ class FailureDetector:
         """
         return bool(self._failed_addresses) and not self.is_suspicious
 
-    def answered(self) -> None:
+    def record_success(self) -> None:
         """Record that the peer responded to a request, which clears any
         suspicion.
         """
@@ -77,7 +77,7 @@ class FailureDetector:
         self._has_answered = True
         self.is_suspicious = False
 
-    def missed(self, address: str, began: float, ended: float) -> None:
+    def record_failure(self, address: str, began: float, ended: float) -> None:
         """Record that a request to the peer got no response.
 
         :param address: address of the node that was tried. A site's nodes are
@@ -115,7 +115,7 @@ class DowntimeTracker:
         self.seconds = dict(initial_seconds)
         self._last_update: float | None = None
 
-    def look(self, weights: Mapping[str, float | None], now: float) -> None:
+    def update(self, weights: Mapping[str, float | None], now: float) -> None:
         """Add the time since the previous call to the downtime of the
         unreachable sites.
 

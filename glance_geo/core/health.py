@@ -241,8 +241,8 @@ def _check_replicas(status: Mapping[str, Any]) -> Iterator[Finding]:
     if under_replicated['unavailable']:
         yield Finding(
             Level.CRITICAL,
-            f'{under_replicated["unavailable"]} images have no good copy at a site that '
-            f'answers ("glance-geo status -f json")',
+            f'{under_replicated["unavailable"]} images have no healthy '
+            'replica at any reachable site (see "glance-geo status -f json")',
         )
     image, oldest = next(iter(under_replicated['oldest'].items()))
     yield Finding(
@@ -272,14 +272,14 @@ def _check_image_data(status: Mapping[str, Any]) -> Iterator[Finding]:
     if too_large:
         yield Finding(
             Level.WARNING,
-            f'{too_large} images that are wanted here do '
-            f'not fit ("glance-geo status -f json")',
+            f'{too_large} images that are required at this site do not fit '
+            'in the free space (see "glance-geo status -f json")',
         )
     if status.get('pulls_failing'):
         yield Finding(
             Level.WARNING,
-            f'{status["pulls_failing"]} images that are '
-            f'wanted here can not be fetched ("glance-geo status -f json")',
+            f'{status["pulls_failing"]} images that are required at this '
+            'site cannot be downloaded (see "glance-geo status -f json")',
         )
     if status.get('prefetches_late'):
         yield Finding(

@@ -39,7 +39,7 @@ class TimedReport:
     :ivar at: time in microseconds since the Unix epoch
     """
 
-    holding: ReplicaReport
+    report: ReplicaReport
     at: int
 
 
@@ -62,7 +62,7 @@ def read_reports(
         if single is not None:
             timed_report = _individual_report(single)
             if timed_report is not None and image_info.matches_report(
-                timed_report.holding
+                timed_report.report
             ):
                 yield timed_report
         elif page is not None:
@@ -372,7 +372,7 @@ class ReplicaMap:
             )
         return self._sites_by_mask[mask]
 
-    def whole(self) -> dict[str, frozenset[str]]:
+    def complete_sites(self) -> dict[str, frozenset[str]]:
         """Return the sites that have a complete replica, by image ID. Images
         without any are omitted.
         """

@@ -193,7 +193,7 @@ class _ProcessPool:
     def is_open(self) -> bool:
         return bool(self.idle or self.lent)
 
-    def take(self) -> sqlite3.Connection | None:
+    def acquire(self) -> sqlite3.Connection | None:
         """Return an idle connection, or None if the caller must open a new
         one.
         """
@@ -243,7 +243,7 @@ class _ProcessPool:
             )
             self.close_idle()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         with self.changed:
             self.forking = False
             self.changed.notify_all()
@@ -302,7 +302,7 @@ class ConnectionPool:
 
         :raises sqlite3.Error: the database cannot be opened
         """
-        connection = self.take()
+        connection = self.acquire()
         try:
             yield connection
         finally:
@@ -337,14 +337,14 @@ class ConnectionPool:
             with self._queue.turn(on_wait):
                 yield connection
 
-    def take(self) -> sqlite3.Connection:
+    def acquire(self) -> sqlite3.Connection:
         """Borrow a connection. The caller must always return it with
         ``release``.
 
         :raises sqlite3.Error: the database cannot be opened
         """
         pool = self._pools.get(os.getpid()) or self._process_pool()
-        connection = pool.take()
+        connection = pool.acquire()
         if connection is None:
             try:
                 connection = self._connect()
@@ -386,11 +386,11 @@ class ConnectionPool:
         if pool is not None:
             pool.stop(deadline)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Allow connections again in the parent process after a fork."""
         pool = self._pools.get(os.getpid())
         if pool is not None:
-            pool.go_on()
+            pool.resume()
 
     def reset_in_child(self) -> None:
         """Discard the parent's state in a forked child, unless the parent left
@@ -413,7 +413,7 @@ def _before_fork() -> None:
 
 def _after_fork_in_parent() -> None:
     for connections in list(_all):
-        connections.go_on()
+        connections.resume()
     _forking.release()
 
 

@@ -127,9 +127,9 @@ def _active(records: RecordReader | None, node: str) -> Iterator[_Replicas]:
         is_spread = Placement(records, bits).spread is not None
         for manifest in bits.manifests:
             reports = [
-                each.holding
+                each.report
                 for each in told
-                if each.holding['manifest'] == manifest.hex()
+                if each.report['manifest'] == manifest.hex()
             ]
             complete = {
                 each['node'] for each in reports if is_complete_replica(each)

@@ -249,7 +249,7 @@ def _choose(
         chosen.append(
             Image(
                 each,
-                bits.read_as,
+                bits.location_image_id,
                 chunk_project(bits, node.site_wide),
                 node.store.find_image_id(bits.names, each.manifest) is None,
             )

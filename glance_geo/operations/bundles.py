@@ -129,7 +129,9 @@ class Maker:
                     stores.repair(
                         self._store,
                         source,
-                        StoreProblem('image', bits.read_as, '', manifest),
+                        StoreProblem(
+                            'image', bits.location_image_id, '', manifest
+                        ),
                         progress,
                     )
                 except errors.GeoError as error:

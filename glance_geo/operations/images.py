@@ -272,15 +272,15 @@ class Summarizer:
     ) -> set[str]:
         nodes = [node for its in self.sites.values() for node in its]
         return {
-            told.holding['site']
+            told.report['site']
             for told in replicas.read_reports(self._records, bits, nodes)
-            if counts(told.holding)
+            if counts(told.report)
         }
 
     def _summary(
         self, bits: ImageInfo, here: Set[str], staged: bool
     ) -> ImageSummary:
-        whole = {*here, *(each.site for each in bits.own)} - self._gone
+        whole = {*here, *(each.site for each in bits.site_local)} - self._gone
         count, name = len(whole), bits.properties.get('geo_policy')
         placement = decisions.Placement(self._records, bits, staged)
         if name == policy.SPREAD and (spread := placement.spread):
@@ -304,7 +304,9 @@ class Summarizer:
 
 
 def _has_bits(bits: ImageInfo) -> bool:
-    return not bits.deleted and bool(bits.manifests or bits.files or bits.own)
+    return not bits.deleted and bool(
+        bits.manifests or bits.files or bits.site_local
+    )
 
 
 def _safe_copies(bits: ImageInfo) -> int:

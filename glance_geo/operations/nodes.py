@@ -101,7 +101,7 @@ def _only_there(
     for bits in map(read_image_info, read('image')):
         if not bits.ready or not (bits.locations or bits.files):
             continue
-        reports = [told.holding for told in read_reports(records, bits, nodes)]
+        reports = [told.report for told in read_reports(records, bits, nodes)]
         others = [report for report in reports if report['node'] != node]
         may_be_there = bits.home == records.site or any(
             report['node'] == node and report['total'] for report in reports

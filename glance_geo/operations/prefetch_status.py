@@ -173,7 +173,11 @@ def _of_image(
 
 def _standing(place: Place) -> tuple[bool, bool, int]:
     its = place.progress
-    return its.state is State.COMPLETE, its.state is State.PULLING, its.held
+    return (
+        its.state is State.COMPLETE,
+        its.state is State.PULLING,
+        its.present_bytes,
+    )
 
 
 def _expected(found: Iterable[Staged]) -> list[Staged]:
@@ -201,7 +205,8 @@ def _expected(found: Iterable[Staged]) -> list[Staged]:
             each.progress.stats.speed for each in its if each.progress.stats
         )
         missing = [
-            (each.progress.wanted or 0) - each.progress.held for each in its
+            (each.progress.total_bytes or 0) - each.progress.present_bytes
+            for each in its
         ]
         for each, at in zip(
             its,
@@ -238,7 +243,10 @@ def wait(
         for each in found:
             held, wanted = sums.get(each.site, (0, 0))
             its = each.progress
-            sums[each.site] = held + its.held, wanted + (its.wanted or 0)
+            sums[each.site] = (
+                held + its.present_bytes,
+                wanted + (its.total_bytes or 0),
+            )
         for site, both in sums.items():
             if told.get(site) != both:
                 progress(site, both[0], both[1] or None)

@@ -109,9 +109,9 @@ def expected(
         if not bits.ready or not bits.manifests:
             continue
         told = [
-            each.holding
+            each.report
             for each in replicas.read_reports(records, bits, {node, *nodes})
-            if each.holding['manifest'] and each.holding['total']
+            if each.report['manifest'] and each.report['total']
         ]
         elsewhere = any(
             is_complete_replica(holding)

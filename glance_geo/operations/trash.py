@@ -160,7 +160,7 @@ def _holder(records: RecordStore, bits: ImageInfo) -> str | None:
         if not membership.retired(site) and not membership.leaving(site)
     ]
     reports = [
-        told.holding
+        told.report
         for told in replicas.read_reports(
             records, bits, membership.nodes_at(sites)
         )

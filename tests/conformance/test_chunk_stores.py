@@ -29,7 +29,7 @@ def test_what_is_not_here_is_missing(store):
     assert view.missing([NAME, NAME]) == [NAME]
     assert view.load([NAME]) == ({}, [NAME])
     assert view.chunk_counts() == store.count([IMAGE], NAME) == (0, 0, 0)
-    assert not view.verify() and not view.coverage().here
+    assert not view.verify() and not view.coverage().present
     for read in (
         lambda: view.read(NAME),
         view.manifest,

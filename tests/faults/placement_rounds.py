@@ -355,7 +355,7 @@ class Round:
                 )
                 for its in self.nodes
             )
-            chosen = placement.chosen
+            chosen = placement.selected_replicas
             here = {its.site for its in self.nodes}
             if chosen is None or len(here.intersection(chosen.sites)) < min(
                 wanted, possible

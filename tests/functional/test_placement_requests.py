@@ -89,14 +89,14 @@ def too_much_is_403(it):
     assert it.patch(image, 'add', 'geo_replicas', '3').status_int == 403
     assert it.patch(image, 'replace', 'geo_policy', 'local').status_int == 200
     assert it.patch(image, 'remove', 'geo_policy').status_int == 200
-    assert not it.bits(image).refused
+    assert not it.bits(image).quota_denial
 
 
 def an_upload_that_is_too_much_goes_on(it):
     image = it.create(geo_policy='everywhere')
     it.upload(image, b'12345678')
     assert it.show(image)['status'] == 'active'
-    assert '16 bytes more are too much' in it.bits(image).refused
+    assert '16 bytes more are too much' in it.bits(image).quota_denial
 
 
 def an_import_that_is_too_much_goes_on(it):
@@ -110,7 +110,7 @@ def an_import_that_is_too_much_goes_on(it):
     )
     assert answer.status_int == 202, answer.text
     wait(lambda: it.show(image)['status'] == 'active')
-    assert '16 bytes more are too much' in it.bits(image).refused
+    assert '16 bytes more are too much' in it.bits(image).quota_denial
     assert it.bits(image).default_origin == (
         'geo_policy: default of site local for image_type=snapshot'
     )

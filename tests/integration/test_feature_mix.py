@@ -72,7 +72,9 @@ class Node(Site):
 
 
 def read(store, bits, source):
-    reader = ImageReader(store, bits.read_as, *bits.manifests, source)
+    reader = ImageReader(
+        store, bits.location_image_id, *bits.manifests, source
+    )
     return b''.join(reader.read()[0])
 
 

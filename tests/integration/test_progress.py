@@ -90,7 +90,7 @@ def test_p9_whatever_is_told_one_word_and_true_numbers(
     assert isinstance(found.state, State)
     assert (found.percent == 100) == (found.state is State.COMPLETE)
     assert 0 <= found.percent <= 100
-    assert size is None or 0 <= found.held <= size
+    assert size is None or 0 <= found.present_bytes <= size
     if ready and decision.wanted:
         assert (
             found.state is State.COMPLETE
@@ -103,7 +103,7 @@ def test_p9_whatever_is_told_one_word_and_true_numbers(
 
 def test_p9_a_report_without_optional_entries_is_read():
     found = progress.compute_progress(4000, ALLOWED, True, MINIMAL)
-    assert (found.state, found.held, found.percent) == (
+    assert (found.state, found.present_bytes, found.percent) == (
         State.PARTIAL,
         3000,
         75.0,
@@ -111,7 +111,7 @@ def test_p9_a_report_without_optional_entries_is_read():
     whole = progress.compute_progress(
         4000, WANTED, True, {**MINIMAL, 'here': 40}
     )
-    assert (whole.state, whole.held) == (State.COMPLETE, 4000)
+    assert (whole.state, whole.present_bytes) == (State.COMPLETE, 4000)
     assert (
         progress.compute_progress(4000, WANTED, True, None).state
         is State.WAITING
@@ -483,13 +483,15 @@ def test_p9_a_pull_that_failed_half_way_is_told_alike_everywhere(
             )
         )
         found = at(site, 'rennes').progress
-        assert found.wanted == 9_000_000 and 30 < found.percent < 70
-        assert found.held == pytest.approx(9e6 * found.percent / 100, abs=9e3)
+        assert found.total_bytes == 9_000_000 and 30 < found.percent < 70
+        assert found.present_bytes == pytest.approx(
+            9e6 * found.percent / 100, abs=9e3
+        )
         assert (found.source, found.error) == (
             'paris',
             'site paris is unreachable; site nantes does not have it',
         )
-        assert found.since and found.pause
+        assert found.since and found.retry_seconds
         # Its agent counts what it holds by its own clock.
         wait(lambda s=site: at(s, 'paris').progress.state is State.COMPLETE)
         assert at(site, 'nantes').progress.state is State.NONE
@@ -536,9 +538,9 @@ def test_p9_a_part_that_was_read_is_told_in_bytes(sites):
     manifest = paris.create(data_of(9_000_000))
     wait(lambda: rennes.records.get('image', IMAGE))
     read(rennes, manifest, start=4_000_000, length=1_000_000)
-    wait(lambda: at(nantes, 'rennes').progress.held >= 1_000_000)
+    wait(lambda: at(nantes, 'rennes').progress.present_bytes >= 1_000_000)
     assert at(nantes, 'rennes').progress.state is State.PARTIAL
-    assert at(nantes, 'rennes').progress.held < 1_500_000
+    assert at(nantes, 'rennes').progress.present_bytes < 1_500_000
 
 
 @pytest.mark.parametrize('news', ['a holder', 'a site', 'the image'])

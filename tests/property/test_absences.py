@@ -36,7 +36,7 @@ class Watching(RuleBasedStateMachine):
     def look(self, silent, passed):
         self.now += passed
         before = dict(self.found.seconds)
-        self.found.look(silent, self.now)
+        self.found.update(silent, self.now)
         for site, share in silent.items():
             if share == 0:
                 self.longest[site] = 0.0
@@ -72,5 +72,5 @@ TestWatching = Watching.TestCase
 def test_p8_one_that_stays_silent_is_absent_for_as_long():
     found = DowntimeTracker({})
     for minute in range(60 * 24 + 1):
-        found.look({'rennes': 1, 'nantes': 0, 'lyon': None}, minute * 60)
+        found.update({'rennes': 1, 'nantes': 0, 'lyon': None}, minute * 60)
     assert found.seconds == {'rennes': 86_400}

@@ -203,7 +203,7 @@ class Site:
                     its['stored'] and bool(its['stored']),
                 )
                 for its in (
-                    each.holding
+                    each.report
                     for each in replicas.read_reports(self.log, bits, [NODE])
                 )
                 if not is_empty(its)
@@ -332,7 +332,7 @@ def test_p9_pages_tell_what_was_told(history):
             rennes.follow()
             assert rennes.shown() == paris.shown()
         assert paris.shown() == plain.shown(), (step, how)
-        assert paris.whole() == plain.whole()
+        assert paris.complete_sites() == plain.complete_sites()
     rennes.pull(paris)
     rennes.follow()
     assert rennes.shown() == plain.shown()

@@ -63,13 +63,13 @@ class Watch:
                 self.missed += was
                 self.miss(_TIMEOUT)
             else:
-                self.silence.answered()
+                self.silence.record_success()
                 self.now += max(took, _EXCHANGE)
             was = took is not None
 
     def miss(self, took):
         before = self.silence.is_suspicious
-        self.silence.missed('a', self.now, self.now + took)
+        self.silence.record_failure('a', self.now, self.now + took)
         self.wrong += self.silence.is_suspicious and not before
         self.now += took + _RETRY
 
@@ -122,19 +122,19 @@ def test_p9_an_agent_that_is_started_again_was_never_away(rng):
 
 def test_p9_who_never_answered_is_away_at_once():
     silence = FailureDetector(_TIMEOUT)
-    silence.missed('a', 0.0, 0.0)
+    silence.record_failure('a', 0.0, 0.0)
     assert silence.is_suspicious
-    silence.answered()
+    silence.record_success()
     assert not silence.is_suspicious and not silence.is_doubtful
 
 
 @pytest.mark.parametrize('nodes', [2, 5, 16])
 def test_p3_a_site_is_away_only_if_none_of_its_nodes_answers(nodes):
     silence, now = FailureDetector(_TIMEOUT), 0.0
-    silence.answered()
+    silence.record_success()
     for down in range(nodes):
-        silence.missed(f'node {down}', now, now + _TIMEOUT)
+        silence.record_failure(f'node {down}', now, now + _TIMEOUT)
         now += _TIMEOUT + _RETRY
         assert silence.is_doubtful
-    silence.missed('node 0', now, now + _TIMEOUT)
+    silence.record_failure('node 0', now, now + _TIMEOUT)
     assert silence.is_suspicious

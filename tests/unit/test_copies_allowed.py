@@ -140,7 +140,7 @@ def test_p8_what_gets_no_copies_lacks_none_and_need_not_stay_elsewhere(cloud):
     assert not cloud.decision(image, 'lyon').wanted
     records = cloud.api.records
     bits = read_image_info(records.get('image', image))
-    assert bits.refused and bits.properties['geo_replicas'] == '3'
+    assert bits.quota_denial and bits.properties['geo_replicas'] == '3'
     placement = decisions.Placement(records, bits)
     assert placement.required_other_replicas('lyon', SITES) == 1
     nodes = {site: [f'{site}/{site}'] for site in SITES}

@@ -111,9 +111,9 @@ def test_p9_a_file_is_told_in_bytes_until_it_is_whole(site):
     look(records, pinner)
     wait(lambda: at(records, pinner).state is State.FAILED)
     found = at(records, pinner)
-    assert (found.held, found.percent) == (33 << 20, 82.5)
+    assert (found.present_bytes, found.percent) == (33 << 20, 82.5)
     assert 'nothing came' in found.error
-    wait(lambda: at(records, pinner).pause is not None)
+    wait(lambda: at(records, pinner).retry_seconds is not None)
     assert 'next' in pinner.holdings(IMAGE)[0]['pull']
     node.gives = SIZE
     pinner.hurry()
@@ -126,7 +126,7 @@ def test_p8_a_file_that_does_not_fit_is_not_begun(site):
     node.room = 0
     look(records, pinner)
     wait(lambda: at(records, pinner).state is State.DOES_NOT_FIT)
-    assert at(records, pinner).held == 0
+    assert at(records, pinner).present_bytes == 0
     # Nobody wants it any more: then it is not said to be on its way.
     records.update(
         'image',

@@ -49,7 +49,7 @@ def test_p7_each_segment_is_looked_at_once(store, monkeypatch):
     assert view.chunk_counts()[:2] == (3, 4)
     found = view.coverage()
     assert found.size == TIMES * (len(HERE) + len(AWAY))
-    assert found.here == TIMES * len(HERE)
+    assert found.present == TIMES * len(HERE)
     assert found.missing == len(AWAY)
     names = [name_of(HERE), name_of(AWAY), name_of(b'of no image')]
     (stranger,) = ManifestMembers().find_unlisted(view, view._name, names)

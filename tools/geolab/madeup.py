@@ -58,7 +58,7 @@ class BulkEngine(SQLiteEngine):
         super().__init__(path)
         # Nobody puts it back, so that no number has to be noted elsewhere.
         self.data_location = self.file = None
-        self._open = self._connections.take()
+        self._open = self._connections.acquire()
         self._open.execute('PRAGMA synchronous=OFF')
         self._open.execute('BEGIN IMMEDIATE')
         self._count = 0

@@ -58,10 +58,10 @@ class ImageInfo:
     properties: Mapping[str, str]
     files: frozenset[location.IPFSLocation] = frozenset()
     removed: frozenset[location.IPFSLocation] = frozenset()
-    own: tuple[SiteLocalLocation, ...] = ()
+    site_local: tuple[SiteLocalLocation, ...] = ()
     has_http_location: bool = False
     default_origin: str | None = None
-    refused: str | None = None
+    quota_denial: str | None = None
 
     @property
     def needs_replica_set(self) -> bool:
@@ -70,7 +70,7 @@ class ImageInfo:
         """
         return (
             self.properties.get('geo_policy') in policy.PLANNED_POLICIES
-            and not self.refused
+            and not self.quota_denial
         )
 
     @property
@@ -99,7 +99,7 @@ class ImageInfo:
         )
 
     @property
-    def read_as(self) -> str:
+    def location_image_id(self) -> str:
         """The image ID that appears in the image's locations, and under which
         readers request its data.
         """

@@ -121,7 +121,7 @@ class Coverage:
     """
 
     size: int = 0
-    here: int = 0
+    present: int = 0
     data: int = 0
     missing: int = 0
 

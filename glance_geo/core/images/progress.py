@@ -69,13 +69,13 @@ class Progress:
     """
 
     state: State
-    held: int = 0
-    wanted: int | None = None
+    present_bytes: int = 0
+    total_bytes: int | None = None
     since: int | None = None
     source: str | None = None
     error: str | None = None
     next_attempt: int | None = None
-    pause: int | None = None
+    retry_seconds: int | None = None
     stats: TransferStats | None = None
 
     @property
@@ -90,12 +90,12 @@ class Progress:
         """
         if (
             self.state is not State.PULLING
-            or self.wanted is None
+            or self.total_bytes is None
             or self.stats is None
             or not self.stats.speed
         ):
             return None
-        return -(-(self.wanted - self.held) // self.stats.speed)
+        return -(-(self.total_bytes - self.present_bytes) // self.stats.speed)
 
     @property
     def percent(self) -> float:
@@ -104,7 +104,10 @@ class Progress:
         """
         if self.state is State.COMPLETE:
             return 100.0
-        return min(99.9, self.held * 1000 // max(1, self.wanted or 0) / 10)
+        return min(
+            99.9,
+            self.present_bytes * 1000 // max(1, self.total_bytes or 0) / 10,
+        )
 
 
 def as_fields(progress: Progress, now: int) -> dict[str, Any]:
@@ -117,12 +120,12 @@ def as_fields(progress: Progress, now: int) -> dict[str, Any]:
     return {
         'state': str(progress.state),
         'percent': progress.percent,
-        'present_bytes': progress.held,
-        'total_bytes': progress.wanted,
+        'present_bytes': progress.present_bytes,
+        'total_bytes': progress.total_bytes,
         'missing_bytes': (
             None
-            if progress.wanted is None
-            else progress.wanted - progress.held
+            if progress.total_bytes is None
+            else progress.total_bytes - progress.present_bytes
         ),
         'transferred_bytes': progress.stats and progress.stats.moved,
         'sources': progress.stats and dict(progress.stats.sources),
@@ -139,7 +142,7 @@ def as_fields(progress: Progress, now: int) -> dict[str, Any]:
             if next_attempt is None or next_attempt < now
             else units.moment(next_attempt)
         ),
-        'retry_seconds': progress.pause,
+        'retry_seconds': progress.retry_seconds,
     }
 
 

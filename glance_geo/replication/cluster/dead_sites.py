@@ -67,7 +67,7 @@ class AbsentSites:
                 self._found = DowntimeTracker(_seconds(self._noted))
             now, last = time.monotonic(), self._looked
             self._looked = now
-            self._found.look(
+            self._found.update(
                 {
                     site: self._silence(site, sync, last)
                     for site, sync in self._syncs.items()

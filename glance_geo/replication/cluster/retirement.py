@@ -77,19 +77,19 @@ def _only_copies(
     for bits in images:
         there = bool(
             site in copies.present_at(bits.image)
-            or any(own.site == site for own in bits.own)
+            or any(own.site == site for own in bits.site_local)
             or (bits.home == site and (bits.locations or bits.files))
         )
         elsewhere = not members.isdisjoint(
             copies.complete_at(bits.image)
-        ) or any(own.site in members for own in bits.own)
+        ) or any(own.site in members for own in bits.site_local)
         if (
             there
             and not elsewhere
             and not has_enough_shards(
                 log,
                 bits,
-                (told.holding for told in read_reports(log, bits, nodes)),
+                (told.report for told in read_reports(log, bits, nodes)),
             )
         ):
             found.append(OnlyCopy(bits.image, bits.name, bits.size))

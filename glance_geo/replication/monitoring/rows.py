@@ -121,8 +121,8 @@ class Rows:
             'source': its.source,
             'bytes_per_s': speed,
             'seconds_left': (
-                (its.wanted - its.held) // speed
-                if speed and its.wanted
+                (its.total_bytes - its.present_bytes) // speed
+                if speed and its.total_bytes
                 else None
             ),
         }
@@ -133,7 +133,7 @@ class Rows:
             return its.stats.speed or None
         return self._paces.speed(
             (image, place.node, its.since),
-            its.held,
+            its.present_bytes,
             place.told or 0,
             time.time_ns() // 1000,
         )
@@ -158,7 +158,11 @@ def _furthest(found: Iterable[Place]) -> list[Place]:
     """Return of each site the node and store at which an image is furthest."""
     best: dict[str, Place] = {}
     for place in sorted(
-        found, key=lambda its: (_RANK[its.progress.state], -its.progress.held)
+        found,
+        key=lambda its: (
+            _RANK[its.progress.state],
+            -its.progress.present_bytes,
+        ),
     ):
         best.setdefault(place.site, place)
     return list(best.values())

@@ -260,7 +260,7 @@ class Departure:
             if not bits.deleted and (
                 bits.home == self._site
                 or self._is_rejected(record)
-                or any(its.site == self._site for its in bits.own)
+                or any(its.site == self._site for its in bits.site_local)
                 or not copies.isdisjoint(
                     itertools.product(bits.names, bits.manifests)
                 )
@@ -371,9 +371,9 @@ class Departure:
         """Return what some nodes hold of an image; also of those that have
         nothing, but say why."""
         return [
-            told.holding
+            told.report
             for told in read_reports(self._log, bits, nodes)
-            if told.holding['total'] or told.holding.get('pull')
+            if told.report['total'] or told.report.get('pull')
         ]
 
     def _left(
@@ -391,7 +391,7 @@ class Departure:
             (
                 progress.compute_progress(
                     size, placement.at(holding['site']), bits.ready, holding
-                ).held
+                ).present_bytes
                 for holding in held
                 if holding['site'] in staying and bits.matches_report(holding)
             ),

@@ -145,7 +145,7 @@ class Heirs:
         if (
             whole
             and bits.manifests
-            or any(own.site in members for own in bits.own)
+            or any(own.site in members for own in bits.site_local)
         ):
             return copies
         if not (bits.locations or bits.files):

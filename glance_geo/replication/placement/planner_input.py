@@ -22,7 +22,7 @@ class Planned:
 
     def __init__(self, bits: ImageInfo, log: SiteRecords):
         self.bits = bits
-        self.before = decisions.Placement(log, bits).chosen
+        self.before = decisions.Placement(log, bits).selected_replicas
         self._image: PlannerImage | None = None
 
     def as_decided(
@@ -51,11 +51,11 @@ class Planned:
         """Return it as all nodes tell that it is."""
         assert self._image is not None
         whole = [
-            told.holding
+            told.report
             for told in replicas.read_reports(
                 log, self.bits, membership.nodes_at(sites)
             )
-            if is_complete_replica(told.holding)
+            if is_complete_replica(told.report)
         ]
         return dataclasses.replace(
             self._image,

@@ -57,7 +57,8 @@ class Allower(Holder):
     def image_changed(self, record: Record, bits: ImageInfo) -> None:
         asked = (
             None
-            if bits.deleted or not (bits.refused or self.allowances.is_enabled)
+            if bits.deleted
+            or not (bits.quota_denial or self.allowances.is_enabled)
             else quota.replica_demand(bits.properties, bits.home, bits.size)
         )
         with self._lock:
@@ -65,7 +66,7 @@ class Allower(Holder):
             self._refused.pop(bits.image, None)
             if asked is None or bits.owner is None:
                 return
-            if bits.refused:
+            if bits.quota_denial:
                 self._refused[bits.image] = bits.owner, asked, bits.home
             else:
                 self._asked[bits.image] = bits.owner, asked

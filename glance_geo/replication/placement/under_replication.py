@@ -80,7 +80,7 @@ def missing(
     wanted = placement.required_at(nodes.keys())
     told = _told(log, bits, nodes, wanted)
     good = _good(told, absent)
-    chosen = placement.chosen
+    chosen = placement.selected_replicas
     count = len(wanted)
     if bits.needs_replica_set and not (chosen and chosen.each):
         count = (
@@ -120,7 +120,7 @@ def missing(
         ),
         '; '.join(why),
         {
-            site: told[site].holding['here'] if site in told else 0
+            site: told[site].report['here'] if site in told else 0
             for site in lacking
             if _pull(told.get(site)).get('state') != State.DOES_NOT_FIT
         },
@@ -136,10 +136,8 @@ def _told(
     for told in replicas.read_reports(
         log, bits, [node for site in sites for node in nodes[site]]
     ):
-        site = told.holding['site']
-        if site not in found or _rank(found[site].holding) < _rank(
-            told.holding
-        ):
+        site = told.report['site']
+        if site not in found or _rank(found[site].report) < _rank(told.report):
             found[site] = told
     return found
 
@@ -154,13 +152,13 @@ def _good(
     return {
         site
         for site, its in told.items()
-        if is_healthy(its.holding) and site not in absent
+        if is_healthy(its.report) and site not in absent
     }
 
 
 def _pull(told: replicas.TimedReport | None) -> Mapping[str, Any]:
     """Return what a node told of how an image comes to it."""
-    return (told and told.holding.get('pull')) or {}
+    return (told and told.report.get('pull')) or {}
 
 
 def _why(told: replicas.TimedReport | None, absent: float | None) -> str:

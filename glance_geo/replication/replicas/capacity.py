@@ -96,12 +96,12 @@ class Fitting:
         )
         return next(
             (
-                int(told.holding['stored'])
+                int(told.report['stored'])
                 for told in read_reports(
                     self._log, bits, membership.nodes_at(sites)
                 )
-                if told.holding['manifest'] == manifest.hex()
-                and is_complete_replica(told.holding)
+                if told.report['manifest'] == manifest.hex()
+                and is_complete_replica(told.report)
             ),
             None,
         )

@@ -170,9 +170,9 @@ class HeldCounts:
             if known is None or known.found is None:
                 return 0
             here, total, _ = known.found
-            away = known.covered.size - known.covered.here
+            away = known.covered.size - known.covered.present
             left = max(0, total - here)
-            return known.covered.here + away * min(known.more, left) // max(
+            return known.covered.present + away * min(known.more, left) // max(
                 1, left
             )
 

@@ -212,7 +212,7 @@ class Filler:
 
         try:
             self._fetcher.pull(
-                bits.read_as,
+                bits.location_image_id,
                 manifest,
                 stopped,
                 lambda: self._fitting.check_free(bits, manifest),
@@ -232,7 +232,9 @@ class Filler:
                 'Image %s is whole at this node, as geo_fill=%s wants it: %s',
                 image,
                 fill,
-                self._fetcher.movements.end(bits.read_as, Priority.PREFETCH)
+                self._fetcher.movements.end(
+                    bits.location_image_id, Priority.PREFETCH
+                )
                 or 'the rest was here',
             )
         self._end(image, manifest)

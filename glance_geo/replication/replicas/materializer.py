@@ -114,7 +114,7 @@ class Materializer(Holder):
         if (
             store not in self.stores
             or (self._site, store)
-            in {(own.site, own.store) for own in bits.own}
+            in {(own.site, own.store) for own in bits.site_local}
             or not self._wants(bits)
         ):
             return None
@@ -136,7 +136,7 @@ class Materializer(Holder):
         site = self._log.get('site', self._site)
         nodes = membership.nodes_at([site] if site else [])
         return any(
-            is_complete_replica(told.holding)
+            is_complete_replica(told.report)
             for told in replicas.read_reports(self._log, bits, nodes)
         )
 

@@ -262,8 +262,7 @@ class PinHolder(Holder):
             self._log.get('site', bits.home), bits.home
         )
         return any(
-            told.holding.get('cid') == cid
-            and is_complete_replica(told.holding)
+            told.report.get('cid') == cid and is_complete_replica(told.report)
             for told in read_reports(self._log, bits, nodes)
         )
 

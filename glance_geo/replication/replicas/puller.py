@@ -274,7 +274,7 @@ class Puller:
         self._check_turn(bits, manifest)
         try:
             self._fetcher.pull(
-                bits.read_as,
+                bits.location_image_id,
                 manifest,
                 lambda: self.queue.stopping or manifest not in self._pulled,
                 check,
@@ -287,9 +287,11 @@ class Puller:
             raise
         finally:
             with self._turns:
-                self.ended(bits.read_as)
+                self.ended(bits.location_image_id)
                 self._try_those_behind()
-        return self._fetcher.movements.end(bits.read_as, Priority.PLACEMENT)
+        return self._fetcher.movements.end(
+            bits.location_image_id, Priority.PLACEMENT
+        )
 
     def _failed(self, image: str, error: Exception) -> None:
         if isinstance(error, errors.FetchedByOtherNode):

@@ -81,8 +81,8 @@ def of_image(
     for holding in sorted(live, key=lambda its: its['here']):
         key = holding['node'], _store_of(bits, holding)
         found[key] = holding, found.get(key, (None, None))[1]
-    own = {each.site for each in bits.own}
-    for each in bits.own:
+    own = {each.site for each in bits.site_local}
+    for each in bits.site_local:
         if each.site in nodes:
             yield Place(
                 each.site,
@@ -148,8 +148,8 @@ def _told(
 ) -> dict[tuple[str, str | None], tuple[ReplicaReport, int | None]]:
     """Return (node, store) -> what it told, and when."""
     return {
-        (told.holding['node'], _store_of(bits, told.holding)): (
-            told.holding,
+        (told.report['node'], _store_of(bits, told.report)): (
+            told.report,
             told.at,
         )
         for told in replicas.read_reports(
@@ -180,7 +180,7 @@ def complete_at(log: RecordReader) -> dict[str, frozenset[str]]:
         map(read_image_info, log.list('image')),
         log.list('holding'),
         counts=lambda holding: True,
-    ).whole()
+    ).complete_sites()
 
 
 def missing_at(

@@ -104,9 +104,9 @@ class Holders:
     ) -> dict[NodeName, ReplicaReport]:
         """Return what some nodes say that they have of an image's data."""
         return {
-            told.holding['node']: told.holding
+            told.report['node']: told.report
             for told in read_reports(self._log, bits, nodes)
-            if told.holding['manifest'] == manifest.hex()
+            if told.report['manifest'] == manifest.hex()
         }
 
     def _rank(self, bits: ImageInfo, manifest: bytes) -> dict[NodeName, int]:

@@ -216,9 +216,9 @@ class PeerSync:
         except errors.GeoError as error:
             self.error = str(error)
             if isinstance(error, errors.Unreachable):
-                self._silence.missed(address, began, time.monotonic())
+                self._silence.record_failure(address, began, time.monotonic())
             elif isinstance(error, _OF_PEERS):
-                self._silence.answered()
+                self._silence.record_success()
             if not self._silence.is_doubtful:
                 if isinstance(error, _OF_PEERS):
                     self.reachable = False
@@ -230,7 +230,7 @@ class PeerSync:
             self.error = None
             self._incidents.succeeded(work)
             was_away = not self.reachable or self._silence.is_doubtful
-            self._silence.answered()
+            self._silence.record_success()
             self.reachable = True
             self.answered = time.monotonic()
             if was_away:

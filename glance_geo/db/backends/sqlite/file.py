@@ -124,7 +124,7 @@ class SQLiteFile:
         # Not by ``lend``: its context managers cost as much as a read.
         self._refuse_closed()
         try:
-            connection = self._connections.take()
+            connection = self._connections.acquire()
             try:
                 return connection.execute(sql, arguments).fetchall()
             finally:
