@@ -214,7 +214,7 @@ def assemble(conf: cfg.ConfigOpts, shows: Credentials) -> Agent:
     made.chunks.filler.usual = group.geo_fill
     made.storage.allower.allowances = placement_options.allowances(conf)
     made.exchange.absent.patience = group.site_dead_after_hours * 3600
-    made.storage.passer.patience = group.read_stall_timeout
+    made.storage.passer.stall_timeout = group.read_stall_timeout
     materializer = made.storage.materializer
     materializer.stores = site_local_stores.names(conf)
     materializer.usual = site_local_stores.usual(conf)

@@ -108,14 +108,14 @@ def test_p9_a_read_over_http_is_a_line_at_each_end(sites, said, tmp_path):
     begun, ended = said(IMAGE)
     assert begun == f'Image {IMAGE} is being fetched for a reader, from paris'
     assert f'{IMAGE} was fetched for a reader: ' in ended
-    assert 'bytes came from paris in ' in ended
+    assert 'bytes received from paris in ' in ended
 
 
 def test_p9_a_pull_is_a_line_at_each_end_and_a_deletion_one(sites, said):
     paris, rennes, nantes = sites
     manifest = paris.create(data_of(3_000_000), geo_policy='everywhere')
     wait(lambda: whole(rennes, manifest) and whole(nantes, manifest))
-    wait(lambda: len(said(IMAGE, 'is whole', 'bytes came from')) == 2)
+    wait(lambda: len(said(IMAGE, 'is whole', 'bytes received from')) == 2)
     paris.records.update(
         'image',
         IMAGE,

@@ -165,7 +165,7 @@ def test_what_is_paused_stops_under_way_and_goes_on(sites, seen, end, kind):
     rennes.agent.transfers.traffic.incoming.set_limits(
         {'paris': RateSchedule(1_000_000)}
     )
-    rennes.agent.storage.passer.patience = 1.0
+    rennes.agent.storage.passer.stall_timeout = 1.0
     failed = []
 
     def begin():
@@ -206,11 +206,11 @@ def test_who_waits_for_his_turn_ends_with_the_agent(sites, seen):
     flow = rennes.agent.transfers.traffic.incoming
     flow.set_limits({'paris': RateSchedule(1000)})
     claim = flow.create_ticket('paris', Priority.READ)
-    while flow.ask(claim, 100_000)[0]:
+    while flow.try_acquire(claim, 100_000)[0]:
         pass
     threading.Timer(0.2, rennes.agent.transfers.traffic.stop).start()
-    with pytest.raises(errors.Unreachable, match='stops'):
-        flow.take(claim, 100_000, lambda: None)
+    with pytest.raises(errors.Unreachable, match='is shutting down'):
+        flow.acquire(claim, 100_000, lambda: None)
 
 
 def test_an_operator_stops_what_he_names(sites, seen, tmp_path):

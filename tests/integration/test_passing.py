@@ -171,7 +171,9 @@ def test_p2_wrong_bytes_are_not_passed(pair, monkeypatch):
     monkeypatch.setattr(
         'glance_geo.store.chunks.view.LocalChunkView.load', flipped
     )
-    with pytest.raises(errors.ImageDataUnavailable, match='wrong bytes'):
+    with pytest.raises(
+        errors.ImageDataUnavailable, match='does not match the hash'
+    ):
         read(rennes, manifest)
 
 
@@ -193,7 +195,7 @@ def test_p2_a_corrupt_chunk_that_can_not_be_replaced_is_passed(
     monkeypatch.setattr(rennes.store.damaged, 'quarantine', refuse)
     monkeypatch.setattr(rennes.store, 'session', refuse)
     assert read(rennes, manifest) == data
-    assert rennes.agent.storage.passer.passed
+    assert rennes.agent.storage.passer.chunks_passed_through
 
 
 def test_nobody_has_it(pair, monkeypatch):

@@ -228,7 +228,7 @@ def test_what_is_due_first_comes_first_by_a_slow_link(
         prefetch.stage(paris.records, found, ['rennes'], request(by=by))
     paris.agent.exchange.written()
     wait(lambda: all(map(puller.attempts.has_failed, images.values())))
-    wait(lambda: list(puller.queue.first()) == sorted(images.values()))
+    wait(lambda: list(puller.queue.priority_keys()) == sorted(images.values()))
     wait(lambda: not puller.pulled)
     check = puller.fitting.check
 

@@ -66,7 +66,7 @@ def test_p5_a_read_waits_in_its_middle_for_the_only_holder(sites, caplog):
     told = [
         record.getMessage()
         for record in caplog.records
-        if 'which waits' in record.getMessage()
+        if 'is waiting for a source' in record.getMessage()
         and record.levelno == logging.WARNING
     ]
     assert len(told) == 1
@@ -81,7 +81,7 @@ def test_p2_a_read_breaks_when_its_patience_is_over(sites):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(40_000_000))
     known(manifest, rennes)
-    rennes.agent.storage.passer.patience = 1.0
+    rennes.agent.storage.passer.stall_timeout = 1.0
     _, rest = begin(rennes, manifest)
     paris.serving.stop()
     began = time.monotonic()
@@ -95,7 +95,9 @@ def test_p2_a_read_that_has_not_begun_fails_at_once(sites):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(1_000_000))
     known(manifest, rennes)
-    rennes.agent.storage.passer.patience = 3600.0  # the test would not end
+    rennes.agent.storage.passer.stall_timeout = (
+        3600.0  # the test would not end
+    )
     paris.serving.stop()
     with pytest.raises(errors.ImageDataUnavailable, match='paris'):
         read(rennes, manifest)
@@ -109,7 +111,7 @@ def test_p2_a_read_that_began_on_a_full_disk_goes_on_when_there_is_room(
     data = data_of(12_000_000)
     manifest = paris.create(data)
     known(manifest, rennes)
-    rennes.agent.storage.passer.patience = 1.0
+    rennes.agent.storage.passer.stall_timeout = 1.0
 
     def is_full(copies=False):
         raise errors.StoreFull('no room')

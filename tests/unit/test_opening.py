@@ -28,7 +28,9 @@ def test_all_of_an_answer_is_verified():
     for false in range(3):
         frames = list(answer())
         frames[false] = b'false'
-        with pytest.raises(errors.PeerMisbehaved, match='wrong bytes'):
+        with pytest.raises(
+            errors.PeerMisbehaved, match='does not match the hash'
+        ):
             checked(*frames)
 
 

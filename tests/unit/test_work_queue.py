@@ -58,8 +58,8 @@ def test_what_is_asked_for_while_it_is_done_is_done_once_more():
 
     def work(key, value):
         if len(done) == 1:
-            queue.ask('a', 2)
-            queue.ask('a', 3)
+            queue.put_if_absent('a', 2)
+            queue.put_if_absent('a', 3)
         return True
 
     queue, done, finished = run(work, lambda done: len(done) == 2)
@@ -117,9 +117,9 @@ def test_what_fails_is_tried_less_and_less_until_there_is_news():
     queue.put('a', 'old')
     wait(lambda: pause() > 0.5)
     assert len(tries) < 15, 'the pauses double'
-    queue.ask('a', 'the same')
+    queue.put_if_absent('a', 'the same')
     assert pause() > 0.5
-    queue.hurry('a')
+    queue.retry_now('a')
     wait(lambda: len(tries) > 11)
     assert set(tries) == {'old'}
     wait(lambda: pause() > 0.5)
@@ -133,7 +133,7 @@ def test_news_that_comes_during_a_try_is_not_lost():
 
     def work(key, value):
         tries.append(key)
-        queue.hurry('a')
+        queue.retry_now('a')
         return False
 
     queue = WorkQueue('test', work, 0.001)
@@ -196,7 +196,7 @@ def test_p8_what_is_listed_stays_and_what_nobody_gave_up_stays(
 
 def test_what_comes_first_is_done_before_what_waited_longer():
     queue, done, finished = run(lambda *_: True, lambda done: len(done) == 5)
-    queue.first = lambda: ['nosuch', 'd', 'b']
+    queue.priority_keys = lambda: ['nosuch', 'd', 'b']
     for key in 'abcde':
         queue.put(key, 0)
     queue.start()
@@ -213,11 +213,11 @@ def test_what_comes_first_is_not_overtaken_when_all_are_hurried(while_tried):
         return len(done) > 1
 
     def hurry():
-        queue.hurry()
+        queue.retry_now()
         queue.put('news', 0)
 
     queue, done, finished = run(work, lambda done: len(done) == 3, retry=1e6)
-    queue.first = lambda: ['due']
+    queue.priority_keys = lambda: ['due']
     queue.put('due', 0)
     queue.start()
     if not while_tried:

@@ -153,8 +153,8 @@ class ChunkHolder(Holder):
 
     def hurry(self) -> None:
         """Try soon again what failed: somebody answers that did not, say."""
-        self.puller.queue.hurry()
-        self.filler.queue.hurry()
+        self.puller.queue.retry_now()
+        self.filler.queue.retry_now()
 
     def _came(
         self,
@@ -177,7 +177,7 @@ class ChunkHolder(Holder):
         a bundle, and fetch them no more. May be repeated."""
         for image, manifest in asked['images']:
             self.held.touched(image, manifest)
-            self.puller.queue.hurry(image)
+            self.puller.queue.retry_now(image)
         return {}
 
     def evict(self, asked: dict[str, Any]) -> dict[str, Any]:

@@ -126,7 +126,7 @@ class Filler:
     def image_changed(self, image: str) -> None:
         """Look soon whether the rest of an image is still to come."""
         if self.attempts.pull(image) is not None:
-            self.queue.hurry(image)
+            self.queue.retry_now(image)
 
     def look(self) -> None:
         """Begin with the images that nobody reads any more."""
@@ -144,7 +144,7 @@ class Filler:
                 self.attempts.begin(bits.image, State.WAITING, fill)
                 self.queue.put(bits.image, (manifest, is_of_all))
             else:
-                self.queue.hurry(bits.image)
+                self.queue.retry_now(bits.image)
 
     def _next_over(self) -> tuple[str, bytes, bool] | None:
         """Forget reads of one image that are over; return the image, and

@@ -96,7 +96,7 @@ class Materializer(Holder):
             self._end(bits.image)
         else:
             self._lacking.add(bits.image)
-            self._queue.ask(bits.image, None)
+            self._queue.put_if_absent(bits.image, None)
 
     def holding_changed(self, holding: ReplicaReport | None) -> None:
         if (

@@ -344,7 +344,7 @@ class PinHolder(Holder):
 
     def hurry(self) -> None:
         """Try soon again what failed."""
-        self._queue.hurry()
+        self._queue.retry_now()
 
     def tidy_soon(self) -> None:
         self._queue.put('', None)

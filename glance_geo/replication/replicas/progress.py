@@ -127,8 +127,8 @@ class Underway:
         """Try again now what failed, ``of`` one image or (None) of all. May be
         repeated."""
         image, failed = asked['of'], self._attempts(failed=True)
-        self._chunks.puller.queue.hurry(image, immediately=True)
-        self._chunks.filler.queue.hurry(image, immediately=True)
+        self._chunks.puller.queue.retry_now(image, immediately=True)
+        self._chunks.filler.queue.retry_now(image, immediately=True)
         self._swarm.hurry()
         return {'retried': sum(image in (None, each) for each in failed)}
 

@@ -63,7 +63,7 @@ class Publisher(Holder):
 
     def hurry(self) -> None:
         """Try soon again what failed."""
-        self._queue.hurry()
+        self._queue.retry_now()
 
     def tidy_soon(self) -> None:
         self._queue.put('', None)

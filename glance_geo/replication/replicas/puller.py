@@ -143,7 +143,9 @@ class Puller:
         time for that."""
         if (bits.size or 0) > _LARGE_BYTES:
             self._large.add(bits.image)
-        (self.queue.put if is_news else self.queue.ask)(bits.image, manifest)
+        (self.queue.put if is_news else self.queue.put_if_absent)(
+            bits.image, manifest
+        )
 
     def dismiss(self, image: str) -> None:
         """An image is whole, or not wanted any more: what comes of it for
@@ -177,17 +179,17 @@ class Puller:
                 and _is_over(holding)
             )
         ):
-            self.queue.hurry(image)
+            self.queue.retry_now(image)
 
     def try_what_fits(self) -> None:
         """Try images again for which there is room by now."""
         for image in self.fitting.find_fitting():
-            self.queue.hurry(image)
+            self.queue.retry_now(image)
 
     def go_on_beside(self) -> None:
         """Pull others beside those that wait for the budget of their link."""
         pulled = list(self._pulled.values())
-        self.queue.go_on_beside(sum(map(self.is_held_up, pulled)))
+        self.queue.add_threads_for_blocked(sum(map(self.is_held_up, pulled)))
 
     # -- pulls ------------------------------------------------------------
     def _pull(self, image: str, manifest: bytes) -> bool:
@@ -253,10 +255,12 @@ class Puller:
         """A link is free again: try some of those that wait for it, and at
         once the first one that should be here at some time."""
         with self._turns:
-            due = [its for its in self.queue.first() if its in self._later]
+            due = [
+                its for its in self.queue.priority_keys() if its in self._later
+            ]
             for image in list(dict.fromkeys([*due, *self._later]))[:_NEXT]:
                 del self._later[image]
-                self.queue.hurry(image, immediately=image in due[:1])
+                self.queue.retry_now(image, immediately=image in due[:1])
 
     def _bring(
         self, bits: ImageInfo, manifest: bytes, share: Shard | None

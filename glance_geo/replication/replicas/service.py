@@ -84,7 +84,7 @@ class Storage:
         )
         self.chunks.held.is_beside = transfers.source_finder.is_beside
         self.chunks.filler.comes_beside = transfers.source_finder.comes_beside
-        self.chunks.puller.is_held_up = traffic.incoming.is_held_up
+        self.chunks.puller.is_held_up = traffic.incoming.is_throttled
         self.chunks.puller.ended = traffic.incoming.end_replica_download
         traffic.incoming.on_throttled = self.chunks.puller.go_on_beside
         traffic.on_resumed = self.chunks.hurry
@@ -118,7 +118,7 @@ class Storage:
         self.stager = Stager(coordinator)
         self.materializer = Materializer(coordinator, self.chunks.puller.wants)
         contacts.standing.free = lambda: store.capacity().copies
-        self.chunks.puller.queue.first = self.stager.first
+        self.chunks.puller.queue.priority_keys = self.stager.first
         self.chunks.puller.is_staged = self.stager.is_staged
         self.events = Events(exchange.syncs, lambda: self.follower.has_begun)
         self.follower: ImageFollower = ImageFollower(
@@ -204,7 +204,7 @@ class Storage:
             'drain': self.departure.status(),
             'not_freed': dict(self.own_stores.failed),
             'not_materialized': dict(self.materializer.failed),
-            'chunks_passed_through': self.passer.passed,
+            'chunks_passed_through': self.passer.chunks_passed_through,
             'reads': self.reads.state(),
             'store': {
                 **status.of_chunks(self._store),

@@ -234,7 +234,9 @@ class PeerClient(Exchanges):
                 names.on_swarm_info(chunk_positions.crowd(frames.last))
 
     @contextmanager
-    def opening(self, asked: FirstRequest) -> Iterator[framing.FrameReader]:
+    def first_request(
+        self, asked: FirstRequest
+    ) -> Iterator[framing.FrameReader]:
         """Ask for what a read needs to begin."""
         with self._give(
             framing.PARTS,

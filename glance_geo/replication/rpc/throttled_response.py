@@ -56,18 +56,20 @@ class _PacedBody:
     def wait(self, length: int) -> float:
         self._check()
         while self._granted < length:
-            more, seconds = self._flow.ask(self._claim, length - self._granted)
+            more, seconds = self._flow.try_acquire(
+                self._claim, length - self._granted
+            )
             if not more:
-                self._flow.waited(self._claim, seconds)
+                self._flow.record_wait(self._claim, seconds)
                 return seconds
             self._granted += more
-        self._flow.moved(self._claim, length, length)
+        self._flow.record_bytes(self._claim, length, length)
         self._granted -= length
         return 0.0
 
     def close(self) -> None:
-        self._flow.moved(self._claim, 0, self._granted)
-        self._flow.leave(self._claim)
+        self._flow.record_bytes(self._claim, 0, self._granted)
+        self._flow.release(self._claim)
         close = getattr(self._body, 'close', None)
         if close is not None:
             close()

@@ -95,7 +95,7 @@ class WorkQueue(Generic[Key, Value]):
         self._early_retry_at = 0.0
         self._resubmitted: dict[Key, Value] = {}
         self._incidents = logs.Incidents(LOG)
-        self.first: Callable[[], Iterable[Key]] = tuple
+        self.priority_keys: Callable[[], Iterable[Key]] = tuple
         self.workers: list[Worker] = []
         for _ in range(threads):
             self._add_worker()
@@ -127,7 +127,7 @@ class WorkQueue(Generic[Key, Value]):
         for worker in self.workers:
             worker.wake()
 
-    def go_on_beside(self, blocked: int) -> None:
+    def add_threads_for_blocked(self, blocked: int) -> None:
         """Add threads so that blocked work items do not delay the other items.
 
         :param blocked: number of items that currently occupy a thread only to
@@ -158,7 +158,7 @@ class WorkQueue(Generic[Key, Value]):
             self._waiting[key] = _PendingItem(value, time.monotonic())
         self._wake()
 
-    def ask(self, key: Key, value: Value) -> None:
+    def put_if_absent(self, key: Key, value: Value) -> None:
         """Queue an item unless one with the same key is already pending.
 
         Unlike ``put``, this keeps the backoff of a failed item. If the key is
@@ -170,7 +170,9 @@ class WorkQueue(Generic[Key, Value]):
             elif key not in self._waiting:
                 self.put(key, value)
 
-    def hurry(self, key: Key | None = None, immediately: bool = False) -> None:
+    def retry_now(
+        self, key: Key | None = None, immediately: bool = False
+    ) -> None:
         """Cut short the backoff of failed items, because they may succeed now.
 
         By default, the items are retried after a random delay of at most the
@@ -185,7 +187,7 @@ class WorkQueue(Generic[Key, Value]):
             now = time.monotonic()
             soon = self._early_retry_time()
             keys = [*self._waiting, *self._working] if key is None else [key]
-            priority_keys = set(self.first() if key is None else ())
+            priority_keys = set(self.priority_keys() if key is None else ())
             for item_key in keys:
                 is_now = immediately or item_key in priority_keys
                 if item := self._waiting.get(item_key):
@@ -239,7 +241,9 @@ class WorkQueue(Generic[Key, Value]):
             return None
         now = time.monotonic()
         with self._lock:
-            for other_key in itertools.takewhile(key.__ne__, self.first()):
+            for other_key in itertools.takewhile(
+                key.__ne__, self.priority_keys()
+            ):
                 item = self._waiting.get(other_key)
                 if item and item.due <= now and self._is_long(other_key):
                     return other_key
@@ -276,7 +280,7 @@ class WorkQueue(Generic[Key, Value]):
                 # wins.
                 self._waiting.setdefault(key, self._reschedule(key, item))
             elif resubmitted is not None:
-                self.ask(key, resubmitted)
+                self.put_if_absent(key, resubmitted)
             self._early_retries.pop(key, None)
         if len(self.workers) > 1:
             self._wake()  # Other items may have been blocked by this one.
@@ -293,7 +297,7 @@ class WorkQueue(Generic[Key, Value]):
     def _next(self) -> tuple[Key, _PendingItem[Value]] | None:
         now = time.monotonic()
         with self._lock:
-            for key in itertools.chain(self.first(), self._waiting):
+            for key in itertools.chain(self.priority_keys(), self._waiting):
                 item = self._waiting.get(key)
                 if item and item.due <= now and self._can_run(key):
                     del self._waiting[key]

@@ -84,7 +84,7 @@ class Fetcher:
         self._base_finder = DeltaBaseFinder(store, find, tenant, self._tables)
         self.seeding_logs = SeedingLogs(node)
         self._writer = ChunkBatchWriter(
-            store, self._on_batch_stored, self._failed
+            store, self._on_batch_stored, self._on_batch_failed
         )
         self._streams = Streams(self._store_chunk)
         self.chunks_received = 0
@@ -352,7 +352,7 @@ class Fetcher:
                 with self._streams.lock:
                     if waiter.elsewhere:
                         self._streams.schedule_waiter(transfer, waiter)
-                    self._streams.staff()
+                    self._streams.dispatch()
         finally:
             with self._streams.lock:
                 transfer.remove_waiter(waiter)
@@ -381,7 +381,7 @@ class Fetcher:
         )
         with self._streams.lock:
             transfer.set_read_ahead(reading.reader, positions, purpose, until)
-            self._streams.staff()
+            self._streams.dispatch()
 
     # -- received chunks --------------------------------------------------
     def _store_chunk(
@@ -409,7 +409,7 @@ class Fetcher:
                         transfer.key.manifest, transfer.mark_stored(names)
                     )
 
-    def _failed(
+    def _on_batch_failed(
         self, chunks: Sequence[ReceivedChunk], error: Exception
     ) -> None:
         """Fail the transfers whose chunks could not be stored."""

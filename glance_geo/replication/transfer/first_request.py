@@ -39,7 +39,7 @@ class FirstRequestProvider(Protocol):
     response.
     """
 
-    def opening(
+    def first_request(
         self, request: FirstRequest
     ) -> AbstractContextManager[Iterable[bytes]]: ...
 
@@ -110,7 +110,7 @@ def _fetch_from(
             on_swarm_size,
         )
         try:
-            with as_first_request_provider(provider).opening(
+            with as_first_request_provider(provider).first_request(
                 request
             ) as frames:
                 yield from _verify_frames(

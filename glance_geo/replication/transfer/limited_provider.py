@@ -66,11 +66,13 @@ class LimitedProvider:
                 yield frames
         except errors.GeoError as error:
             # Includes errors of the caller, which verifies the chunks.
-            self._limiter.failed(self._site, error)
+            self._limiter.record_failure(self._site, error)
             raise
 
     @contextlib.contextmanager
-    def opening(self, request: FirstRequest) -> Iterator[Iterator[bytes]]:
+    def first_request(
+        self, request: FirstRequest
+    ) -> Iterator[Iterator[bytes]]:
         """Request a manifest and its first chunks, within the bandwidth
         limits.
 
@@ -82,17 +84,17 @@ class LimitedProvider:
         )
         try:
             granted = self._acquire(ticket, (request.limit + 2) * AVERAGE)
-            with as_first_request_provider(self._provider).opening(
+            with as_first_request_provider(self._provider).first_request(
                 request
             ) as frames:
                 yield self._throttle(ticket, frames, granted)
         except errors.UnknownToPeer:
             raise  # not a link failure: the provider has no such call
         except errors.GeoError as error:
-            self._limiter.failed(self._site, error)
+            self._limiter.record_failure(self._site, error)
             raise
         finally:
-            self._limiter.leave(ticket)
+            self._limiter.release(ticket)
 
     def _granted_frames(
         self, ticket: Ticket, manifest: bytes, names: PositionedNames
@@ -106,7 +108,7 @@ class LimitedProvider:
         # A poll for new chunks names none, and needs almost no bandwidth.
         chunks = min(names.limit, len(names))
         nbytes = chunks * AVERAGE
-        granted = nbytes and self._limiter.ask(ticket, nbytes)[0]
+        granted = nbytes and self._limiter.try_acquire(ticket, nbytes)[0]
         if granted < nbytes:
             names.on_throttled()
             granted = granted or self._acquire(
@@ -139,7 +141,7 @@ class LimitedProvider:
     def _acquire(
         self, ticket: Ticket, nbytes: int, timeout: float = float('inf')
     ) -> int:
-        return self._limiter.take(
+        return self._limiter.acquire(
             ticket, nbytes, lambda: self._check_paused(ticket.image), timeout
         )
 
@@ -164,7 +166,7 @@ class LimitedProvider:
                     return
                 names = names[len(batch) :]
         finally:
-            self._limiter.leave(ticket)
+            self._limiter.release(ticket)
 
     def _throttle(
         self, ticket: Ticket, frames: Iterable[bytes], granted: int
@@ -183,4 +185,4 @@ class LimitedProvider:
                 yield data
             size = getattr(frames, 'received', size)
         finally:
-            self._limiter.moved(ticket, size, granted)
+            self._limiter.record_bytes(ticket, size, granted)

@@ -47,7 +47,9 @@ class MeasuredProvider:
             yield _CountedFrames(frames, on_received)
 
     @contextlib.contextmanager
-    def opening(self, request: FirstRequest) -> Iterator['_CountedFrames']:
+    def first_request(
+        self, request: FirstRequest
+    ) -> Iterator['_CountedFrames']:
         """Request a manifest and its first chunks, counting the received
         bytes.
 
@@ -58,7 +60,7 @@ class MeasuredProvider:
             self._track_request(
                 request.image, request.manifest, request.purpose
             ) as on_received,
-            as_first_request_provider(self._provider).opening(
+            as_first_request_provider(self._provider).first_request(
                 request
             ) as frames,
         ):

@@ -96,8 +96,8 @@ class PassThroughReader:
         self._in_flight: dict[Key, Future[bytes | None]] = {}
         self._recent: OrderedDict[Key, bytes] = OrderedDict()
         self._recent_bytes = 0
-        self.passed = 0
-        self.patience = 30.0
+        self.chunks_passed_through = 0
+        self.stall_timeout = 30.0
 
     def ensure(
         self,
@@ -133,7 +133,7 @@ class PassThroughReader:
                 if (
                     reading is None
                     or not reading.has_begun
-                    or now - first_failure_at >= self.patience
+                    or now - first_failure_at >= self.stall_timeout
                 ):
                     raise
                 INCIDENTS.failed(description, error)
@@ -153,7 +153,7 @@ class PassThroughReader:
     ) -> Mapping[bytes, bytes]:
         optional = names[reading.needed :] if reading else ()
         if not kept:
-            return self.bring(
+            return self.fetch_unstored(
                 image,
                 manifest,
                 names,
@@ -166,7 +166,7 @@ class PassThroughReader:
                 image, manifest, names, purpose=purpose, reading=reading
             )
         except (errors.StoreFull, errors.StoreUnusable) as error:
-            return self.bring(
+            return self.fetch_unstored(
                 image,
                 manifest,
                 self._store.view([image], manifest).missing(names),
@@ -177,7 +177,7 @@ class PassThroughReader:
         self._touched(image, manifest)
         return {}
 
-    def bring(
+    def fetch_unstored(
         self,
         image: str,
         manifest: bytes,
@@ -281,7 +281,7 @@ class PassThroughReader:
         with self._lock:
             future = self._in_flight.pop(key)
             if data is not None:
-                self.passed += 1
+                self.chunks_passed_through += 1
                 self._recent[key] = data
                 self._recent_bytes += len(data)
             while self._recent_bytes > _RECENT_BYTES:

@@ -109,7 +109,7 @@ class RateLimiter:
         """
         return Ticket(purpose, (NODE, site), image)
 
-    def ask(self, ticket: Ticket, nbytes: int) -> tuple[int, float]:
+    def try_acquire(self, ticket: Ticket, nbytes: int) -> tuple[int, float]:
         """Request bandwidth for a transfer without blocking.
 
         :returns: (bytes granted, 0), or (0, seconds until the caller should
@@ -175,7 +175,7 @@ class RateLimiter:
                 if entry[0] != image
             }
 
-    def is_held_up(self, image: str) -> bool:
+    def is_throttled(self, image: str) -> bool:
         """Return True if the image's replica download is waiting for a
         bandwidth limit.
         """
@@ -186,7 +186,7 @@ class RateLimiter:
                 for s in self._throttled_replicas
             )
 
-    def take(
+    def acquire(
         self,
         ticket: Ticket,
         nbytes: int,
@@ -204,24 +204,24 @@ class RateLimiter:
         deadline = self._clock() + timeout
         while True:
             check_cancelled()
-            granted, seconds = self.ask(ticket, nbytes)
+            granted, seconds = self.try_acquire(ticket, nbytes)
             if granted or self._clock() >= deadline:
                 return granted
-            self.waited(ticket, seconds)
+            self.record_wait(ticket, seconds)
             if self._ending.wait(seconds):
                 raise errors.Unreachable(
                     'the transfer was aborted because this agent is '
                     'shutting down'
                 )
 
-    def waited(self, ticket: Ticket, seconds: float) -> None:
+    def record_wait(self, ticket: Ticket, seconds: float) -> None:
         """Add to the statistics the seconds that a transfer waits for
         bandwidth.
         """
         with self._lock:
             self._waited[ticket.purpose] += seconds
 
-    def moved(self, ticket: Ticket, size: int, granted: int) -> None:
+    def record_bytes(self, ticket: Ticket, size: int, granted: int) -> None:
         """Count transferred bytes, and charge or refund their difference from
         the grant.
 
@@ -232,7 +232,7 @@ class RateLimiter:
             self._transferred[ticket.rates[-1], ticket.purpose] += size
             self._buckets.adjust(ticket, size - granted)
 
-    def failed(self, site: str, error: errors.GeoError) -> None:
+    def record_failure(self, site: str, error: errors.GeoError) -> None:
         """Count a failed request to a site, by the type of error.
 
         Paused transfers and local errors are not counted.
@@ -249,7 +249,7 @@ class RateLimiter:
             with self._lock:
                 self._failures[site, reason] += 1
 
-    def leave(self, ticket: Ticket) -> None:
+    def release(self, ticket: Ticket) -> None:
         """Release a finished transfer's ticket, and refund its uncollected
         bandwidth.
         """

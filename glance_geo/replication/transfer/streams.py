@@ -73,9 +73,9 @@ class Streams:
         for name in waiter.elsewhere:
             del positions[name]
         transfer.request_chunks(waiter, positions)
-        self.staff()
+        self.dispatch()
 
-    def staff(self) -> None:
+    def dispatch(self) -> None:
         """Start as many chunk requests as the connection limits allow.
 
         The caller must hold ``lock``.
@@ -157,7 +157,7 @@ class Streams:
                 request.received, now - request.started_at
             )
             transfer.finish_request(request, now, cause)
-            self.staff()
+            self.dispatch()
 
     def _handle_busy(self, node: str, error: Exception) -> Exception | None:
         """Use fewer connections to a busy node; return the error if there was

@@ -72,7 +72,7 @@ class ChunkBatchWriter:
     ):
         self._store = store
         self._on_stored = on_stored
-        self._failed = on_failed
+        self._on_failed = on_failed
         self._changed = threading.Condition()
         self._waiting: list[ReceivedChunk] = []
         self._size = 0
@@ -121,7 +121,7 @@ class ChunkBatchWriter:
                     self._store_batch(project, chunks)
                     self._on_stored(chunks)
                 except Exception as error:
-                    self._failed(chunks, error)
+                    self._on_failed(chunks, error)
 
     def _store_batch(
         self, project: str, chunks: Iterable[ReceivedChunk]
