@@ -229,7 +229,9 @@ def test_p2_wrong_bytes_everywhere_are_an_error(here):
 
     with (
         Proxy(here, change).running() as proxy,
-        pytest.raises(errors.ImageDataUnavailable, match='others than'),
+        pytest.raises(
+            errors.ImageDataUnavailable, match='does not match its CID'
+        ),
     ):
         read(here.node(address=proxy.address), cid)
 

@@ -172,7 +172,7 @@ def test_p7_new_certificates_are_taken_on_a_signal(lab):
     )
     done = command(lab, 'rennes', 'glance-geo', 'check', check=False)
     assert done.returncode == 1
-    assert 'certificate of site paris ends in 19 days' in done.stdout
+    assert 'certificate of site paris expires in 19 days' in done.stdout
 
 
 def test_p4_audits_find_nothing_between_healthy_sites(lab, sites):

@@ -225,7 +225,9 @@ def test_p7_users_are_told_nothing_of_an_errors_own_text(
             for its in failed
             if its[:3] == (errors.ImageDataUnavailable, 'GET', 'file')
         }
-        assert 'are not at site test' in text and 'Try again later' in text
+        assert (
+            'is not stored at site test' in text and 'Try again later' in text
+        )
 
 
 def test_each_error_is_told_with_what_to_do():

@@ -85,7 +85,7 @@ def test_p9_a_cut_link_is_said_when_it_begins_and_when_it_is_back(sites, said):
     wait(lambda: all(sync.reachable for sync in syncs))
     tries.clear()
     wait(lambda: len(tries) > 10)
-    assert len(said('Sync with site paris', 'works again')) == 2
+    assert len(said('Sync with site paris', 'recovered after')) == 2
     assert len(said('Sync with')) == 4
 
 

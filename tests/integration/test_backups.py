@@ -409,7 +409,7 @@ def test_a_folder_without_a_backup_restores_nothing(paris):
 def test_a_folder_of_something_else_is_let_alone(paris):
     paris.backup.mkdir()
     (paris.backup / 'mine').touch()
-    with pytest.raises(errors.ConfigurationInvalid, match='something else'):
+    with pytest.raises(errors.ConfigurationInvalid, match='unrelated files'):
         paris.save()
 
 

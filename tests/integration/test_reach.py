@@ -165,7 +165,7 @@ def test_p9_all_that_tell_of_a_site_tell_the_same(make, monkeypatch):
     wait(
         lambda: (
             told()
-            and 'nantes is unreachable from here, and site rennes reaches'
+            and 'nantes is unreachable from this site, but reachable from site rennes'
             in health.summary(paris.agent.status())[1]
         )
     )

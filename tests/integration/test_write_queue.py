@@ -185,6 +185,6 @@ def test_without_locks_writers_are_told_once_and_write(
     (line,) = [
         record
         for record in caplog.records
-        if 'take no turns' in record.getMessage()
+        if 'Cannot queue writers' in record.getMessage()
     ]
     assert 'm.db' in line.getMessage()

@@ -64,7 +64,7 @@ def test_p2_a_damaged_manifest_never_says_something_else(backup, data):
 @pytest.mark.parametrize('name', ['../x', '/etc/passwd', 'backup.json'])
 def test_p7_no_name_in_a_manifest_leads_out_of_the_folder(name):
     made = Backup('a', 'a/a', '', BackupFile(name, 1, ''), 0, {}, None)
-    with pytest.raises(errors.BackupInvalid, match='no file'):
+    with pytest.raises(errors.BackupInvalid, match='not a valid name'):
         backups.decode(backups.encode(made))
 
 

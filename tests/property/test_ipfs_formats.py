@@ -102,7 +102,7 @@ def test_what_is_no_file_is_refused():
     with pytest.raises(errors.CIDInvalid, match='directory'):
         unixfs.parse_file(unixfs.directory([('a', cids.of_chunk(bytes(32)))]))
     node = unixfs.file_node([Link(cids.of_chunk(bytes(32)), 5)])
-    with pytest.raises(errors.CIDInvalid, match='add up'):
+    with pytest.raises(errors.CIDInvalid, match='does not match the sizes'):
         # The file's size, not its block's, is made larger.
         unixfs.parse_file(
             node.replace(b'\x18\x05\x20\x05', b'\x18\x06\x20\x05')

@@ -155,7 +155,7 @@ def status(**changes):
         (
             {'peers': [peer('rennes', reachable=None)]},
             Level.WARNING,
-            'not tried yet: rennes',
+            'sites not contacted yet: rennes',
         ),
         (
             {'store': {'error': 'no index', 'damaged': {}}},
@@ -172,41 +172,45 @@ def status(**changes):
             Level.CRITICAL,
             'IPFS node swarm',
         ),
-        ({'not_freed': {'a': 'x'}}, Level.WARNING, 'freed'),
+        ({'not_freed': {'a': 'x'}}, Level.WARNING, 'could not be removed'),
         ({'location_keys': {'error': 'no text'}}, Level.WARNING, 'no text'),
         (
             {'pulls': {'does not fit': 2, 'failed': 1}},
             Level.WARNING,
-            '2 images that are wanted here do not fit',
+            '2 images that are required at this site do not fit',
         ),
-        ({'pulls_failing': 1}, Level.WARNING, 'can not be fetched'),
+        ({'pulls_failing': 1}, Level.WARNING, 'cannot be downloaded'),
         (
             {'prefetches_late': 2},
             Level.WARNING,
-            '2 images will be here later than',
+            '2 images will miss their prefetch deadline',
         ),
-        ({'metadata_free_bytes': 5 << 20}, Level.CRITICAL, '5.0 MiB left'),
+        (
+            {'metadata_free_bytes': 5 << 20},
+            Level.CRITICAL,
+            'only 5.0 MiB of free space',
+        ),
         ({'certificate': None}, Level.OK, '2 peers'),
         (
             {'certificate': {'days_left': 30}},
             Level.WARNING,
-            'certificate of site paris ends in 30 days',
+            'certificate of site paris expires in 30 days',
         ),
         (
             {'certificate': {'days_left': -1}},
             Level.CRITICAL,
-            'certificate of site paris has ended '
-            '("glance-geo keys renew paris")',
+            'certificate of site paris has expired '
+            '(run "glance-geo keys renew paris")',
         ),
         (
             {'peers': [peer('rennes', certificate_days_left=29)]},
             Level.WARNING,
-            'certificate of site rennes ends in 29 days',
+            'certificate of site rennes expires in 29 days',
         ),
         (
             {'peers': [peer('rennes', clock_ahead_seconds=-31_536_000)]},
             Level.WARNING,
-            'at site rennes differ by 31536000 s: it is behind',
+            'the clock of site rennes is 31536000 s behind',
         ),
         (
             {'peers': [peer('rennes', clock_ahead_seconds=2)]},

@@ -42,7 +42,7 @@ def test_p9_a_failure_is_said_when_it_begins_changes_and_ends(
     assert caplog.messages == [
         'Sync with site rennes: refused',
         'Sync with site rennes: timed out after 3.2 s',
-        'Sync with site rennes: works again, after 5 failures in 0 s',
+        'Sync with site rennes: recovered after 5 failures in 0 s',
     ]
 
 
@@ -92,7 +92,7 @@ def test_p9_whatever_fails_for_a_day_has_few_lines(
     # In the end the log says how it is.
     now[0] += 3600
     incidents.succeeded('Sync with site rennes')
-    assert 'works again' in caplog.messages[-1]
+    assert 'recovered after' in caplog.messages[-1]
 
 
 def test_p9_very_many_failures_fill_neither_memory_nor_log(incidents, caplog):

@@ -64,5 +64,5 @@ def test_p7_nor_can_it_be_listed_as_if_it_were_many():
     refs = [(length, 40, bytes(32)) for length in (1, 2)]
     root = struct.pack('<4sQI', b'GGM1', 3, 2)
     root += b''.join(struct.pack('<QI32s', *ref) for ref in refs)
-    with pytest.raises(errors.ManifestInvalid, match='two ways'):
+    with pytest.raises(errors.ManifestInvalid, match='different sizes'):
         parse_root(root)

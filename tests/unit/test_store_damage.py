@@ -359,14 +359,17 @@ def test_p2_manifests_that_lie_are_refused(store, rng):
         # says 2000 bytes, its segment covers 1000
         (
             honest[:4] + (2000).to_bytes(8, 'little') + honest[12:],
-            'another size',
+            'image size in the manifest differs',
         ),
         # names the chunk as its segment
-        (honest.replace(name_of(segment), name_of(chunk)), 'not the segment'),
+        (
+            honest.replace(name_of(segment), name_of(chunk)),
+            'segment has the wrong size',
+        ),
         # the segment twice, with the size of once
         (
             honest[:12] + (2).to_bytes(4, 'little') + honest[16:] * 2,
-            'another size',
+            'image size in the manifest differs',
         ),
     ):
         stored = crafted(store, root, segment, chunk)
@@ -379,7 +382,9 @@ def test_p2_manifests_that_lie_are_refused(store, rng):
     ).replace(
         len(segment).to_bytes(4, 'little'), len(inner).to_bytes(4, 'little')
     )
-    with pytest.raises(errors.ManifestInvalid, match='not the segment'):
+    with pytest.raises(
+        errors.ManifestInvalid, match='segment has the wrong size'
+    ):
         get(store, crafted(store, outer, inner, segment, chunk))
 
 

@@ -14,7 +14,7 @@ Item = TypeVar('Item')
 class ProgressReporter(Protocol):
     """A callback that displays the progress of a long operation."""
 
-    def __call__(self, label: str, done: int, total: int | None) -> object:
+    def __call__(self, label: str, done: int, total: int | None, /) -> object:
         """Report that ``done`` of ``total`` items are finished. This is called
         often and must not block.
 
