@@ -125,7 +125,9 @@ def check_placement(conf: cfg.ConfigOpts, image: str, cid: str) -> None:
     for bits, placement in _known_images(conf, image):
         decision = placement.at(site)
         if not decision.allowed and any(its.cid == cid for its in bits.files):
-            raise user_messages.read_forbidden_error(image, site, decision.why)
+            raise user_messages.read_forbidden_error(
+                image, site, decision.reason
+            )
 
 
 def check_read_zone(conf: cfg.ConfigOpts, image: str, manifest: bytes) -> None:
@@ -140,7 +142,7 @@ def check_read_zone(conf: cfg.ConfigOpts, image: str, manifest: bytes) -> None:
             if placement.is_in_zones(site):
                 return
             raise user_messages.read_forbidden_error(
-                image, site, placement.at(site).why
+                image, site, placement.at(site).reason
             )
 
 

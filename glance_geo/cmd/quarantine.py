@@ -41,11 +41,11 @@ def _format_timestamp(milliseconds):
 def _make_quarantine_row(entry, advice):
     return (
         entry.id,
-        entry.what,
+        entry.kind,
         entry.key,
         entry.peer,
         _format_timestamp(entry.at),
-        entry.why,
+        entry.reason,
         advice,
     )
 
@@ -146,7 +146,7 @@ class QuarantineDiscard(_QuarantineEntryCommand, output.ShowOne):
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
         entry = quarantine.discard(records, parsed_args.id)
-        return ('Discarded', 'Kind'), (entry.key, entry.what)
+        return ('Discarded', 'Kind'), (entry.key, entry.kind)
 
 
 def _parse_since(text):

@@ -142,9 +142,9 @@ class Placement:
         if self._image_info.default_origin is not None:
             decision = dataclasses.replace(
                 decision,
-                why=f'{decision.why} ({self._image_info.default_origin})',
+                reason=f'{decision.reason} ({self._image_info.default_origin})',
             )
-        if decision.wanted and not decision.share or not decision.allowed:
+        if decision.required and not decision.shard or not decision.allowed:
             return decision
         return prefetch.apply_request(decision, self.requests.get(site))
 
@@ -169,7 +169,7 @@ class Placement:
             selection is None
             or self._image_info.properties.get('geo_policy') != policy.SPREAD
             # Ignore a selection that was made for another policy.
-            or not 0 < selection.each <= len(selection.sites)
+            or not 0 < selection.chunk_replicas <= len(selection.sites)
         ):
             return None
         return selection
@@ -258,7 +258,7 @@ class Placement:
         return {
             site
             for site in set(named).intersection(sites)
-            if self.at(site).wanted
+            if self.at(site).required
         }
 
 

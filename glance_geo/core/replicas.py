@@ -85,7 +85,7 @@ def has_enough_shards(
         return False
     # Shards that were reported for another replica set do not count.
     name, reports = (
-        shards.layout_id(selection.sites, selection.each),
+        shards.layout_id(selection.sites, selection.chunk_replicas),
         list(reports),
     )
     return all(
@@ -98,7 +98,7 @@ def has_enough_shards(
                 and (is_complete_replica(report) or report.get('kept') == name)
             }
         )
-        < selection.each
+        < selection.chunk_replicas
         for manifest in image_info.manifests
     )
 

@@ -139,7 +139,7 @@ class Bits:
         is begun that can't become whole."""
         fitting: list[Image] = []
         wanted: Wanted = {}
-        room = self._store.capacity().copies
+        room = self._store.capacity().free_for_replicas
         for each, total, missing, _ in self._look(images):
             its = wanted.setdefault(each.project, set())
             missing -= its

@@ -244,7 +244,7 @@ def _choose(
             continue
         decision = decisions.decide(records, bits, node.site)
         if not decision.allowed:
-            refused[each.image] = f'it may not be here: {decision.why}'
+            refused[each.image] = f'it may not be here: {decision.reason}'
             continue
         chosen.append(
             Image(

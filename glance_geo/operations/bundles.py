@@ -264,7 +264,7 @@ class Maker:
 
         def encoded() -> Iterator[bytes]:
             nonlocal count
-            for each in sendable(page.found, base):
+            for each in sendable(page.records, base):
                 count += 1
                 progress('records', count, None)
                 yield each

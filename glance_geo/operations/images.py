@@ -285,8 +285,10 @@ class Summarizer:
         placement = decisions.Placement(self._records, bits, staged)
         if name == policy.SPREAD and (spread := placement.spread):
             good = self._holders(bits, is_healthy)
-            count = max(count, spread.each - len({*spread.sites} - good))
-            here = here | {site for site in good if placement.at(site).share}
+            count = max(
+                count, spread.chunk_replicas - len({*spread.sites} - good)
+            )
+            here = here | {site for site in good if placement.at(site).shard}
         return ImageSummary(
             bits.image,
             bits.name,

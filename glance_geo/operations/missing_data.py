@@ -51,9 +51,9 @@ def find_images(
         decision = decisions.decide(records, bits, site)
         if bits.image in others and not decision.allowed:
             raise errors.ConfigurationInvalid(
-                f'image {bits.image} may not be at site {site}: {decision.why}'
+                f'image {bits.image} may not be at site {site}: {decision.reason}'
             )
-        if decision.wanted or bits.image in others:
+        if decision.required or bits.image in others:
             lacking.append(bits)
     if left:
         raise errors.ConfigurationInvalid(

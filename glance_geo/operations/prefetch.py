@@ -153,7 +153,7 @@ def _forbidden(
                 '(copy-image)'
             )
         elif not decision.allowed:
-            reason = f'may not be at site {site}: {decision.why}'
+            reason = f'may not be at site {site}: {decision.reason}'
         else:
             continue
         yield Skipped(bits.image, site, f'image {bits.image} {reason}')

@@ -44,7 +44,7 @@ def found(records: RecordStore) -> Iterator[QuarantineEntry]:
                     UNREADABLE,
                     None,
                     record.key,
-                    record.why,
+                    record.reason,
                     0,
                     entry.values[0],
                 )
@@ -133,7 +133,7 @@ def restore(records: RecordStore, id: str) -> Record:
     record, values = record_of(one), values_of(one)
     if record is None or values is None:
         raise errors.RecordInvalid(
-            f'{one.key} can not be read ({one.why}), and so not be restored; '
+            f'{one.key} can not be read ({one.reason}), and so not be restored; '
             f'"glance-geo audit" brings it if another site has it'
         )
     validation.check_record(record)
@@ -195,7 +195,7 @@ def discard(records: RecordStore, id: str) -> QuarantineEntry:
     :raises ReviewMissing: nothing is kept under the id
     """
     one = find(records, id)
-    if one.what != UNREADABLE:
+    if one.kind != UNREADABLE:
         records.pass_over(one)
         return one
     entry = records.engine.get(one.key)
@@ -212,9 +212,9 @@ def begin_anew(records: RecordStore) -> None:
     records.renew_incarnation()
     for one in kept:
         records.add_to_quarantine(
-            DAMAGED if one.what == UNREADABLE else one.what,
+            DAMAGED if one.kind == UNREADABLE else one.kind,
             one.key,
-            one.why,
+            one.reason,
             one.value or b'',
             one.peer,
         )
@@ -222,10 +222,10 @@ def begin_anew(records: RecordStore) -> None:
 
 def advice(one: QuarantineEntry) -> str:
     """Say in a few words what can be done."""
-    if one.what == UNREADABLE:
+    if one.kind == UNREADABLE:
         return 'audit, or discard'
-    if one.what == REFUSED:
+    if one.kind == REFUSED:
         return 'discard, to pass it over'
-    if one.what == TAKEN_OUT:
+    if one.kind == TAKEN_OUT:
         return 'show, set again what is wanted, discard'
     return 'restore, or discard' if values_of(one) else 'discard'

@@ -43,10 +43,10 @@ def of_records(log: SiteRecords) -> dict[str, Any]:
         'quarantined': [
             {
                 'id': found.id,
-                'kind': found.what,
+                'kind': found.kind,
                 'peer': found.peer,
                 'key': found.key,
-                'reason': found.why,
+                'reason': found.reason,
             }
             for found in log.list_quarantine(_TOLD)
         ],

@@ -113,7 +113,7 @@ def _document(call: Call, image: Image) -> Document:
         'home': bits.home,
         'placement': _typed(image.shown),
         'effective': _typed(effective),
-        'required_at': [site for site, its in found.items() if its.wanted],
+        'required_at': [site for site, its in found.items() if its.required],
     }
 
 
@@ -178,7 +178,7 @@ def explain_placement(call: Call) -> Document:
         )
     found = placement.explain(site.records, image.record, site.known)
     reasons = (
-        {'site': each, 'placement': its.verdict, 'reason': its.why}
+        {'site': each, 'placement': its.verdict, 'reason': its.reason}
         for each, its in found.items()
     )
     return {'image': image.id, **call.page('sites', reasons, 'site')}

@@ -119,7 +119,7 @@ def test_p4_what_is_set_aside_waits_for_somebody(log):
         REFUSED, 'site/x', 'no reason', b'value', 'rennes'
     )
     (found,) = log.list_quarantine()
-    assert (found.key, found.why, found.peer, found.value) == (
+    assert (found.key, found.reason, found.peer, found.value) == (
         'site/x',
         'no reason',
         'rennes',

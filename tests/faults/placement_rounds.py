@@ -363,8 +363,8 @@ class Round:
                 yield f'{where}: {chosen}'
                 return
         decision = placement.at(node.site)
-        if decision.wanted:
-            keeps = decision.share.has if decision.share else all_chunks
+        if decision.required:
+            keeps = decision.shard.has if decision.shard else all_chunks
             here, total, _ = node.store.view(
                 [image.id], image.manifest
             ).chunk_counts(keeps)

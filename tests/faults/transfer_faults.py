@@ -271,7 +271,7 @@ def disk_full(stage):
     copies, share = stage.rng.uniform(1, 4) * MB, UPLOAD_RESERVE / 100
     left = (copies + share * node.store.used_bytes()) / (1 - share)
     taken = fill(node.folder / 'chunks', int(left) + RESERVE)
-    while node.store.capacity().copies > 0 and stage.is_moving:
+    while node.store.capacity().free_for_replicas > 0 and stage.is_moving:
         yield 0.05
     yield stage.some_seconds(_LONGEST)
     taken.unlink()

@@ -59,7 +59,7 @@ def test_an_image_has_its_home_its_bits_and_its_policy(api, log):
     found = bits(log, image)
     assert found.home == 'paris' and found.ready and found.public
     assert found.manifests == [MANIFEST]
-    assert policy.decide(found.properties, found.home, 'rennes').wanted
+    assert policy.decide(found.properties, found.home, 'rennes').required
     assert [record.id for record in log.images_of(image)] == [image]
     for records_of in (log.list, log.list_strict):
         assert image in {record.id for record in records_of('image')}

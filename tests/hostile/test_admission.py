@@ -239,7 +239,7 @@ def test_p7_no_record_makes_a_revoked_certificate_count_again(
 
     def lies(*arguments):
         page = honest(*arguments)
-        page.found = [*page.found, codec.decode(with_it[0])]
+        page.records = [*page.records, codec.decode(with_it[0])]
         return page
 
     rennes.records.newer_page = lies
@@ -289,7 +289,7 @@ def test_p7_nobody_revokes_what_is_yet_to_be_issued(sites):
     create(rennes, IMAGE, name='x')
     sync(sites, 'paris', 'rennes')
     (aside,) = paris.records.list_quarantine()
-    assert aside.key == 'site/nantes' and 'clock' in aside.why
+    assert aside.key == 'site/nantes' and 'clock' in aside.reason
     assert paris.records.get('image', IMAGE)
     assert len(answers(paris, sites['nantes'])) > 5
 

@@ -255,8 +255,8 @@ def test_p4_what_many_sites_wrote_at_once_is_made_smaller_and_kept(scaled):
         assert equal(world)
         # Its home made it smaller, and has the others.
         kept = list(world.sites['paris'].records.list_quarantine())
-        assert [one.what for one in kept] == [TAKEN_OUT]
-        assert 'made way' in kept[0].why
+        assert [one.kind for one in kept] == [TAKEN_OUT]
+        assert 'made way' in kept[0].reason
         settled = quarantine.record_of(kept[0])
         assert all(len(settled.fields[name]) == 5 for name in settled.fields)
         assert settled.fields
@@ -325,7 +325,7 @@ def test_p4_an_oversized_record_that_is_there_holds_up_nothing(
                 one
                 for site in world.sites.values()
                 for one in site.records.list_quarantine()
-                if one.what == TAKEN_OUT
+                if one.kind == TAKEN_OUT
             ]
             assert kept and all(quarantine.record_of(one) for one in kept)
 
@@ -511,7 +511,7 @@ def _one_greedy_day(seed, steps):
             # Each site may have come to the limit before it heard of others.
             assert sum(sizes) <= len(SITES) * given.project + MIB
             assert not list(site.records.list_quarantine(1)) or all(
-                one.what == TAKEN_OUT for one in site.records.list_quarantine()
+                one.kind == TAKEN_OUT for one in site.records.list_quarantine()
             )
 
 

@@ -89,7 +89,7 @@ def test_p6_pages_without_end_hold_up_no_image(met, monkeypatch):
     monkeypatch.setattr(
         paris.records,
         'drop_compacted_reports',
-        lambda page: looked_for.extend(page.taken) or drop(page),
+        lambda page: looked_for.extend(page.compacted_images) or drop(page),
     )
     digits = itertools.product('0123456789abcdef', repeat=3)
     for number in range(2):

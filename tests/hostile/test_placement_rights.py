@@ -241,7 +241,7 @@ def test_p7_zones_that_nobody_can_mean_let_no_site_have_the_bits(
         update(data_api, ruled(), geo_zones=zones)
     # Peers, and users of Glance's own SQL API, can write them all the same.
     found = decide({'geo_zones': zones}, 'paris', 'x1')
-    assert not found.allowed and len(found.why) < 255
+    assert not found.allowed and len(found.reason) < 255
     assert not parse_rule({'geo_zones': zones}).allows('x1', 'x1')
 
 

@@ -266,5 +266,5 @@ def test_p4_no_record_of_a_member_does_harm(met, share, rng):
         assert why is None, (why, [what for what, *_ in culprit(some, hurts)])
     found = list(paris.records.list_quarantine())
     assert found and {each.peer for each in found} == {'nantes'}
-    assert all(each.key and each.why for each in found)
+    assert all(each.key and each.reason for each in found)
     assert resolved_values(paris.records.get('image', OWN))['name'] == 'own'

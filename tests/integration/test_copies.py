@@ -40,7 +40,7 @@ def test_p9_as_many_sites_hold_it_as_were_asked_for(start):
         wait(lambda s=site: chosen(s) == chosen(paris))
     found = chosen(paris)
     assert holders(sites, manifest) == {*found.sites}
-    assert found.why.startswith('geo_replicas=2: the farthest site is ')
+    assert found.reason.startswith('geo_replicas=2: the farthest site is ')
     # All can tell why, and others may read it.
     other = next(site for site in sites if site.name not in found.sites)
     told = {
@@ -53,9 +53,9 @@ def test_p9_as_many_sites_hold_it_as_were_asked_for(start):
     }
     assert told[other.name] == (
         'allowed',
-        f'{found.why}; comes here when it is read',
+        f'{found.reason}; comes here when it is read',
     )
-    assert {told[site] for site in found.sites} == {('required', found.why)}
+    assert {told[site] for site in found.sites} == {('required', found.reason)}
     assert read(other, manifest) == data
     # Copies that came so change no decision, and neither does time.
     before = paris.records.get('placement', IMAGE)
@@ -90,8 +90,8 @@ def test_p9_zones_and_room_are_kept(start):
     )
     wait(lambda: holders(sites, manifest) == {'paris', 'nantes'})
     found = chosen(sites[0])
-    assert (found.sites, found.lacking) == (('nantes', 'paris'), 2)
-    assert '2 more would need other sites' in found.why
+    assert (found.sites, found.shortfall) == (('nantes', 'paris'), 2)
+    assert '2 more would need other sites' in found.reason
     wait(lambda: sites[3].records.get('image', IMAGE))
     assert not sites[3].store.replicas()
 

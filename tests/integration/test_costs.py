@@ -196,7 +196,7 @@ def everything_often(node, manifest):
     records = node.records
     yield 'round', lambda: records.join_round(None, begin=True)
     yield 'newer', lambda: list(records.newer(records.vector()))
-    yield 'page', lambda: list(records.newer_page({}, 2, b'').found)
+    yield 'page', lambda: list(records.newer_page({}, 2, b'').records)
     for asked in ({}, {'each': True}, {'counts': True}):
         yield (
             f'stretch {asked}',

@@ -127,7 +127,7 @@ def test_p8_copies_leave_even_a_small_reserve(tmp_path, rng, writers, before):
             put(session)
     for session in sessions:
         session.commit()
-    assert store.capacity().copies > -2 * size * writers
+    assert store.capacity().free_for_replicas > -2 * size * writers
     store.close()
 
 

@@ -160,7 +160,7 @@ def test_p4_a_live_copy_goes_by_the_evidence_of_a_marker(sites):
     assert compare(sites, 'rennes', 'paris')[0] == 1
     assert rennes.get('image', ID) is None
     (kept,) = rennes.list_quarantine()
-    assert (kept.what, kept.key) == ('dropped', f'image/{ID}')
+    assert (kept.kind, kept.key) == ('dropped', f'image/{ID}')
     assert len({site.records.digests() for site in sites.values()}) == 1
     # No audit takes a marker for something to be dropped.
     for name in sites:

@@ -141,7 +141,7 @@ def test_p4_a_restored_backup_does_not_bring_back_what_was_forgotten(sites):
     assert rennes.get('image', 'i') is None
     assert rennes.get('image', 'other') == other
     (kept,) = rennes.list_quarantine()
-    assert (kept.what, kept.key) == ('dropped', 'image/i')  # for review
+    assert (kept.kind, kept.key) == ('dropped', 'image/i')  # for review
     assert resolved_values(rennes.get('image', 'k'))['name'] == 'stays'
 
 

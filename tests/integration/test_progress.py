@@ -91,7 +91,7 @@ def test_p9_whatever_is_told_one_word_and_true_numbers(
     assert (found.percent == 100) == (found.state is State.COMPLETE)
     assert 0 <= found.percent <= 100
     assert size is None or 0 <= found.present_bytes <= size
-    if ready and decision.wanted:
+    if ready and decision.required:
         assert (
             found.state is State.COMPLETE
             or found.state in progress.PULL_STATES

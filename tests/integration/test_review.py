@@ -49,7 +49,7 @@ def dropped(store, kind='image'):
 
 def test_p4_what_was_dropped_is_restored_as_a_new_write(store):
     one = dropped(store, 'namespace')
-    assert (one.what, one.key) == ('dropped', 'namespace/i')
+    assert (one.kind, one.key) == ('dropped', 'namespace/i')
     assert quarantine.values_of(one) == {'name': 'x'}
     store.is_marked = lambda key, creation: False
     seen = store.vector()
@@ -100,7 +100,7 @@ def test_what_a_peer_sent_is_restored_only_if_it_can_be_meant(store):
     origin = RecordStore(MemoryEngine(), 'rennes')
     pull(store, Peer(origin, lambda found: [codec.encode(bad), b'\1x']))
     listed = sorted(quarantine.found(store), key=lambda one: one.key)
-    assert [(one.what, one.peer, one.key) for one in listed] == [
+    assert [(one.kind, one.peer, one.key) for one in listed] == [
         ('refused', 'rennes', 'image/bad'),
         ('refused', 'rennes', 'not known'),
     ]
@@ -171,6 +171,6 @@ def test_what_is_kept_for_review_outlives_a_bootstrap(store):
     quarantine.begin_anew(store)
     assert store.get('namespace', 'n') is None
     assert {
-        (one.id, one.what, one.key, one.value)
+        (one.id, one.kind, one.key, one.value)
         for one in quarantine.found(store)
-    } == {(one.id, one.what, one.key, one.value) for one in kept}
+    } == {(one.id, one.kind, one.key, one.value) for one in kept}

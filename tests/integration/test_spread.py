@@ -56,7 +56,11 @@ def give_up(site):
 def test_p8_no_site_has_to_have_all_of_it(spread):
     sites, manifest = spread
     found = chosen(sites[0])
-    assert (len(found.sites), found.each, found.lacking) == (3, 2, 0)
+    assert (len(found.sites), found.chunk_replicas, found.shortfall) == (
+        3,
+        2,
+        0,
+    )
     assert give_up(sites[0]) > 1_000_000
     for site in sites:
         assert 0.5 < held(site, manifest) < 0.8
@@ -113,7 +117,7 @@ def test_p8_nothing_is_given_up_that_another_site_does_not_promise(spread):
         paris.agent.storage.evictor.shares.give_up(IMAGE)
     nantes.serve(nantes.port)
     # Of what its disk has lost it tells with the next look at it.
-    share = decisions.decide(nantes.records, bits_of(nantes), 'nantes').share
+    share = decisions.decide(nantes.records, bits_of(nantes), 'nantes').shard
     lost = next(
         name
         for names, _ in nantes.store.view([IMAGE], manifest).walk(share.has)
@@ -136,7 +140,7 @@ def test_p8_a_copy_that_was_read_goes_where_no_share_is_kept(sites):
         DATA, geo_policy='spread', geo_sites='paris,rennes'
     )
     wait(lambda: chosen(nantes))
-    assert chosen(nantes).each == 1  # or both would have all of it
+    assert chosen(nantes).chunk_replicas == 1  # or both would have all of it
     wait(lambda: held(rennes, manifest) > 0.3)
     wait(lambda: is_good_at(rennes))
     assert give_up(paris) > 1_000_000

@@ -78,7 +78,7 @@ def test_p4_a_damaged_row_is_removed_nowhere_and_comes_back(
     assert not made[0].unreadable
     assert len({store.digests() for store in made}) == 1
     (kept,) = made[0].list_quarantine()
-    assert (kept.what, kept.key) == ('damaged', 'image/i')
+    assert (kept.kind, kept.key) == ('damaged', 'image/i')
     for store in made:
         store.engine.close()
 

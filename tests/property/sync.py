@@ -27,9 +27,9 @@ class Peer:
     def records(self, vector, bootstrap=False, marked=None):
         page = self.origin.newer_page(vector, framing.PAGE, marked)
         answer = _Frames(
-            self.change([codec.encode(record) for record in page.found])
+            self.change([codec.encode(record) for record in page.records])
         )
-        answer.last = framing.pack(page.end())
+        answer.last = framing.pack(page.trailer())
         yield answer
 
     @contextlib.contextmanager

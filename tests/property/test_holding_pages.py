@@ -65,8 +65,8 @@ def test_a_page_tells_what_was_put_in(told, apart):
         its = found[mark]
         assert (its.since, its.source) == (whole.since, whole.source)
         assert whole.stored <= its.stored <= whole.stored * 1.002 + 1
-    assert page.apart == apart
-    assert page.taken == sorted(IMAGES)
+    assert page.excluded == apart
+    assert page.compacted_images == sorted(IMAGES)
     assert page.seen == {'paris.1': 5}
 
 

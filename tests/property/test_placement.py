@@ -56,7 +56,7 @@ images = st.builds(
     st.none() | st.sampled_from(NAMES),
 ).map(
     lambda image: dataclasses.replace(
-        image, held=image.held | {image.pinned_site} - {None}
+        image, complete_at=image.complete_at | {image.pinned_site} - {None}
     )
 )
 
@@ -98,18 +98,20 @@ def farthest(on_map, names, chosen):
 def test_p9_no_plan_breaks_a_rule(found, on_map, image):
     plan = planner(found, on_map).plan(image)
     rule, known = image.rule, {site.name: site for site in found}
-    assert plan.why and plan.lacking >= 0
+    assert plan.reason and plan.shortfall >= 0
     assert list(plan.sites) == sorted(set(plan.sites))
     may = {
         site.name
         for site in found
-        if not site.leaves and rule.allows(site.name, site.zone)
+        if not site.draining and rule.allows(site.name, site.zone)
     }
     assert may.issuperset(plan.sites)
     able = {
         name
         for name in may
-        if image.fits(name, plan.each, {name: known[name].room})
+        if image.fits(
+            name, plan.bytes_per_site, {name: known[name].available_bytes}
+        )
     }
     if rule.policy in ('local', 'on-demand'):
         assert len(plan.sites) <= 1
@@ -124,8 +126,8 @@ def test_p9_no_plan_breaks_a_rule(found, on_map, image):
             image.pinned_site in {*plan.sites, None}
             or image.pinned_site not in may
         )
-        assert len(plan.sites) == min(rule.copies, len(able))
-        assert plan.lacking == rule.copies - len(plan.sites)
+        assert len(plan.sites) == min(rule.replicas, len(able))
+        assert plan.shortfall == rule.replicas - len(plan.sites)
         zones = {known[name].zone for name in able}
         assert len({known[name].zone for name in plan.sites}) == min(
             len(plan.sites), len(zones)
@@ -134,19 +136,19 @@ def test_p9_no_plan_breaks_a_rule(found, on_map, image):
         assert plan.primary is None or plan.primary in plan.sites
         # Every byte has its place.
         assert not plan.sites or (
-            plan.copies * image.size <= len(plan.sites) * plan.each
+            plan.replicas * image.size <= len(plan.sites) * plan.bytes_per_site
         )
-        assert not plan.sites or plan.copies
+        assert not plan.sites or plan.replicas
 
 
 @given(sites, maps, st.lists(images, max_size=12, unique_by=lambda it: it.id))
 def test_p9_plans_never_fill_a_site(found, on_map, many):
     taken = collections.Counter()
     for image, plan in planner(found, on_map).plan_all(many):
-        for site in {*plan.sites} - image.held - {*image.decided}:
+        for site in {*plan.sites} - image.complete_at - {*image.decided}:
             if image.rule.policy not in ('local', 'on-demand'):
-                taken[site] += plan.each
-    assert all(taken[site.name] <= site.room for site in found)
+                taken[site] += plan.bytes_per_site
+    assert all(taken[site.name] <= site.available_bytes for site in found)
 
 
 @given(sites, maps, st.lists(images, max_size=5), st.randoms())
@@ -171,7 +173,7 @@ def test_p9_a_plan_that_was_followed_stays(found, on_map, image):
     first = planner(found, on_map)
     sites = first.plan(image).sites
     followed = dataclasses.replace(
-        image, decided=sites, held=image.held.union(sites)
+        image, decided=sites, complete_at=image.complete_at.union(sites)
     )
     assert first.plan(followed).sites == sites
 
@@ -235,7 +237,7 @@ def test_p9_a_chunk_moves_only_with_its_sites(chunk, names, count):
 
 def test_p9_the_choice_among_many_sites_is_near(rng):
     on_map = {f's{n}': (rng.random(), rng.random()) for n in range(200)}
-    region = centres.Region.measured(
+    region = centres.Region.from_distances(
         dict.fromkeys(on_map, ''),
         lambda one, other: math.dist(on_map[one], on_map[other]) / 10,
     )

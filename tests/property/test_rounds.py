@@ -94,9 +94,9 @@ def test_p4_nothing_counts_as_passed_that_a_site_lacks(data):
     has = dict.fromkeys(SITES, everything)
     for _ in range(3):
         for site, other in itertools.permutations(SITES, 2):
-            begins = kept[site].said != stability_rounds.vectors.digest(
-                everything
-            )
+            begins = kept[
+                site
+            ].entered_digest != stability_rounds.vectors.digest(everything)
             enter(site, enter(other, enter(site, None, begins=begins)))
     for each in SITES:
         assert (

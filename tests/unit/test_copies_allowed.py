@@ -111,15 +111,15 @@ def test_p9_what_turns_out_to_be_too_much_is_not_followed_and_says_so(cloud):
     )
     cloud.upload(small, 4 * GIB)
     cloud.upload(large, 5 * GIB)
-    assert cloud.decision(small, 'lyon').wanted
+    assert cloud.decision(small, 'lyon').required
     found = cloud.decision(large, 'lyon')
-    assert (found.wanted, found.allowed) == (False, True)
-    assert found.why == (
+    assert (found.required, found.allowed) == (False, True)
+    assert found.reason == (
         'its project may have 10.0 GiB of copies at other sites, and its '
         'images ask for 8.0 GiB: 10.0 GiB more are too much; comes when it is '
         'read'
     )
-    assert cloud.decision(large, 'paris').wanted
+    assert cloud.decision(large, 'paris').required
     # That opens no zone, nor a site that was not named.
     assert not cloud.decision(large, 'austin').allowed
     validation.check_record(cloud.api.records.get('image', large))
@@ -128,16 +128,16 @@ def test_p9_what_turns_out_to_be_too_much_is_not_followed_and_says_so(cloud):
     cloud.place(
         large, geo_policy='everywhere', geo_zones='eu', geo_fill='read'
     )
-    assert not cloud.decision(large, 'lyon').wanted
+    assert not cloud.decision(large, 'lyon').required
     cloud.place(large, geo_policy='sites', geo_sites='lyon')
-    assert not cloud.decision(large, 'lyon').wanted
+    assert not cloud.decision(large, 'lyon').required
 
 
 def test_p8_what_gets_no_copies_lacks_none_and_need_not_stay_elsewhere(cloud):
     """Or a copy that came to another site by a read could never go there."""
     image = cloud.create(1, geo_policy='replicas', geo_replicas='3')
     cloud.upload(image, 9 * GIB)
-    assert not cloud.decision(image, 'lyon').wanted
+    assert not cloud.decision(image, 'lyon').required
     records = cloud.api.records
     bits = read_image_info(records.get('image', image))
     assert bits.quota_denial and bits.properties['geo_replicas'] == '3'
@@ -145,7 +145,7 @@ def test_p8_what_gets_no_copies_lacks_none_and_need_not_stay_elsewhere(cloud):
     assert placement.required_other_replicas('lyon', SITES) == 1
     nodes = {site: [f'{site}/{site}'] for site in SITES}
     found = missing(records, bits, nodes, {}, 1)
-    assert found is not None and (found.copies, found.wanted) == (0, 1)
+    assert found is not None and (found.copies, found.required) == (0, 1)
     assert found.sites.keys() == {'paris'}
     # An operator can have it at a site for some days all the same.
     request = PrefetchRequest(1 << 52)
@@ -153,8 +153,8 @@ def test_p8_what_gets_no_copies_lacks_none_and_need_not_stay_elsewhere(cloud):
     records.update(
         'placement', image, lambda _: {field: prefetch.to_document(request)}
     )
-    assert cloud.decision(image, 'lyon').why == request.why
-    assert not cloud.decision(image, 'rennes').wanted
+    assert cloud.decision(image, 'lyon').reason == request.reason
+    assert not cloud.decision(image, 'rennes').required
 
 
 def test_an_image_that_comes_with_its_bits_is_not_refused(cloud):
@@ -169,7 +169,7 @@ def test_an_image_that_comes_with_its_bits_is_not_refused(cloud):
             'properties': {'geo_policy': 'everywhere'},
         },
     )
-    assert not cloud.decision(id_of(1), 'lyon').wanted
+    assert not cloud.decision(id_of(1), 'lyon').required
 
 
 def test_a_default_never_has_an_upload_refused():
@@ -177,8 +177,8 @@ def test_a_default_never_has_an_upload_refused():
     image = cloud.create(1)
     cloud.upload(image, GIB)
     found = cloud.decision(image, 'lyon')
-    assert not found.wanted
-    assert found.why.endswith('(geo_policy: default of site paris)')
+    assert not found.required
+    assert found.reason.endswith('(geo_policy: default of site paris)')
 
 
 def test_p9_they_get_their_copies_once_others_went(cloud):
@@ -194,10 +194,10 @@ def test_p9_they_get_their_copies_once_others_went(cloud):
         return allower.once()
 
     assert not follow()
-    assert not cloud.decision(large, 'lyon').wanted
+    assert not cloud.decision(large, 'lyon').required
     cloud.api.image_destroy(ADMIN, small)
     assert follow() == 1
-    assert cloud.decision(large, 'lyon').wanted
+    assert cloud.decision(large, 'lyon').required
     assert not follow()
 
 
@@ -225,7 +225,7 @@ def test_p9_they_get_their_copies_once_the_operator_allows_more(cloud):
     for record in cloud.api.records.list('image'):
         allower.image_changed(record, read_image_info(record))
     assert allower.once() == 2
-    assert sum(cloud.decision(image, 'lyon').wanted for image in images) == 2
+    assert sum(cloud.decision(image, 'lyon').required for image in images) == 2
 
 
 @pytest.mark.parametrize(
@@ -260,11 +260,8 @@ def test_p7_lists_of_zones_that_are_all_different_are_soon_counted():
 
 def test_projects_have_limits_of_their_own():
     allowances = ReplicaQuotas(5, {'one': 0, 'two': 7})
-    assert [allowances.of(it) for it in ('one', 'two', 'three', None)] == [
-        0,
-        7,
-        5,
-        0,
-    ]
+    assert [
+        allowances.for_project(it) for it in ('one', 'two', 'three', None)
+    ] == [0, 7, 5, 0]
     assert ReplicaQuotas(0, {'one': 1}).is_enabled
     assert not ReplicaQuotas(0, {'one': 0}).is_enabled

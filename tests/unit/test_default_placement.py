@@ -59,7 +59,7 @@ def bits(data_api):
 
 
 def why(data_api, site):
-    return decisions.decide(data_api.records, bits(data_api), site).why
+    return decisions.decide(data_api.records, bits(data_api), site).reason
 
 
 @pytest.mark.parametrize(
@@ -250,11 +250,9 @@ def test_limits_are_read_in_gib():
     conf.set_override('project_replica_quota', 2, 'glance_geo')
     conf.set_override('project_replica_quotas', 'one:3,two:0', 'glance_geo')
     found = placement_options.allowances(conf)
-    assert [found.of(project) >> 30 for project in ('one', 'two', 'x')] == [
-        3,
-        0,
-        2,
-    ]
+    assert [
+        found.for_project(project) >> 30 for project in ('one', 'two', 'x')
+    ] == [3, 0, 2]
 
 
 @pytest.mark.parametrize(

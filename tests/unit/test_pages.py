@@ -144,7 +144,7 @@ def test_p4_markers_of_both_sorts_come_page_by_page(ends, rng):
     marked, came = b'', []
     while marked is not None:
         page = paris.newer_page({}, STRETCH, marked)
-        found = [one.key for one in page.found]
+        found = [one.key for one in page.records]
         assert len(found) <= STRETCH + 1
         came += (
             found
@@ -248,7 +248,7 @@ def test_p7_one_write_in_very_many_records_is_read_to_its_end():
     for number in range(500):
         paris.merge(dataclasses.replace(first, id=f'x{number}'))
     assert len(list(paris.newer({}))) == 500
-    assert len(list(paris.newer_page({}, 10).found)) == 500
+    assert len(list(paris.newer_page({}, 10).records)) == 500
 
 
 def wired(site, new):

@@ -141,12 +141,12 @@ def test_p4_a_bad_record_is_set_aside_and_holds_up_no_other(name, origin):
             'image/last',
         ]
         (aside,) = here.list_quarantine()
-        assert (aside.what, aside.peer, aside.value) == (
+        assert (aside.kind, aside.peer, aside.value) == (
             'refused',
             'paris',
             frame,
         )
-        assert aside.why and aside.key
+        assert aside.reason and aside.key
         if name in BAD:
             assert aside.key == BAD[name].key[:1024]
         # Nobody may think that it is here.
@@ -436,6 +436,6 @@ def test_p4_an_audit_takes_in_only_what_it_asked_for(origin):
     anti_entropy.audit(here, peer)
     assert here.get('image', 'bad') is None
     assert resolved_values(here.get('image', 'last')) == {'name': 'x'}
-    assert {aside.why for aside in here.list_quarantine()} == {
+    assert {aside.reason for aside in here.list_quarantine()} == {
         'it was not asked for'
     }

@@ -22,7 +22,7 @@ def plan(image=None, full=(), leaving=(), in_zones=None, **properties):
             name,
             (in_zones or {}).get(name, ''),
             0 if name in full else 2 * GIB,
-            leaves=name in leaving,
+            draining=name in leaving,
         )
         for name in PLACES
     ]
@@ -41,38 +41,40 @@ def plan(image=None, full=(), leaving=(), in_zones=None, **properties):
 def test_p9_copies_are_near_to_all():
     found = plan(policy='replicas', replicas='2')
     assert found.sites == ('nice', 'paris')
-    assert 'geo_replicas=2' in found.why and ' ms from a copy' in found.why
+    assert (
+        'geo_replicas=2' in found.reason and ' ms from a copy' in found.reason
+    )
 
 
 def test_p9_what_fits_nowhere_is_refused_with_the_reason():
     rule = parse_rule({'geo_policy': 'replicas'})
     found = plan(PlannerImage('i', 3 * GIB, 'paris', rule))
-    assert (found.sites, found.lacking) == ((), 2)
-    assert 'refused' in found.why and '3.0 GiB' in found.why
+    assert (found.sites, found.shortfall) == ((), 2)
+    assert 'refused' in found.reason and '3.0 GiB' in found.reason
 
 
 def test_p9_copies_that_lack_are_told():
     found = plan(policy='replicas', replicas='4', full=['lyon', 'brest'])
-    assert (found.sites, found.lacking) == (('nice', 'paris'), 2)
-    assert '2 more' in found.why and '1.0 GiB' in found.why
+    assert (found.sites, found.shortfall) == (('nice', 'paris'), 2)
+    assert '2 more' in found.reason and '1.0 GiB' in found.reason
 
 
 def test_p9_everywhere_names_the_sites_without_room():
     found = plan(policy='everywhere', full=['lyon'])
-    assert (found.sites, found.lacking) == (('brest', 'nice', 'paris'), 1)
-    assert 'no room for 1.0 GiB at lyon' in found.why
+    assert (found.sites, found.shortfall) == (('brest', 'nice', 'paris'), 1)
+    assert 'no room for 1.0 GiB at lyon' in found.reason
 
 
 def test_p9_named_sites_have_it_if_their_zone_may():
     zones = {'lyon': 'eu-south', 'nice': 'us', 'paris': 'eu-north'}
     found = plan(policy='sites', sites='lyon,nice,rome', in_zones=zones)
     assert found.sites == ('lyon', 'nice', 'paris')
-    assert 'rome' in found.why.partition('; ')[2]
+    assert 'rome' in found.reason.partition('; ')[2]
     found = plan(
         policy='sites', sites='lyon,nice', zones='eu-*', in_zones=zones
     )
     assert found.sites == ('lyon', 'paris')
-    assert 'not at nice' in found.why
+    assert 'not at nice' in found.reason
     found = plan(policy='everywhere', zones='us,eu-s*', in_zones=zones)
     assert found.sites == ('lyon', 'nice')
 
@@ -95,16 +97,16 @@ def test_p9_otherwise_it_stays_at_home(properties):
 def test_p8_when_its_home_leaves_another_site_has_it():
     assert len(plan(policy='on-demand', leaving=['paris']).sites) == 1
     found = plan(policy='local', leaving=['paris'])
-    assert found.sites == () and 'stay at paris' in found.why
+    assert found.sites == () and 'stay at paris' in found.reason
 
 
 def test_p9_a_spread_image_is_whole_nowhere():
     found = plan(policy='spread', sites='nice,lyon')
     assert (found.sites, found.primary) == (('lyon', 'nice'), 'nice')
-    assert found.each == GIB // 2
+    assert found.bytes_per_site == GIB // 2
     found = plan(policy='spread')
     assert len(found.sites) == 4 and found.primary == 'paris'
-    assert found.each == GIB // 2
+    assert found.bytes_per_site == GIB // 2
 
 
 def test_p9_sites_behind_satellites_do_not_decide_for_all():

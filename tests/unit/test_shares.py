@@ -165,11 +165,11 @@ def test_who_keeps_a_share_gets_all_of_it_where_that_is_asked_for():
     )
     log.update('placement', IMAGE, lambda _: {replica_set.FIELD: found})
     bits = read_image_info(log.get('image', IMAGE))
-    assert decisions.decide(log, bits, 'nantes').share
+    assert decisions.decide(log, bits, 'nantes').shard
     prefetch.stage(
         log, [log.get('image', IMAGE)], ['nantes'], PrefetchRequest(1 << 52)
     )
     its = decisions.decide(log, bits, 'nantes')
-    assert its.wanted and its.share is None
-    assert decisions.decide(log, bits, 'nantes', include_prefetch=False).share
-    assert decisions.decide(log, bits, 'rennes').share
+    assert its.required and its.shard is None
+    assert decisions.decide(log, bits, 'nantes', include_prefetch=False).shard
+    assert decisions.decide(log, bits, 'rennes').shard

@@ -132,7 +132,7 @@ class Node:
         self.log.detect_rollback = 1
         step()
         found = shards.spread(self.log, self.world.bits)
-        share = Shard(self.site, found.sites, found.each)
+        share = Shard(self.site, found.sites, found.chunk_replicas)
         if self.site not in found.sites:
             return
         for node in self.world.nodes.values():

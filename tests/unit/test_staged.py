@@ -66,8 +66,10 @@ def test_an_image_is_wanted_where_it_was_asked_for_until_that_ends():
     create(log)
     assert not ask(log, 'rennes')
     found = wanted(log, 'rennes')
-    assert found.wanted and found.why.startswith('staged: asked for, and kept')
-    assert not wanted(log, 'nantes').wanted
+    assert found.required and found.reason.startswith(
+        'staged: asked for, and kept'
+    )
+    assert not wanted(log, 'nantes').required
     placement = Placement(log, read_image_info(log.get('image', ID)))
     assert placement.required_at(SITES) == {'paris', 'rennes'}
     # Who leaves hands nothing on to a site that has it for some days alone.
@@ -77,7 +79,7 @@ def test_an_image_is_wanted_where_it_was_asked_for_until_that_ends():
     assert lasting.required_at(SITES) == {'paris'}
     assert operations.cancel(log, [ID]) == [(ID, 'rennes')]
     assert not operations.cancel(log, [ID])
-    assert not wanted(log, 'rennes').wanted and wanted(log, 'rennes').allowed
+    assert not wanted(log, 'rennes').required and wanted(log, 'rennes').allowed
 
 
 @pytest.mark.parametrize(
@@ -107,7 +109,7 @@ def test_what_properties_forbid_is_refused_and_stays_forbidden(
         lambda _: {PREFETCHES.field('rennes'): prefetch.to_document(LATER)},
     )
     found = decisions.decide(log, read_image_info(image), 'rennes')
-    assert not found.allowed and not found.wanted and why in found.why
+    assert not found.allowed and not found.required and why in found.reason
 
 
 def test_who_repeats_a_request_writes_nothing():
@@ -172,7 +174,7 @@ def test_decisions_and_requests_do_not_touch_each_other():
     )
     ask(log, 'rennes')
     assert decisions.replica_set_of(log.get('placement', ID)) == found
-    assert wanted(log, 'rennes').wanted and wanted(log, 'nantes').wanted
+    assert wanted(log, 'rennes').required and wanted(log, 'nantes').required
     log.update('placement', ID, lambda _: {replica_set.FIELD: None})
     assert asked(log) == {'rennes': LATER}
     assert not log.is_deleted_or_expired(log.get('placement', ID))
@@ -183,7 +185,7 @@ def test_decisions_and_requests_do_not_touch_each_other():
 def test_requests_are_told_as_they_are(until, by):
     found = PrefetchRequest(until, by)
     assert prefetch.from_document(prefetch.to_document(found)) == found
-    assert found.why
+    assert found.reason
 
 
 @pytest.mark.parametrize(

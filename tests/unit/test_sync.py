@@ -99,7 +99,7 @@ def test_a_corrupt_record_stops_no_other_and_comes_again(origin):
     assert list(origin.newer(here.vector()))  # not taken for seen
     (aside,) = here.list_quarantine()
     assert (aside.peer, aside.value) == ('paris', b'\x01garbage')
-    assert 'does not parse' in aside.why
+    assert 'does not parse' in aside.reason
 
 
 def test_p4_a_newer_releases_record_is_kept_and_passed_on(origin, caplog):
@@ -139,7 +139,7 @@ def test_a_malformed_field_is_set_aside_and_holds_up_nothing(origin):
     assert here.get('image', 'j') is None
     (aside,) = here.list_quarantine()
     assert (aside.key, aside.peer) == ('image/j', 'paris')
-    assert 'member:x' in aside.why
+    assert 'member:x' in aside.reason
 
 
 def test_a_corrupt_record_gives_way_to_what_another_site_has(origin, caplog):

@@ -271,7 +271,9 @@ def _again(planner: Planner, found: _Found) -> tuple[_Found, int]:
     after = [
         (image, plan.sites)
         for image, plan in planner.plan_all(
-            dataclasses.replace(image, held=frozenset(sites), decided=sites)
+            dataclasses.replace(
+                image, complete_at=frozenset(sites), decided=sites
+            )
             for image, sites in found
         )
     ]

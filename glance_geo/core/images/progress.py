@@ -163,7 +163,7 @@ def compute_progress(
     :param reported_at: time of the report, in microseconds since the Unix
         epoch
     """
-    required = ready and decision.wanted
+    required = ready and decision.required
     if report is None:
         return Progress(State.WAITING if required else State.NONE, 0, size)
     stats = TransferStats.from_wire(report.get('movement'))
@@ -178,7 +178,7 @@ def compute_progress(
             stats=stats and TransferStats(stats.moved),
         )
     present = _present_bytes(size, report)
-    if required and decision.share and report.get('kept'):
+    if required and decision.shard and report.get('kept'):
         return Progress(
             State.SHARD,
             present,

@@ -29,17 +29,17 @@ class Capacity:
     """
 
     used: int
-    most: int
+    limit: int
     reserve: int = 0
-    awaited: int = 0
+    pending: int = 0
 
     @property
     def free_for_uploads(self) -> int:
         """Bytes that are still available for uploads, including the reserve."""
-        return self.most - self.used
+        return self.limit - self.used
 
     @property
-    def copies(self) -> int:
+    def free_for_replicas(self) -> int:
         """Bytes that are still available for replicas from other sites.
 
         The value is negative if uploads have used part of the reserve.
@@ -47,24 +47,24 @@ class Capacity:
         return self.free_for_uploads - self.reserve
 
     @property
-    def wanted(self) -> int:
+    def target_size(self) -> int:
         """Store size in bytes above which cached replicas are evicted.
 
         The target is low enough for the pending replicas to fit.
         """
-        unreserved = self.most - self.reserve
+        unreserved = self.limit - self.reserve
         return max(
             0,
             min(
                 int(unreserved * _EVICTION_THRESHOLD),
-                unreserved - self.awaited,
+                unreserved - self.pending,
             ),
         )
 
     @property
     def free(self) -> int:
         """Bytes of new replicas that can be stored before eviction starts."""
-        return min(self.copies, self.wanted - self.used)
+        return min(self.free_for_replicas, self.target_size - self.used)
 
     @property
     def is_under_pressure(self) -> bool:
@@ -72,7 +72,7 @@ class Capacity:
 
         If so, cached replicas should be evicted and pack files compacted.
         """
-        return self.used > self.wanted
+        return self.used > self.target_size
 
 
 # Less than 64 MiB of free space is advertised as 0.

@@ -112,7 +112,7 @@ class Region:
         self._unbiased: dict[tuple[int, Sites], Region] = {}
 
     @classmethod
-    def measured(
+    def from_distances(
         cls, zones: Mapping[str, str], distance: Callable[[str, str], float]
     ) -> Region:
         """Build a region from the round-trip times between its sites.
@@ -134,7 +134,7 @@ class Region:
             [bytes(map(rows[site].__getitem__, order)) for site in order],
         )
 
-    def part(self, names: Collection[str]) -> Region:
+    def subregion(self, names: Collection[str]) -> Region:
         """Return a new region that contains only the named sites of this
         region.
         """

@@ -52,7 +52,7 @@ class DefaultPlacement:
     conditions: Mapping[str, str]
     properties: Mapping[str, str]
 
-    def fits(self, image: Mapping[str, Any]) -> bool:
+    def matches(self, image: Mapping[str, Any]) -> bool:
         """Return True if an image meets all conditions of this rule.
 
         :param image: the image's attributes and properties, with ``tags`` as a
@@ -167,7 +167,7 @@ def select_default(
         None if no default matches
     """
     for default in defaults:
-        if default.fits(image):
+        if default.matches(image):
             stored = {'site': site, 'sets': {**default.properties}}
             return (
                 {**stored, 'asks': _format_conditions(default)}

@@ -40,10 +40,10 @@ class PlannerSite:
     zone: str = ''
     free: int = 0
     transfer_limit: int | None = None
-    leaves: bool = False
+    draining: bool = False
 
     @property
-    def room(self) -> int:
+    def available_bytes(self) -> int:
         """Bytes of new replicas that the site can both store and receive."""
         return min(
             self.free,
@@ -68,11 +68,11 @@ class PlannerImage:
     size: int
     home: str | None
     rule: PlacementRule
-    held: frozenset[str] = frozenset()
+    complete_at: frozenset[str] = frozenset()
     decided: tuple[str, ...] = ()
     full_sites: frozenset[str] = frozenset()
     pinned_site: str | None = None
-    stays: bool = False
+    keep_in_place: bool = False
 
     def fits(
         self, site: str, size: int, free_space: Mapping[str, int]
@@ -85,7 +85,7 @@ class PlannerImage:
         :param size: bytes that the site would have to store
         :param free_space: available bytes for each site name
         """
-        return site in self.held or (
+        return site in self.complete_at or (
             site not in self.full_sites
             and (site in self.decided or free_space[site] >= size)
         )
@@ -104,10 +104,10 @@ class Plan:
     """
 
     sites: tuple[str, ...]
-    why: str
-    lacking: int = 0
-    each: int = 0
-    copies: int = 0
+    reason: str
+    shortfall: int = 0
+    bytes_per_site: int = 0
+    replicas: int = 0
     primary: str | None = None
 
 
@@ -141,11 +141,11 @@ class Planner:
         distance: Callable[[str, str], float],
     ):
         self._sites = {site.name: site for site in sites}
-        self._all = Region.measured(
+        self._all = Region.from_distances(
             {
                 site.name: site.zone
                 for site in self._sites.values()
-                if not site.leaves
+                if not site.draining
             },
             distance,
         )
@@ -180,21 +180,23 @@ class Planner:
         ):
             plan = self._plan(image, run)
             for site in plan.sites:
-                if site not in image.held and site not in image.decided:
-                    run.free_space[site] -= plan.each
+                if site not in image.complete_at and site not in image.decided:
+                    run.free_space[site] -= plan.bytes_per_site
             yield image, plan
 
     def _run(self) -> _Run:
-        return _Run({site.name: site.room for site in self._sites.values()})
+        return _Run(
+            {site.name: site.available_bytes for site in self._sites.values()}
+        )
 
     def _plan(self, image: PlannerImage, run: _Run) -> Plan:
         rule, region = image.rule, self._region(image.rule)
-        if rule.wrong or rule.policy in ('local', 'on-demand'):
+        if rule.error or rule.policy in ('local', 'on-demand'):
             return self._plan_single(image, region, run)
         if rule.policy == 'replicas':
-            reason = f'geo_replicas={rule.copies}'
+            reason = f'geo_replicas={rule.replicas}'
             return self._plan_nearest(
-                image, region, run, rule.copies, image.size, reason
+                image, region, run, rule.replicas, image.size, reason
             )
         if rule.policy == 'spread':
             return self._plan_shards(image, region, run)
@@ -214,7 +216,7 @@ class Planner:
         if rule.zones not in self._regions:
             if len(self._regions) >= _MAX_CACHED_REGIONS:
                 self._regions.clear()
-            self._regions[rule.zones] = self._all.part(
+            self._regions[rule.zones] = self._all.subregion(
                 {
                     name
                     for name in self._all.names
@@ -228,12 +230,13 @@ class Planner:
         self, image: PlannerImage, region: Region, run: _Run
     ) -> Plan:
         """Plan a single replica, at the home site if possible."""
-        reason = image.rule.wrong or f'geo_policy={image.rule.policy}'
-        names = [image.home or '', *image.decided, *sorted(image.held)]
+        reason = image.rule.error or f'geo_policy={image.rule.policy}'
+        names = [image.home or '', *image.decided, *sorted(image.complete_at)]
         eligible = [name for name in names if name in region.number]
         if eligible:
             site = next(
-                (name for name in eligible if name in image.held), eligible[0]
+                (name for name in eligible if name in image.complete_at),
+                eligible[0],
             )
             return Plan(
                 (site,),
@@ -242,7 +245,7 @@ class Planner:
                 image.size,
                 1,
             )
-        if image.rule.wrong or image.rule.policy == 'local':
+        if image.rule.error or image.rule.policy == 'local':
             # Only an operator may decide to replicate the data elsewhere.
             return Plan(
                 (), f'{reason}: the image data stays at {image.home}', 1
@@ -289,8 +292,8 @@ class Planner:
         many sites as each chunk has replicas.
         """
         rule = image.rule
-        count = len(rule.sites) or min(2 * rule.copies, len(region.names))
-        replicas = shards.replicas_per_chunk(rule.copies, count)
+        count = len(rule.sites) or min(2 * rule.replicas, len(region.names))
+        replicas = shards.replicas_per_chunk(rule.replicas, count)
         size = shards.shard_size(image.size, replicas, count)
         reason = 'geo_policy=spread'
         if rule.sites:
@@ -306,21 +309,21 @@ class Planner:
             return self._plan_without_shards(image, region, plan)
         first = [*rule.sites, image.home, *plan.sites]
         prime = next(name for name in first if name in plan.sites)
-        return dataclasses.replace(plan, copies=replicas, primary=prime)
+        return dataclasses.replace(plan, replicas=replicas, primary=prime)
 
     def _plan_without_shards(
         self, image: PlannerImage, region: Region, plan: Plan
     ) -> Plan:
         """Plan to keep one complete replica, because the shards do not fit."""
-        names = [image.home, *sorted(image.held)]
+        names = [image.home, *sorted(image.complete_at)]
         complete = [
             name
             for name in names
-            if name in image.held and name in region.number
+            if name in image.complete_at and name in region.number
         ][:1]
-        reason = f'{plan.why}; the image is not spread'
+        reason = f'{plan.reason}; the image is not spread'
         return Plan(
-            tuple(complete), reason, plan.lacking, image.size, len(complete)
+            tuple(complete), reason, plan.shortfall, image.size, len(complete)
         )
 
     def _plan_nearest(
@@ -348,7 +351,9 @@ class Planner:
             and name != pinned_site
             and image.fits(name, size, free_space)
         )
-        complete = (number[name] for name in image.held if name in number)
+        complete = (
+            number[name] for name in image.complete_at if name in number
+        )
         present = bitsets.union([*decided, *complete])
         full_sites = bitsets.union(
             number[name] for name in image.full_sites if name in number
@@ -363,7 +368,7 @@ class Planner:
             image.id,
             run.centre_cache.setdefault((image.rule.zones, fixed), {}),
             fixed,
-            image.stays,
+            image.keep_in_place,
         ).choose(replicas)
         shortfall = replicas - len(selected)
         if not selected:

@@ -69,15 +69,15 @@ class Decision:
         it
     """
 
-    wanted: bool
+    required: bool
     allowed: bool
-    why: str
-    share: Shard | None = None
+    reason: str
+    shard: Shard | None = None
 
     @property
     def verdict(self) -> str:
         """The decision as one word: ``required``, ``allowed`` or ``excluded``."""
-        if self.wanted:
+        if self.required:
             return 'required'
         return 'allowed' if self.allowed else 'excluded'
 
@@ -241,8 +241,8 @@ def decide(
         and replica_set
         and site in replica_set.sites
     ):
-        shard = replica_set.share(site) if policy == SPREAD else None
-        return Decision(True, True, replica_set.why, shard)
+        shard = replica_set.shard(site) if policy == SPREAD else None
+        return Decision(True, True, replica_set.reason, shard)
     if site == home and policy not in ('sites',):
         return Decision(True, True, 'home: the image was created here')
     if policy == 'everywhere':
@@ -270,7 +270,7 @@ def decide(
         )
     if policy in PLANNED_POLICIES:
         reason = (
-            replica_set.why
+            replica_set.reason
             if replica_set
             else f'geo_policy={policy}: the replica sites have not been '
             'selected yet'

@@ -32,7 +32,7 @@ class PrefetchRequest:
     by: int | None = None
 
     @property
-    def why(self) -> str:
+    def reason(self) -> str:
         """One sentence that explains to an operator why the site stores the
         image.
         """
@@ -103,7 +103,7 @@ def apply_request(
     :param decision: the decision that follows from the policy alone
     :param request: the prefetch request for the site, or None
     """
-    requires_complete = decision.wanted and not decision.share
+    requires_complete = decision.required and not decision.shard
     if request is None or requires_complete or not decision.allowed:
         return decision
-    return Decision(True, True, request.why)
+    return Decision(True, True, request.reason)

@@ -37,20 +37,20 @@ class ReplicaQuotas:
     :ivar overrides: limits of individual projects, by project ID
     """
 
-    usual: int = 0
-    own: Mapping[str, int] = dataclasses.field(default_factory=dict)
+    default: int = 0
+    overrides: Mapping[str, int] = dataclasses.field(default_factory=dict)
 
-    def of(self, project: str | None) -> int:
+    def for_project(self, project: str | None) -> int:
         """Return a project's replica quota in bytes, or 0 if it is unlimited.
 
         Images without an owner (``project`` is None) are not limited.
         """
-        return self.own.get(project, self.usual) if project else 0
+        return self.overrides.get(project, self.default) if project else 0
 
     @property
     def is_enabled(self) -> bool:
         """Whether a replica quota is configured for any project."""
-        return bool(self.usual or any(self.own.values()))
+        return bool(self.default or any(self.overrides.values()))
 
 
 class ReplicaDemand(NamedTuple):
@@ -80,14 +80,14 @@ def replica_demand(
         ``on-demand`` or invalid
     """
     rule = parse_rule(properties)
-    if not size or rule.wrong or rule.policy in ('local', 'on-demand'):
+    if not size or rule.error or rule.policy in ('local', 'on-demand'):
         return None
     if rule.policy == 'everywhere':
         sites = EVERYWHERE
     elif rule.policy == 'sites':
         sites = len({home, *rule.sites})
     else:
-        sites = rule.copies
+        sites = rule.replicas
     zones = ','.join(rule.zones)
     return ReplicaDemand(
         size,

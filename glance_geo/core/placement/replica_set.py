@@ -31,16 +31,20 @@ class ReplicaSet:
     """
 
     sites: tuple[str, ...]
-    why: str
-    copies: int = 0
-    lacking: int = 0
-    each: int = 0
+    reason: str
+    replicas: int = 0
+    shortfall: int = 0
+    chunk_replicas: int = 0
 
-    def share(self, site: str) -> Shard | None:
+    def shard(self, site: str) -> Shard | None:
         """Return the part of the image that a site stores, or None if the
         image is not sharded.
         """
-        return Shard(site, self.sites, self.each) if self.each else None
+        return (
+            Shard(site, self.sites, self.chunk_replicas)
+            if self.chunk_replicas
+            else None
+        )
 
     def replaces(self, previous: ReplicaSet | None) -> bool:
         """Return True if this replica set differs from the previous one, or if
@@ -49,12 +53,12 @@ class ReplicaSet:
         The explanation is ignored, because it changes with every measurement.
         """
         return previous is None or (
-            (self.sites, self.copies, self.lacking, self.each)
+            (self.sites, self.replicas, self.shortfall, self.chunk_replicas)
             != (
                 previous.sites,
-                previous.copies,
-                previous.lacking,
-                previous.each,
+                previous.replicas,
+                previous.shortfall,
+                previous.chunk_replicas,
             )
         )
 
@@ -79,8 +83,11 @@ def from_document(document: Mapping[str, Any] | None) -> ReplicaSet | None:
 def to_document(replica_set: ReplicaSet) -> dict[str, Any]:
     """Convert a replica set to the dictionary that a placement record stores."""
     return {
-        **dataclasses.asdict(replica_set),
         'sites': list(replica_set.sites),
+        'why': replica_set.reason,
+        'copies': replica_set.replicas,
+        'lacking': replica_set.shortfall,
+        'each': replica_set.chunk_replicas,
     }
 
 

@@ -32,10 +32,10 @@ class PlacementRule:
     """
 
     policy: str = DEFAULT_POLICY
-    copies: int = DEFAULT_REPLICAS
+    replicas: int = DEFAULT_REPLICAS
     sites: tuple[str, ...] = ()
     zones: tuple[str, ...] = ()
-    wrong: str | None = None
+    error: str | None = None
 
     def allows(self, site: str, zone: str) -> bool:
         """Return True if the rule's zone patterns allow a site to store the

@@ -76,14 +76,14 @@ class Shard:
 
     site: str
     sites: tuple[str, ...]
-    copies: int
+    replicas: int
 
     def has(self, chunk: bytes) -> bool:
         """Return True if the chunk with the given ID belongs to this shard."""
         return chunk[0] in _first_bytes(self)
 
     @property
-    def part(self) -> float:
+    def fraction(self) -> float:
         """Approximate fraction of the image that this shard contains, from 0
         to 1.
         """
@@ -97,5 +97,5 @@ def _first_bytes(shard: Shard) -> frozenset[int]:
         first
         for first in range(256)
         if shard.site
-        in sites_for_chunk(bytes([first]), shard.sites, shard.copies)
+        in sites_for_chunk(bytes([first]), shard.sites, shard.replicas)
     )

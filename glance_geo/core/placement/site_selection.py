@@ -31,8 +31,8 @@ class SiteSelector:
     """
 
     region: Region
-    able: int
-    there: int
+    eligible: int
+    present: int
     decided: Sites
     free_space: Sequence[int]
     name: str
@@ -47,7 +47,7 @@ class SiteSelector:
         previous plan are kept, unless there are too many of them or other
         sites are so much closer that a move is worthwhile.
         """
-        count = min(replicas, self.able.bit_count())
+        count = min(replicas, self.eligible.bit_count())
         if not count:
             return ()
         if not {*self.decided} - {*self.fixed}:
@@ -105,7 +105,7 @@ class SiteSelector:
         """
         region = self.region
         decided = bitsets.union(self.decided)
-        need = min(count, region.zones.count(self.able))
+        need = min(count, region.zones.count(self.eligible))
         stay = min(count, region.zones.count(decided) + count - need)
         if len(self.decided) <= stay:
             return self.decided
@@ -113,7 +113,7 @@ class SiteSelector:
 
     def _extend(self, region: Region, count: int, kept: Sites) -> Sites:
         """Return the ``kept`` sites plus the best additional sites."""
-        centres = region.centres(count, self.able, kept)
+        centres = region.centres(count, self.eligible, kept)
         return self._varied(region, centres, kept)
 
     def _select_from_scratch(self, count: int) -> Sites:
@@ -122,20 +122,22 @@ class SiteSelector:
         base = last = self.centre_cache.get(count) or region.best(
             count, self.fixed
         )
-        if bitsets.union(last) & ~self.able:
-            eligible = tuple(site for site in last if self.able >> site & 1)
-            base = region.centres(count, self.able, eligible)
+        if bitsets.union(last) & ~self.eligible:
+            eligible = tuple(
+                site for site in last if self.eligible >> site & 1
+            )
+            base = region.centres(count, self.eligible, eligible)
             if region.farthest(base) > region.farthest(last):
-                base = region.centres(count, self.able, self.fixed)
+                base = region.centres(count, self.eligible, self.fixed)
         self.centre_cache[count] = base
         return self._varied(region, base, self.fixed)
 
     def _varied(self, region: Region, centres: Sites, kept: Sites) -> Sites:
         return region.diversify(
             centres,
-            self.able,
+            self.eligible,
             kept,
-            self.there,
+            self.present,
             self.free_space,
             Random(self.name),
         )
@@ -151,6 +153,6 @@ class SiteSelector:
             if moved not in self.fixed
         ]
         return min(
-            (unbiased.centres(count, self.able, kept) for kept in others),
+            (unbiased.centres(count, self.eligible, kept) for kept in others),
             key=self.region.farthest,
         )

@@ -70,7 +70,7 @@ def encode(record: Record | Unreadable) -> bytes:
     """
     if isinstance(record, Unreadable):
         return _UNREADABLE + _pack(
-            {'k': record.key, 'w': record.why, 'd': record.dot}
+            {'k': record.key, 'w': record.reason, 'd': record.dot}
         )
     incarnations = sorted(record.context)
     index_of = {name: index for index, name in enumerate(incarnations)}

@@ -26,7 +26,7 @@ class RecordPage:
 
     def __init__(self, vector: Context):
         self.vector = vector
-        self.found: Iterable[Record | Unreadable] = ()
+        self.records: Iterable[Record | Unreadable] = ()
         self.through: Context | None = None
         self.marker_cursor: bytes | None = None
 
@@ -38,7 +38,7 @@ class RecordPage:
         """
         self.through, self.marker_cursor = through, marker_cursor
 
-    def end(self) -> object:
+    def trailer(self) -> object:
         """Return the trailer that is sent after the page's records.
 
         For the last page this is the sender's version vector. Otherwise it is

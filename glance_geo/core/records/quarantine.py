@@ -30,9 +30,9 @@ class QuarantineEntry:
     """
 
     id: str
-    what: str
+    kind: str
     peer: str | None
     key: str
-    why: str
+    reason: str
     at: int
     value: bytes | None

@@ -208,7 +208,7 @@ class Unreadable:
     """
 
     key: str
-    why: str
+    reason: str
     dot: Dot | None = None
 
 

@@ -248,7 +248,7 @@ class IndexPage:
         return (
             bool(site_writes)
             and includes(self._value['seen'], site_writes)
-            and image_hash(image_of(report.id)) not in self.apart
+            and image_hash(image_of(report.id)) not in self.excluded
         )
 
     def includes_page(self, subpage: Record) -> bool:
@@ -265,7 +265,7 @@ class IndexPage:
         )
 
     @property
-    def taken(self) -> list[str]:
+    def compacted_images(self) -> list[str]:
         """IDs of the images whose replica reports were most recently compacted
         into this page.
 
@@ -299,7 +299,7 @@ class IndexPage:
         return dict(self._value['seen'])
 
     @functools.cached_property
-    def apart(self) -> frozenset[bytes]:
+    def excluded(self) -> frozenset[bytes]:
         """Hashes of the images whose replica reports this page does not
         supersede.
         """

@@ -89,7 +89,7 @@ def split_page(page: IndexPage, prefix: str) -> dict[str, dict[str, Any]]:
                 if key.hex()[len(prefix)] == digit
             },
             page.seen,
-            (key for key in page.apart if key.hex()[len(prefix)] == digit),
+            (key for key in page.excluded if key.hex()[len(prefix)] == digit),
         )
     return values
 

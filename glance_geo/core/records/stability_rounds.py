@@ -53,7 +53,7 @@ class Round:
     floor: int = 0
     done: int = 0
     entered: frozenset[str] = frozenset()
-    told: frozenset[str] = frozenset()
+    informed: frozenset[str] = frozenset()
     least: Context = dataclasses.field(default_factory=dict)
     wrote: Context = dataclasses.field(default_factory=dict)
     beyond: Mapping[str, bytes] = dataclasses.field(default_factory=dict)
@@ -74,7 +74,7 @@ class Round:
         return dataclasses.replace(
             self,
             entered=self.entered | other.entered,
-            told=self.told | other.told,
+            informed=self.informed | other.informed,
             least=minimum(self.least, other.least),
             wrote=join(self.wrote, other.wrote),
             beyond=dict(sorted(self.beyond.items() & other.beyond.items())),
@@ -156,7 +156,7 @@ class RoundEntry:
     site: str
     vector: Context
     beyond: Mapping[str, bytes]
-    waits: bool = False
+    is_stale: bool = False
     last: Context = dataclasses.field(default_factory=dict)
 
 
@@ -177,7 +177,7 @@ class RoundHistory:
     current: Round | None = None
     done: Round | None = None
     entered: tuple[int, str] = (0, '')
-    said: bytes = b''
+    entered_digest: bytes = b''
 
     def is_over(self, sites: Collection[str]) -> bool:
         """Return True if a new stability round may start.
@@ -189,7 +189,7 @@ class RoundHistory:
         return self.current is None or (
             self.done is not None
             and self.done.id == self.current.id
-            and self.current.told.issuperset(sites)
+            and self.current.informed.issuperset(sites)
         )
 
 
@@ -219,24 +219,24 @@ def advance(
         or (entry.site in current.entered and current.id > history.entered)
     )
     if is_invalid or (
-        may_start and not entry.waits and history.is_over(sites)
+        may_start and not entry.is_stale and history.is_over(sites)
     ):
         current = _next(
             current, entry.site, None if is_invalid else history.done
         )
     if current is None:
         return history
-    if not entry.waits:
+    if not entry.is_stale:
         current = current.enter(entry)
     if entry.site in current.entered and current.id != history.entered:
         vector_digest = vectors.digest(entry.vector)
         history = dataclasses.replace(
-            history, entered=current.id, said=vector_digest
+            history, entered=current.id, entered_digest=vector_digest
         )
     is_done = bool(sites) and current.has(sites)
     if is_done and entry.site in current.entered:
         current = dataclasses.replace(
-            current, told=current.told | {entry.site}
+            current, informed=current.informed | {entry.site}
         )
     return dataclasses.replace(
         history, current=current, done=current if is_done else history.done
@@ -313,7 +313,7 @@ def to_document(round_: Round, base: Mapping[str, int]) -> list[Any]:
         round_.floor,
         round_.done,
         sorted(round_.entered),
-        _to_bitmap(sorted(round_.entered), round_.told),
+        _to_bitmap(sorted(round_.entered), round_.informed),
         vectors.difference(round_.least, base),
         vectors.difference(round_.wrote, base),
         dict(round_.beyond),

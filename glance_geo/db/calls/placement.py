@@ -228,7 +228,7 @@ class ImagePlacement:
             else None
         )
         new_demand = decisions.replica_demand(after)
-        limit = self._settings.quotas.of(owner)
+        limit = self._settings.quotas.for_project(owner)
         if owner and limit and new_demand != old_demand:
             counter = DemandCounter(self._site_zones())
             extra_bytes = counter.bytes(new_demand) - counter.bytes(old_demand)

@@ -93,9 +93,9 @@ class RecordPages(Rounds):
         mine = self.vector() if than else self.whole_vector()
         page = RecordPage(mine)
         if self.numbered:
-            page.found = self._page(page, Vector(than), limit, marked)
+            page.records = self._page(page, Vector(than), limit, marked)
         else:
-            page.found = self.newer(than)
+            page.records = self.newer(than)
         return page
 
     def _page(

@@ -363,7 +363,7 @@ class RecordEntries:
         """Yield what is set aside and waits for somebody; not what came
         from elsewhere since."""
         for found in self._aside.all(limit):
-            if found.what != REFUSED or not self._has_come(found):
+            if found.kind != REFUSED or not self._has_come(found):
                 yield found
 
     def _has_come(self, found: QuarantineEntry) -> bool:

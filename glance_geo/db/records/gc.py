@@ -122,7 +122,8 @@ class RecordUpkeep(RecordPages):
         :returns: the images that have one still: it was written since
         """
         images = {
-            f'holding/{image}.{page.owner}': image for image in page.taken
+            f'holding/{image}.{page.owner}': image
+            for image in page.compacted_images
         }
         left = set()
         for key, entry in self.engine.get_many(list(images)).items():

@@ -174,7 +174,7 @@ class SetAside:
     def pass_over(self, found: QuarantineEntry) -> None:
         """Let go of something that was set aside. What a peer sent may come
         again: that it does is not held against it."""
-        if found.what != REFUSED:
+        if found.kind != REFUSED:
             self._engine.delete(self._notes.key(f'aside/{found.id}'))
             return
         self._notes.change(

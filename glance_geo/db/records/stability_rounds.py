@@ -75,7 +75,7 @@ class Rounds(Restores):
         def change(present: dict[str, Any]) -> dict[str, Any]:
             nonlocal before, after
             before = _kept(present)
-            begins = begin and (before.said != now or bool(ended))
+            begins = begin and (before.entered_digest != now or bool(ended))
             after = stability_rounds.advance(
                 before, peer_round, entry, sites, begins
             )
@@ -292,5 +292,5 @@ def _note(kept: RoundHistory) -> dict[str, Any]:
             for which, its in ((_GOING, kept.current), (_DONE, kept.done))
             if its is not None
         },
-        _ENTERED: [*kept.entered, kept.said],
+        _ENTERED: [*kept.entered, kept.entered_digest],
     }

@@ -115,7 +115,7 @@ class Decider(Holder):
             with self._lock:
                 self._decided.pop(record.id, None)
                 if found is not None:
-                    self._decided[record.id] = not found.lacking
+                    self._decided[record.id] = not found.shortfall
             return
         facts = (
             decisions.zone_of(record),
@@ -254,8 +254,8 @@ class Decider(Holder):
         """Write what was planned, if it is another decision."""
         if not self._write(image.id, _chosen(image, plan)):
             return False
-        new = {*plan.sites} - image.held - {*image.decided}
-        self._plan_room(image.id, plan.sites, new, plan.each)
+        new = {*plan.sites} - image.complete_at - {*image.decided}
+        self._plan_room(image.id, plan.sites, new, plan.bytes_per_site)
         return True
 
     def _plan_room(
@@ -306,7 +306,7 @@ class Decider(Holder):
                     'Image %s is to be at %s: %s',
                     image,
                     ', '.join(found.sites) or 'no site',
-                    found.why,
+                    found.reason,
                 )
             self._coordinator.written()
         return is_new
@@ -320,7 +320,7 @@ class Decider(Holder):
         plans.
         """
         found = [self._standing(record) for record in sites.values()]
-        places = {(site.name, site.zone, site.leaves) for site in found}
+        places = {(site.name, site.zone, site.draining) for site in found}
         last, now = self._planner, time.monotonic()
         if last and last.places == places and now < last.ends:
             return last.planner.with_free_space(found)
@@ -342,7 +342,7 @@ class Decider(Holder):
             0
             if self._refusals.of_all(record.id)
             else max(0, free - sum(planned.values())),
-            leaves=membership.leaving(record) or record.id in self.absent,
+            draining=membership.leaving(record) or record.id in self.absent,
         )
 
     def _distance(
@@ -387,8 +387,8 @@ class _Measured(NamedTuple):
 def _chosen(image: PlannerImage, plan: Plan) -> ReplicaSet:
     return ReplicaSet(
         plan.sites,
-        plan.why,
-        image.rule.copies,
-        plan.lacking,
-        plan.copies if plan.primary else 0,
+        plan.reason,
+        image.rule.replicas,
+        plan.shortfall,
+        plan.replicas if plan.primary else 0,
     )

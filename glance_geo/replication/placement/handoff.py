@@ -262,7 +262,7 @@ class Heirs:
             raise Stuck('no other site takes part')
         if not may_go:
             raise Stuck(
-                f'{placement.at("").why}: give it another geo_policy, or name '
+                f'{placement.at("").reason}: give it another geo_policy, or name '
                 f'another site in geo_sites'
             )
         if full.issuperset(may_go):

@@ -62,5 +62,6 @@ class Planned:
             # Where nobody has all of it yet, its bytes count as they are.
             size=max((its['stored'] for its in whole), default=0)
             or self._image.size,
-            held=self._image.held | {its['site'] for its in whole},
+            complete_at=self._image.complete_at
+            | {its['site'] for its in whole},
         )

@@ -97,7 +97,7 @@ class Allower(Holder):
             for image, (owner, each, home) in refused.items()
             if self._coordinator.sees_to(image, home, sites)
         ):
-            limit = self.allowances.of(owner)
+            limit = self.allowances.for_project(owner)
             if limit and used[owner] + more > limit:
                 continue
             used[owner] += more

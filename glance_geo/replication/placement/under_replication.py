@@ -82,7 +82,7 @@ def missing(
     good = _good(told, absent)
     chosen = placement.selected_replicas
     count = len(wanted)
-    if bits.needs_replica_set and not (chosen and chosen.each):
+    if bits.needs_replica_set and not (chosen and chosen.chunk_replicas):
         count = (
             policy.parse_replica_count(bits.properties.get('geo_replicas'))
             or count
@@ -106,8 +106,8 @@ def missing(
         why.append(f'and {len(lacking) - _NAMED} more sites')
     if chosen is None and not why:
         why.append('no site was chosen yet')
-    elif chosen is not None and (chosen.lacking or not why):
-        why.append(chosen.why)
+    elif chosen is not None and (chosen.shortfall or not why):
+        why.append(chosen.reason)
     return Missing(
         len(good),
         count,

@@ -47,16 +47,19 @@ class Fitting:
         :raises DoesNotFit: with the figures
         """
         room = self._store.capacity()
-        if not room.most:
+        if not room.limit:
             return  # it takes nothing at all, and says why itself
         need, found, stored = self._needed(bits, manifest)
         need = int(part * need)
         if not found.size:
             # Nobody's word makes it larger than it is.
             whole = int(part * min(bits.size or 0, stored or bits.size or 0))
-            if room.copies <= 0 or whole > room.most - room.reserve:
+            if (
+                room.free_for_replicas <= 0
+                or whole > room.limit - room.reserve
+            ):
                 need = max(1, whole)
-        if need <= room.copies:
+        if need <= room.free_for_replicas:
             self.lacking.pop(bits.image, None)
             return
         self.lacking[bits.image] = need
@@ -112,7 +115,10 @@ class Fitting:
         if not self.lacking:
             self._store.awaited = 0
             return []
-        free, lacking = self._store.capacity().copies, dict(self.lacking)
+        free, lacking = (
+            self._store.capacity().free_for_replicas,
+            dict(self.lacking),
+        )
         if time.monotonic() >= self._due:
             self._due = time.monotonic() + _LOOK_SECONDS
             could = self._could_free()
@@ -126,7 +132,7 @@ class Fitting:
         """Return the room for copies if all went that may go."""
         room = self._store.capacity()
         return int(
-            room.most
+            room.limit
             - room.reserve
             - self._store.live_bytes()
             + self._store.statistics().get('evictable_bytes', 0)
@@ -144,12 +150,12 @@ class Fitting:
 def _text(need: int, room: Capacity) -> str:
     return (
         f'it takes {units.size(need)} more, and there is room for '
-        f'{units.size(max(0, room.copies))} of copies: {_taken(room)}'
+        f'{units.size(max(0, room.free_for_replicas))} of copies: {_taken(room)}'
     )
 
 
 def _taken(room: Capacity) -> str:
     return (
-        f'the store takes {units.size(room.used)} of {units.size(room.most)}, '
+        f'the store takes {units.size(room.used)} of {units.size(room.limit)}, '
         f'of which {units.size(room.reserve)} are kept for uploads'
     )

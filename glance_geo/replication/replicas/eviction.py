@@ -108,7 +108,7 @@ class Evictor:
         if (
             bits.ready
             and bits.properties.get('geo_policy') == policy.SPREAD
-            and decisions.decide(self._log, bits, self._site).share
+            and decisions.decide(self._log, bits, self._site).shard
         ):
             self.spread.add(bits.image)
         else:
@@ -155,7 +155,7 @@ class Evictor:
         if (
             bits is None
             or bits.home == self._site
-            or decisions.decide(self._log, bits, self._site).wanted
+            or decisions.decide(self._log, bits, self._site).required
             is not wanted
         ):
             return None
@@ -191,13 +191,13 @@ class Evictor:
         room = self._store.capacity()
         # Not what the packs take: what is dead in them is compaction's.
         over = (
-            self._store.live_bytes() - room.wanted
+            self._store.live_bytes() - room.target_size
             if room.is_under_pressure
             else 0
         )
         if over <= 0:
             return kept
-        full = dataclasses.replace(room, awaited=0).is_under_pressure
+        full = dataclasses.replace(room, pending=0).is_under_pressure
         for image in sorted(self.spread):
             if over <= 0:
                 break
@@ -242,9 +242,9 @@ class Evictor:
                 raise errors.ReplicaRequired(
                     f'{stays}: its home always keeps it'
                 )
-            if decision.wanted:
+            if decision.required:
                 raise errors.ReplicaRequired(
-                    f'{stays}: it is wanted here ({decision.why}). Change its '
+                    f'{stays}: it is wanted here ({decision.reason}). Change its '
                     f'placement first, or "glance-geo prefetch cancel" its pull'
                 )
             try:

@@ -167,7 +167,7 @@ class Filler:
         :param is_of_all: somebody began to read all of it
         """
         decision = decisions.decide(self._log, bits, self._site)
-        if not bits.ready or not decision.allowed or decision.wanted:
+        if not bits.ready or not decision.allowed or decision.required:
             return None
         fill = policy.fill_trigger(bits.properties, self.usual, is_of_all)
         if (

@@ -130,7 +130,7 @@ class HeldImages:
             return holding
         share = self._share(bits, manifest, held)
         if share is not None:
-            holding['kept'] = layout_id(share.sites, share.copies)
+            holding['kept'] = layout_id(share.sites, share.replicas)
         pull = next(
             filter(None, (its.pull(bits.image) for its in self._attempts)),
             None,
@@ -146,7 +146,7 @@ class HeldImages:
         spread, and no more was asked for."""
         return (
             bits.properties.get('geo_policy') == policy.SPREAD
-            and decisions.decide(self._log, bits, self._site).share is not None
+            and decisions.decide(self._log, bits, self._site).shard is not None
             and self._share(
                 bits, manifest, self._counts.of(bits.names, manifest)
             )
@@ -163,11 +163,11 @@ class HeldImages:
         """
         if bits.properties.get('geo_policy') != policy.SPREAD:
             return None
-        share = decisions.decide(self._log, bits, self._site, False).share
+        share = decisions.decide(self._log, bits, self._site, False).shard
         if share is None:
             return None
         here, total, _ = held
-        if total > _MANY and here < _NEARLY * share.part * total:
+        if total > _MANY and here < _NEARLY * share.fraction * total:
             return None  # to look for each of millions of chunks takes long
         key, damage = (bits.image, manifest), self._store.damage_count()
         known = self._shares.get(key)

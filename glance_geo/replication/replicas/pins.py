@@ -195,17 +195,17 @@ class PinHolder(Holder):
             if not refs:
                 self._load()  # it may have come this moment
                 refs = self._kept(each)
-            if not refs and bits.ready and decision.wanted:
+            if not refs and bits.ready and decision.required:
                 refs = {PinReference(each.image, each.cid, COPY)}
                 self._keep(bits, *refs)
-            elif not decision.wanted and self._home_holds(bits, each.cid):
+            elif not decision.required and self._home_holds(bits, each.cid):
                 for ref in {ref for ref in refs if ref.nonce == COPY}:
                     self._leave(ref)
                     refs.discard(ref)
             if refs:
                 here = True
                 self._report(bits.image, each.cid, bits.size or 0)
-        if here or not (bits.ready and decision.wanted):
+        if here or not (bits.ready and decision.required):
             self.attempts.end(bits.image)
         # An image in the trash keeps its pin, and a restore needs the report.
         is_in_trash = bits.deleted and any(map(self._kept, bits.removed))

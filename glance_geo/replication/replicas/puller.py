@@ -129,7 +129,7 @@ class Puller:
     # -- what is wanted ---------------------------------------------------
     def wants(self, bits: ImageInfo) -> bool:
         """Say whether placement wants an image at this site."""
-        return bits.ready and self._decision(bits).wanted
+        return bits.ready and self._decision(bits).required
 
     def _decision(self, bits: ImageInfo) -> Decision:
         return decisions.decide(
@@ -210,7 +210,7 @@ class Puller:
         self._touched(image, manifest)
         self._pulled[manifest] = image
         try:
-            share = self._decision(bits).share
+            share = self._decision(bits).shard
             came = self._bring(bits, manifest, share)
             self._counts.count(bits.names, manifest)
             is_wanted = manifest in self._pulled
@@ -272,7 +272,9 @@ class Puller:
         """
 
         def check() -> None:
-            self.fitting.check(bits, manifest, share.part if share else 1.0)
+            self.fitting.check(
+                bits, manifest, share.fraction if share else 1.0
+            )
 
         check()
         self._check_turn(bits, manifest)

@@ -121,7 +121,7 @@ def _place(
     # What a node told before placement wanted it there counts no more.
     fill = (
         replica_reports.fill_mode(holding)
-        if holding and not decision.wanted
+        if holding and not decision.required
         else None
     )
     return Place(
@@ -135,7 +135,7 @@ def _place(
             told,
         ),
         decision.verdict,
-        policy.fill_reason(fill) if fill else decision.why,
+        policy.fill_reason(fill) if fill else decision.reason,
         holding=holding,
         told=told,
     )

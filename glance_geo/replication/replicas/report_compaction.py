@@ -78,7 +78,7 @@ class Gatherer:
         """Remove the single holdings that a page took in."""
         mine = self._singles.get(page.owner, {})
         left = self._log.drop_compacted_reports(page)
-        for image in page.taken:
+        for image in page.compacted_images:
             if image not in left:
                 mine.pop(image, None)
             whole = page.find_any(image)
@@ -248,7 +248,7 @@ class Gatherer:
 
         self._note(id, singles)
         page = replica_index.read_page(self._log.update('holding', id, change))
-        for image in set(images) - set(page.taken if page else ()):
+        for image in set(images) - set(page.compacted_images if page else ()):
             # Not again before it changes.
             if image in self._singles[owner]:
                 self._singles[owner][image] = False

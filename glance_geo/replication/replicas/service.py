@@ -117,7 +117,7 @@ class Storage:
         self.allower = Allower(coordinator)
         self.stager = Stager(coordinator)
         self.materializer = Materializer(coordinator, self.chunks.puller.wants)
-        contacts.standing.free = lambda: store.capacity().copies
+        contacts.standing.free = lambda: store.capacity().free_for_replicas
         self.chunks.puller.queue.priority_keys = self.stager.first
         self.chunks.puller.is_staged = self.stager.is_staged
         self.events = Events(exchange.syncs, lambda: self.follower.has_begun)

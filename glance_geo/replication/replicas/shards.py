@@ -67,10 +67,10 @@ def check_copies(bits: ImageInfo, found: ReplicaSet) -> None:
     named = {*policy.parse_list(bits.properties.get('geo_sites'))}
     # Who names two sites that share an image wants one copy of each part.
     least = replicas_per_chunk(asked, len(named)) if named else asked
-    if found.each < least:
+    if found.chunk_replicas < least:
         raise errors.ImageDataUnavailable(
             f'each part of image {bits.image} should be at {least} sites, and '
-            f'is to be at {found.each}: {found.why}'
+            f'is to be at {found.chunk_replicas}: {found.reason}'
         )
 
 
@@ -117,7 +117,7 @@ class Shares:
         found = None if bits is None else spread(self._log, bits)
         if bits is None or found is None or self._site not in found.sites:
             return 0
-        share = Shard(self._site, found.sites, found.each)
+        share = Shard(self._site, found.sites, found.chunk_replicas)
         for manifest in bits.manifests:
             holder = self._store.find_image_id(bits.names, manifest)
             view = self._store.view(bits.names, manifest)
@@ -179,7 +179,7 @@ class Shares:
             'image': bits.image,
             'manifest': manifest,
             'sites': list(found.sites),
-            'each': found.each,
+            'each': found.chunk_replicas,
         }
         causes: dict[str, str] = {}
         left = set(others)

@@ -49,7 +49,7 @@ class Sources:
         )
         if not decision.allowed:
             raise user_messages.read_forbidden_error(
-                image, self._site, decision.why
+                image, self._site, decision.reason
             )
         return chunk_project(bits, self._site_wide)
 

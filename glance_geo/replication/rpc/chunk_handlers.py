@@ -295,7 +295,7 @@ class Bits:
         )
         if not decision.allowed:
             raise errors.PeerRefused(
-                f'it may not be copied to site {site}: {decision.why}'
+                f'it may not be copied to site {site}: {decision.reason}'
             )
         level = document.get('level')
         if (

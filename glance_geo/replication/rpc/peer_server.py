@@ -322,9 +322,11 @@ class PeerServer:
                 self._log.incarnation, page.vector, vector
             )
         return messages.streamed(
-            itertools.chain(shown, sendable(page.found, vector)),
+            itertools.chain(shown, sendable(page.records, vector)),
             lambda: framing.pack(
-                page.delta_trailer(vector) if knows_differences else page.end()
+                page.delta_trailer(vector)
+                if knows_differences
+                else page.trailer()
             ),
         )
 

@@ -126,7 +126,9 @@ class WriteSession:
             pack.flush()
         capacity = self._store.check_space(self._is_replica)
         if self._is_replica:
-            return min(_SPACE_CHECK_BYTES, capacity.copies // _WRITERS)
+            return min(
+                _SPACE_CHECK_BYTES, capacity.free_for_replicas // _WRITERS
+            )
         return _SPACE_CHECK_BYTES
 
     def put_blob(self, data: bytes, kind: int = packs.PART) -> bytes:

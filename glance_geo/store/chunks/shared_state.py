@@ -199,10 +199,10 @@ class StoreState:
                 f'{self.limit >> 20} MiB is reached. Delete images or raise '
                 'the limit'
             )
-        if copies and capacity.copies < 0:
+        if copies and capacity.free_for_replicas < 0:
             raise errors.StoreFull(
                 f'chunk store {self.path} has no space for replicas: the '
-                f'last {capacity.reserve >> 20} MiB of its {capacity.most >> 20} MiB '
+                f'last {capacity.reserve >> 20} MiB of its {capacity.limit >> 20} MiB '
                 'are reserved for uploads'
             )
         return capacity

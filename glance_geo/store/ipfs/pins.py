@@ -108,7 +108,7 @@ class PinReferences:
         capacity = Capacity(
             used, max_bytes, int(max_bytes * UPLOAD_RESERVE_FRACTION)
         )
-        if not max_bytes or size <= capacity.copies:
+        if not max_bytes or size <= capacity.free_for_replicas:
             return
         if time.monotonic() >= self._gc_due:
             # Rate-limited, because it scans the entire repository.
@@ -118,7 +118,7 @@ class PinReferences:
             return
         raise errors.StoreFull(
             f'IPFS node {self._node.address} has no space for a replica of '
-            f'{units.size(size)}: only {units.size(max(0, capacity.copies))} are '
+            f'{units.size(size)}: only {units.size(max(0, capacity.free_for_replicas))} are '
             f'available for replicas. The repository uses {units.size(used)} '
             f'of the {units.size(max_bytes)} that Datastore.StorageMax allows, of '
             f'which {units.size(capacity.reserve)} are reserved for uploads'
