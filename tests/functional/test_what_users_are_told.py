@@ -34,7 +34,7 @@ TEXT = (
     'SSLError: [SSL: CERTIFICATE_VERIFY_FAILED] (_ssl.c:1007) at '
     'https://root:s3cr3t@10.9.8.7:9494, by /run/secret/agent.sock'
 )
-ADVICE = re.compile(r'\. (Try|Use|Tell|Read|Delete|Upload) ')
+ADVICE = re.compile(r'\. (Try|Use|Contact|Download|Delete|Upload) ')
 OCTETS = {'Content-Type': 'application/octet-stream'}
 PATCH = {'Content-Type': 'application/openstack-images-v2.1-json-patch'}
 SPACE = '/v2/metadefs/namespaces'

@@ -61,7 +61,7 @@ WHAT_A_CALL_RAISES_IS_RAISED = """
 import errno, os
 from glance_geo import green
 try:
-    green.blocking(os.fdatasync, 9999)
+    green.run_blocking(os.fdatasync, 9999)
 except OSError as error:
     assert error.errno == errno.EBADF
 else:
