@@ -65,7 +65,7 @@ def test_p8_upkeep_of_nothing_does_nothing(store):
 def test_p1_a_copy_is_kept_or_refused(store):
     try:
         store.add_replica(IMAGE, NAME, '')
-        session = store.session(copies=True)
+        session = store.session(is_replica=True)
         session.put(NAME, *store.compress(DATA), len(DATA))
         session.commit()
     except errors.StoreUnusable as error:

@@ -61,7 +61,7 @@ class Store(LocalChunks):
     def cached_count(self, image, manifest):
         return None
 
-    def lease(self, copies, node):
+    def lease(self, replicas, node):
         assert self.has
 
     def drop_replica(self, image, manifest):

@@ -67,7 +67,7 @@ class Store(LocalChunks):
     def find_image_id(self, images, manifest):
         return IMAGE
 
-    def lease(self, copies, node):
+    def lease(self, replicas, node):
         pass
 
     def mark_partial(self, image, manifest):

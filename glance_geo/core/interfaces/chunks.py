@@ -118,12 +118,14 @@ class ChunkView(Protocol):
         :raises ManifestInvalid: the segment is malformed or inconsistent
         """
 
-    def chunk_counts(self, keeps: ChunkFilter = ...) -> tuple[int, int, int]:
+    def chunk_counts(
+        self, chunk_filter: ChunkFilter = ...
+    ) -> tuple[int, int, int]:
         """Count the image's chunks according to the store's index.
 
         The disk is not examined; ``ChunkCounts.check_consistency`` does that.
 
-        :param keeps: selects the data chunks to count; the manifest's own
+        :param chunk_filter: selects the data chunks to count; the manifest's own
             chunks are always counted
         :returns: (chunks present, total chunks, stored bytes of the present
             chunks)
@@ -134,11 +136,11 @@ class ChunkView(Protocol):
         are missing.
         """
 
-    def verify(self, keeps: ChunkFilter = ...) -> bool:
+    def verify(self, chunk_filter: ChunkFilter = ...) -> bool:
         """Read and verify the image's chunks, and return True if all are
         present and intact.
 
-        :param keeps: selects the data chunks to verify; the manifest's own
+        :param chunk_filter: selects the data chunks to verify; the manifest's own
             chunks are always verified
         """
 
@@ -212,12 +214,12 @@ class ChunkWriter(ChunkReader, Protocol):
     removing replicas.
     """
 
-    def session(self, project: str, copies: bool = ...) -> ChunkSession:
+    def session(self, project: str, is_replica: bool = ...) -> ChunkSession:
         """Start a write session, which the caller must commit or abort.
 
         :param project: the project within which chunks are deduplicated; ''
             for the scope that all projects share
-        :param copies: the data comes from other sites, so it must not use the
+        :param is_replica: the data comes from other sites, so it must not use the
             space that is reserved for uploads
         :raises StoreFull: no space is left
         """
@@ -247,11 +249,11 @@ class ChunkWriter(ChunkReader, Protocol):
         :param project: project ID, or '' for all projects
         """
 
-    def lease(self, copies: Iterable[tuple[str, bytes]], node: str) -> None:
+    def lease(self, replicas: Iterable[tuple[str, bytes]], node: str) -> None:
         """Durably commit to keeping some replicas, so that another node can
         evict its own.
 
-        :param copies: (image ID, manifest name) of each replica
+        :param replicas: (image ID, manifest name) of each replica
         :param node: name of the node that receives the lease
         """
 
@@ -332,7 +334,7 @@ class ChunkMaintenance(Protocol):
         self,
         evictable: Container[tuple[str, bytes]],
         always: bool,
-        kept: Mapping[tuple[str, bytes], ChunkFilter] = ...,
+        chunk_filters: Mapping[tuple[str, bytes], ChunkFilter] = ...,
     ) -> Any:
         """Garbage-collect the chunks that no image and no write session needs,
         and return statistics.
@@ -341,7 +343,7 @@ class ChunkMaintenance(Protocol):
             be evicted; used only for the statistics
         :param always: run even if no garbage has been created since the last
             run
-        :param kept: for each (image ID, manifest name) of which only some
+        :param chunk_filters: for each (image ID, manifest name) of which only some
             chunks are needed, a predicate that selects those chunks
         """
 

@@ -81,7 +81,7 @@ class ChunkSource(Protocol):
         image_id: str,
         manifest: bytes,
         names: Sequence[bytes],
-        kept: bool = ...,
+        use_store: bool = ...,
         purpose: Priority = ...,
         reading: ReadPosition | None = ...,
     ) -> Mapping[bytes, bytes]:
@@ -90,7 +90,7 @@ class ChunkSource(Protocol):
         The call is safe to retry. Concurrent calls for the same chunk cause
         one transfer.
 
-        :param kept: if False, return all chunks, regardless of what the local
+        :param use_store: if False, return all chunks, regardless of what the local
             store contains
         :param purpose: priority of the download
         :param reading: position of the client that needs the chunks

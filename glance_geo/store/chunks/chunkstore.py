@@ -140,14 +140,14 @@ class ChunkStore(StoreState):
             None,
         )
 
-    def lease(self, copies: Iterable[tuple[str, bytes]], node: str) -> None:
+    def lease(self, replicas: Iterable[tuple[str, bytes]], node: str) -> None:
         """Durably record that this node keeps replicas on behalf of another
         node.
 
         Each replica is given as (image id, manifest hash). The lease allows
         ``node`` to evict its own replica.
         """
-        self.refs.lease(copies, node)
+        self.refs.lease(replicas, node)
 
     def replicas(self) -> set[tuple[str, bytes]]:
         """Return (image id, manifest hash) of every image stored on this node."""
@@ -275,14 +275,14 @@ class ChunkStore(StoreState):
         self,
         evictable: Container[tuple[str, bytes]] = (),
         always: bool = True,
-        kept: Mapping[tuple[str, bytes], ChunkFilter] = NOTHING,
+        chunk_filters: Mapping[tuple[str, bytes], ChunkFilter] = NOTHING,
     ) -> gc.ChunkGCResult:
         """Remove the chunks that no image and no running transfer needs.
 
         The garbage collector in the ``gc`` module describes the parameters and
         errors.
         """
-        return gc.collect(self, evictable, always, kept)
+        return gc.collect(self, evictable, always, chunk_filters)
 
     def compact(
         self, rate: float = 0, stopped: Callable[[], bool] = lambda: False
@@ -314,15 +314,17 @@ class ChunkStore(StoreState):
         """
         return compression.compress(data)
 
-    def session(self, project: str = '', copies: bool = False) -> WriteSession:
+    def session(
+        self, project: str = '', is_replica: bool = False
+    ) -> WriteSession:
         """Start a write session, which the caller must commit or abort.
 
         :param project: project to deduplicate with; '' for the data that all
             projects share
-        :param copies: True if the session writes replicas from other sites,
+        :param is_replica: True if the session writes replicas from other sites,
             which must not use the space reserved for uploads
         :raises StoreFull: there is not enough free space
         """
-        self.check_space(copies)
+        self.check_space(is_replica)
         with disk_errors(str(self.path)):
-            return WriteSession(self, project, copies)
+            return WriteSession(self, project, is_replica)

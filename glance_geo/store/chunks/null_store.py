@@ -65,14 +65,14 @@ class _NullView:
         )
 
     def chunk_counts(
-        self, keeps: ChunkFilter = all_chunks
+        self, chunk_filter: ChunkFilter = all_chunks
     ) -> tuple[int, int, int]:
         return 0, 0, 0
 
     def coverage(self) -> Coverage:
         return Coverage()
 
-    def verify(self, keeps: ChunkFilter = all_chunks) -> bool:
+    def verify(self, chunk_filter: ChunkFilter = all_chunks) -> bool:
         return False
 
 
@@ -87,7 +87,7 @@ class NullChunkStore:
     def view(self, images: Collection[str], manifest: bytes) -> ChunkView:
         return _NullView()
 
-    def session(self, project: str, copies: bool = False) -> NoReturn:
+    def session(self, project: str, is_replica: bool = False) -> NoReturn:
         _raise_no_store()
 
     def compress(self, data: bytes) -> NoReturn:
@@ -136,7 +136,7 @@ class NullChunkStore:
         return None
 
     def lease(
-        self, copies: Iterable[tuple[str, bytes]], node: str
+        self, replicas: Iterable[tuple[str, bytes]], node: str
     ) -> NoReturn:
         _raise_no_store()
 
@@ -166,7 +166,7 @@ class NullChunkStore:
         self,
         evictable: Container[tuple[str, bytes]],
         always: bool,
-        kept: Mapping[tuple[str, bytes], ChunkFilter] = NOTHING,
+        chunk_filters: Mapping[tuple[str, bytes], ChunkFilter] = NOTHING,
     ) -> ChunkGCResult:
         return ChunkGCResult(ran=True)
 

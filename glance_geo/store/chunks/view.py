@@ -212,7 +212,7 @@ class LocalChunkView:
         return manifest.parse_segment(ref, self.read(ref.name))
 
     def walk(
-        self, keeps: ChunkFilter = all_chunks
+        self, chunk_filter: ChunkFilter = all_chunks
     ) -> Iterator[tuple[list[bytes], bool]]:
         """Yield (hashes, is_readable) for the manifest's root and then for
         each segment.
@@ -221,7 +221,7 @@ class LocalChunkView:
         segment's data chunks. If the part cannot be read, the list has only
         its hash. Only one segment is in memory at a time.
 
-        :param keeps: predicate that selects the data chunks to include
+        :param chunk_filter: predicate that selects the data chunks to include
         """
         try:
             root = self.manifest()
@@ -235,10 +235,13 @@ class LocalChunkView:
             except (errors.ChunkMissing, errors.ManifestInvalid):
                 yield [ref.name], False
             else:
-                yield [ref.name, *dict.fromkeys(filter(keeps, names))], True
+                yield (
+                    [ref.name, *dict.fromkeys(filter(chunk_filter, names))],
+                    True,
+                )
 
     def chunk_counts(
-        self, keeps: ChunkFilter = all_chunks
+        self, chunk_filter: ChunkFilter = all_chunks
     ) -> tuple[int, int, int]:
         """Count the image's chunks that the local index lists, without reading
         them.
@@ -247,13 +250,13 @@ class LocalChunkView:
         zeros can be complete too. A chunk counts once for each segment that
         contains it.
 
-        :param keeps: predicate that selects the data chunks to count
+        :param chunk_filter: predicate that selects the data chunks to count
         :returns: (chunks present, total chunks, stored bytes present); the
             total is 0 if part of the manifest is missing
         """
         present = total = stored = 0
         has_manifest = True
-        for names, is_readable in self.walk(keeps):
+        for names, is_readable in self.walk(chunk_filter):
             locations = self.locate(names)
             present += len(locations)
             total += len(names)
@@ -306,16 +309,16 @@ class LocalChunkView:
                 missing += missing_bytes
         return Coverage(root.size, covered_bytes, data, missing)
 
-    def verify(self, keeps: ChunkFilter = all_chunks) -> bool:
+    def verify(self, chunk_filter: ChunkFilter = all_chunks) -> bool:
         """Read and verify the image's chunks, and return True if all are
         intact.
 
         Stops at the first batch with a missing or corrupt chunk, and
         quarantines the corrupt ones.
 
-        :param keeps: predicate that selects the data chunks to verify
+        :param chunk_filter: predicate that selects the data chunks to verify
         """
-        for names, is_readable in self.walk(keeps):
+        for names, is_readable in self.walk(chunk_filter):
             if not is_readable:
                 return False
             for start in range(0, len(names), _VERIFY_BATCH):
