@@ -107,7 +107,7 @@ _REPLICA = all_of(
     sources=or_null(
         {
             'type': 'object',
-            'description': 'Download rate from each source, in bytes per second. '
+            'description': 'Bytes per second received from each source. '
             'Requires ``geo:get_details``.',
         }
     ),

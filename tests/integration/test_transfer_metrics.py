@@ -1,7 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """P9: what metrics tell of transfers, and of those who wait for them."""
 
+import shutil
+import subprocess
+
 import pytest
+from prometheus_client import generate_latest
 
 from glance_geo.core import errors
 from glance_geo.replication.monitoring.metrics import StatusCollector
@@ -80,3 +84,19 @@ def test_p9_metrics_count_what_a_site_did_not_give(sites):
     labels = ('peer', 'paris'), ('reason', 'refused'), ('site', 'rennes')
     name = 'glance_geo_transfer_failures_total'
     assert (before[name, *labels], metrics(rennes)[name, *labels]) == (0, 1)
+
+
+@pytest.mark.skipif(
+    not shutil.which('promtool'),
+    reason='needs promtool: apt-get install prometheus',
+)
+def test_metrics_follow_the_prometheus_conventions(sites):
+    paris, rennes, _ = sites
+    manifest = paris.create(data_of(100_000))
+    wait(lambda: rennes.records.get('image', IMAGE))
+    read(rennes, manifest)
+    subprocess.run(
+        ['promtool', 'check', 'metrics'],
+        input=generate_latest(StatusCollector(rennes.agent.status)),
+        check=True,
+    )

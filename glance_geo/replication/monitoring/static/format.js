@@ -21,7 +21,7 @@ export function urgency(state) {
 
 export const tone = state => TONES[urgency(state)]?.[0] ?? 'quiet';
 export const formatCount = d3.format(',d');
-export const dotted = (...parts) => parts.filter(Boolean).join(' · ');
+export const joinWithDots = (...parts) => parts.filter(Boolean).join(' · ');
 export const formatRate = bytes => (bytes ? `${formatSize(bytes)}/s` : NONE);
 export const formatAge = seconds => (seconds == null ? NONE : `${formatDuration(seconds)} ago`);
 export const formatRateLimit = bytes => (bytes == null ? NONE : `${formatSize(bytes)}/s`);

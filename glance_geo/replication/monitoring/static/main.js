@@ -34,7 +34,7 @@ function drawConnection() {
   const isDisconnected = feed.connection === 'disconnected';
   const errorText = isDisconnected
     ? 'The agent is not responding, or too many browser tabs are connected to it. Retrying.'
-    : feed.error && `The agent cannot report entry status: ${feed.error}.`;
+    : feed.error && `The agent cannot report its status: ${feed.error}.`;
   const age = feed.updatedAt ? ` Last updated: ${feed.updatedAt.toLocaleString()}.` : '';
   const health = (!isDisconnected && (feed.error ? 'failing' : feed.overview?.health)) || 'unknown';
   setText(d3.select('#error'), errorText ? errorText + age : '');
