@@ -73,7 +73,7 @@ class NoSource:
         image_id: str,
         manifest: bytes,
         names: Sequence[bytes],
-        kept: bool = True,
+        use_store: bool = True,
         purpose: Priority = Priority.READ,
         reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:

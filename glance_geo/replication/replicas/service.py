@@ -173,7 +173,7 @@ class Storage:
         image_id: str,
         manifest: bytes,
         names: Sequence[bytes],
-        kept: bool = True,
+        use_store: bool = True,
         purpose: Priority = Priority.READ,
         reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
@@ -184,7 +184,7 @@ class Storage:
             self.reads.waiting(purpose) if names else contextlib.nullcontext(),
         ):
             return self.passer.ensure(
-                image_id, manifest, names, kept, purpose, reading
+                image_id, manifest, names, use_store, purpose, reading
             )
 
     # -- telling ----------------------------------------------------------

@@ -184,7 +184,7 @@ class LocalAgent:
         image_id: str,
         manifest: bytes,
         names: Sequence[bytes],
-        kept: bool = True,
+        use_store: bool = True,
         purpose: Priority = Priority.READ,
         reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
@@ -196,7 +196,7 @@ class LocalAgent:
                     'image': image_id,
                     'manifest': manifest,
                     'names': list(names),
-                    'kept': kept,
+                    'kept': use_store,
                     'purpose': int(purpose),
                     'reading': reading,
                 },

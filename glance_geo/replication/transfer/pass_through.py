@@ -104,7 +104,7 @@ class PassThroughReader:
         image: str,
         manifest: bytes,
         names: Sequence[bytes],
-        kept: bool = True,
+        use_store: bool = True,
         purpose: Priority = Priority.READ,
         reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
@@ -113,7 +113,7 @@ class PassThroughReader:
         If the reader has already sent data to its client, an unavailable
         source is retried for ``stall_timeout`` seconds.
 
-        :param kept: False to bypass the local store, because it cannot be read
+        :param use_store: False to bypass the local store, because it cannot be read
         :returns: the data, by name, of the chunks that were not stored locally
         :raises PlacementForbidden: the image is not allowed at this site
         :raises ImageDataUnavailable: no provider delivered the chunks
@@ -123,7 +123,7 @@ class PassThroughReader:
         while True:
             try:
                 chunks = self._ensure(
-                    image, manifest, names, kept, purpose, reading
+                    image, manifest, names, use_store, purpose, reading
                 )
             except errors.ImageDataUnavailable as error:
                 now = time.monotonic()
