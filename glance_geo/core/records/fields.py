@@ -182,16 +182,16 @@ def is_context(value: object, end: int = _INTEGER) -> bool:
 
 
 def _map(
-    required: Mapping[str, Check] | None = None, **optional: Check
+    mandatory: Mapping[str, Check] | None = None, **optional: Check
 ) -> Check:
     """Return a validator for a map with required and optional keys."""
-    required = required or {}
-    checks = {**optional, **required}
+    mandatory = mandatory or {}
+    checks = {**optional, **mandatory}
 
     def check(value: Any) -> bool:
         return (
             isinstance(value, Mapping)
-            and all(name in value for name in required)
+            and all(name in value for name in mandatory)
             and all(
                 checks[name](item)
                 if name in checks
@@ -391,7 +391,7 @@ _PREFIXED: dict[str, dict[str, Check]] = {
             {**_CONTENT, 'json_schema': _json},
             id=_integer,
             description=_MAYBE_TEXT,
-            required=_MAYBE_TEXT,
+            mandatory=_MAYBE_TEXT,
         ),
         'property:': _map({**_CONTENT, 'json_schema': _json}, id=_integer),
         'label:': _map(_CONTENT, id=_integer),
