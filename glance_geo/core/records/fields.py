@@ -391,7 +391,7 @@ _PREFIXED: dict[str, dict[str, Check]] = {
             {**_CONTENT, 'json_schema': _json},
             id=_integer,
             description=_MAYBE_TEXT,
-            mandatory=_MAYBE_TEXT,
+            required=_MAYBE_TEXT,
         ),
         'property:': _map({**_CONTENT, 'json_schema': _json}, id=_integer),
         'label:': _map(_CONTENT, id=_integer),
