@@ -202,11 +202,11 @@ class Work:
 def test_a_leader_that_stood_still_changes_nothing(site):
     first, second = (Work(site, name) for name in NAMES[:2])
     first.announce()
-    assert second.entered_digest == NAMES[0]
+    assert second.said == NAMES[0]
     take_over(site, second.node)
     second.announce()
     first.announce()
-    assert first.entered_digest == NAMES[1]
+    assert first.said == NAMES[1]
 
 
 def test_nor_does_one_that_stood_still_while_it_wrote(site):
@@ -219,9 +219,9 @@ def test_nor_does_one_that_stood_still_while_it_wrote(site):
     site.engine.meanwhile = meanwhile
     first.announce()
     if Trait.COMPARE_AND_SET in site.engine.traits:
-        assert first.entered_digest == NAMES[1]
+        assert first.said == NAMES[1]
     second.announce()  # as it does again and again
-    assert first.entered_digest == NAMES[1]
+    assert first.said == NAMES[1]
 
 
 def test_a_leader_buries_nothing_once_another_one_leads(site):

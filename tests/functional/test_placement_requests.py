@@ -82,8 +82,8 @@ def too_much_is_403(it):
     answer = it.patch(image, 'add', 'geo_policy', 'everywhere')
     assert answer.status_int == 403
     assert (
-        'may have 10 bytes of copies at other sites, and its images ask for 0 '
-        'bytes: 16 bytes more are too much' in answer.text
+        'replica quota of 10 bytes is exceeded: its other images use 0 '
+        'bytes, and this image needs 16 bytes more' in answer.text
     )
     assert it.patch(image, 'add', 'geo_policy', 'replicas').status_int == 200
     assert it.patch(image, 'add', 'geo_replicas', '3').status_int == 403
@@ -96,7 +96,7 @@ def an_upload_that_is_too_much_goes_on(it):
     image = it.create(geo_policy='everywhere')
     it.upload(image, b'12345678')
     assert it.show(image)['status'] == 'active'
-    assert '16 bytes more are too much' in it.bits(image).quota_denial
+    assert 'image needs 16 bytes more' in it.bits(image).quota_denial
 
 
 def an_import_that_is_too_much_goes_on(it):
@@ -110,7 +110,7 @@ def an_import_that_is_too_much_goes_on(it):
     )
     assert answer.status_int == 202, answer.text
     wait(lambda: it.show(image)['status'] == 'active')
-    assert '16 bytes more are too much' in it.bits(image).quota_denial
+    assert 'image needs 16 bytes more' in it.bits(image).quota_denial
     assert it.bits(image).default_origin == (
         'geo_policy: default of site local for image_type=snapshot'
     )

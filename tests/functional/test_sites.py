@@ -415,7 +415,7 @@ def test_p9_as_many_sites_hold_an_image_as_it_asks_for(lab, sites):
     answer = sites[0].create(
         status=400, geo_policy='replicas', geo_replicas='two'
     )
-    assert 'geo_replicas=two is no number' in answer.text
+    assert 'geo_replicas=two is invalid' in answer.text
     image = sites[0].create(
         data=data_of(600_000, 31), geo_policy='replicas', geo_replicas='2'
     )

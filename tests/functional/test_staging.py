@@ -50,5 +50,5 @@ def test_p9_a_site_that_was_cut_off_gets_what_was_staged(lab, sites):
     local = paris.create(data=b'secret', geo_policy='local')
     done = run('--image', local, '--sites', 'rennes', check=False)
     assert done.returncode == 1
-    assert 'geo_policy=local: the bits stay at paris' in done.stderr
+    assert 'geo_policy=local: the image data stays at paris' in done.stderr
     assert len(run('cancel', '--image', image, '-f', 'json')) == 2

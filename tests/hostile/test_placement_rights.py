@@ -220,7 +220,9 @@ def test_zones_are_those_that_sites_say_they_are_in(data_api, ruled):
         lambda present: {'site': {'name': 'rennes', 'zone': 'eu-west'}},
     )
     create(data_api, ruled(), geo_zones='eu-*, paris')
-    with pytest.raises(webob.exc.HTTPBadRequest, match='zones eu-west, and'):
+    with pytest.raises(
+        webob.exc.HTTPBadRequest, match='zones are eu-west, and'
+    ):
         update(data_api, ruled(), geo_zones='us-*')
 
 
@@ -228,7 +230,7 @@ def test_zones_are_those_that_sites_say_they_are_in(data_api, ruled):
     'zones, why',
     [
         (' , ', 'names no zone'),
-        (','.join(f'x{n}*' for n in range(1999)), 'may have 2048'),
+        (','.join(f'x{n}*' for n in range(1999)), 'maximum is 2048'),
     ],
     ids=['none', 'too many'],
 )

@@ -53,7 +53,7 @@ def test_p9_as_many_sites_hold_it_as_were_asked_for(start):
     }
     assert told[other.name] == (
         'allowed',
-        f'{found.reason}; comes here when it is read',
+        f'{found.reason}; downloaded to this site when it is read',
     )
     assert {told[site] for site in found.sites} == {('required', found.reason)}
     assert read(other, manifest) == data
@@ -91,7 +91,7 @@ def test_p9_zones_and_room_are_kept(start):
     wait(lambda: holders(sites, manifest) == {'paris', 'nantes'})
     found = chosen(sites[0])
     assert (found.sites, found.shortfall) == (('nantes', 'paris'), 2)
-    assert '2 more would need other sites' in found.reason
+    assert '2 more not placed: no other eligible site' in found.reason
     wait(lambda: sites[3].records.get('image', IMAGE))
     assert not sites[3].store.replicas()
 

@@ -148,7 +148,7 @@ def test_what_placement_keeps_here_is_an_operators_to_decide(sites):
     done, by = drain.leave(Commands(paris), ignore_progress)
     assert not done.safe and by is None
     why = (
-        'geo_policy=local: the bits stay at paris: give it another '
+        'geo_policy=local: the image data stays at paris: give it another '
         'geo_policy, or name another site in geo_sites'
     )
     assert done.stuck == {IMAGE: why} and done.obstacle == f'1 image: {why}'

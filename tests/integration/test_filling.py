@@ -142,7 +142,8 @@ def test_p9_it_is_said_why_the_rest_comes(sites, caplog):
     found = place(rennes)
     assert found.placement == 'allowed'
     assert found.why == (
-        'geo_fill=always: the rest comes, since some of it was read there'
+        'geo_fill=always: the rest of the image is downloaded because part '
+        'of it was read at this site'
     )
     assert IMAGE in rennes.agent.status()['pulling']
     slow(rennes, 50_000_000)

@@ -330,7 +330,7 @@ def test_p4_over_the_wire_a_damaged_record_is_named_and_healed(sites):
     assert not status['unreadable'] and paris.get('image', 'i') == good
     (aside,) = status['quarantined']
     assert (aside['kind'], aside['key']) == ('damaged', 'image/i')
-    assert 'checksum' in aside['reason'] or 'parse' in aside['reason']
+    assert 'checksum' in aside['reason'] or 'cannot decode' in aside['reason']
 
 
 def test_p4_a_site_whose_record_is_damaged_is_the_one_that_has_it(sites):

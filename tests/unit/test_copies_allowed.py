@@ -89,8 +89,8 @@ def test_p9_who_asks_for_too_much_is_told_the_figures(cloud):
     with pytest.raises(webob.exc.HTTPForbidden) as refused:
         cloud.place(other, geo_policy='replicas', geo_replicas='3')
     assert refused.value.explanation == (
-        f'Image {other}: its project may have 10.0 GiB of copies at other '
-        f'sites, and its images ask for 9.0 GiB: 2.0 GiB more are too much. '
+        f"Image {other}: the project's replica quota of 10.0 GiB is exceeded: "
+        f'its other images use 9.0 GiB, and this image needs 2.0 GiB more. '
         f'Request fewer replicas'
     )
     cloud.place(other, geo_policy='replicas', geo_replicas='2')
@@ -115,8 +115,8 @@ def test_p9_what_turns_out_to_be_too_much_is_not_followed_and_says_so(cloud):
     found = cloud.decision(large, 'lyon')
     assert (found.required, found.allowed) == (False, True)
     assert found.reason == (
-        'its project may have 10.0 GiB of copies at other sites, and its '
-        'images ask for 8.0 GiB: 10.0 GiB more are too much; comes when it is '
+        "the project's replica quota of 10.0 GiB is exceeded: its other "
+        'images use 8.0 GiB, and this image needs 10.0 GiB more; comes when it is '
         'read'
     )
     assert cloud.decision(large, 'paris').required
@@ -145,7 +145,7 @@ def test_p8_what_gets_no_copies_lacks_none_and_need_not_stay_elsewhere(cloud):
     assert placement.required_other_replicas('lyon', SITES) == 1
     nodes = {site: [f'{site}/{site}'] for site in SITES}
     found = missing(records, bits, nodes, {}, 1)
-    assert found is not None and (found.copies, found.required) == (0, 1)
+    assert found is not None and (found.copies, found.wanted) == (0, 1)
     assert found.sites.keys() == {'paris'}
     # An operator can have it at a site for some days all the same.
     request = PrefetchRequest(1 << 52)

@@ -101,8 +101,8 @@ def test_p4_all_sites_go_by_the_lines_of_the_site_that_made_the_image(paris):
     for data_api in (paris, rennes):
         found = why(data_api, 'rennes')
         assert found == (
-            'geo_policy=local: the bits stay at paris (geo_policy: default '
-            'of site paris for image_type=snapshot)'
+            'geo_policy=local: the image data stays at paris (geo_policy: '
+            'default of site paris for image_type=snapshot)'
         )
     # Changes there don't bring the lines of that site.
     rennes.image_update(ADMIN, ID, {'name': 'new'})
@@ -128,9 +128,9 @@ def test_p9_operators_are_shown_where_a_placement_comes_from(paris):
     record = paris.records.get('image', ID)
     found = places_of(paris.records, record, ['paris', 'rennes'])
     assert {place.site: place.why for place in found}['rennes'] == (
-        'geo_policy=replicas: which sites hold it is not decided yet; comes '
-        'here when it is read (geo_policy: default of site paris for '
-        'visibility=public)'
+        'geo_policy=replicas: the replica sites have not been selected yet; '
+        'downloaded to this site when it is read (geo_policy: default of '
+        'site paris for visibility=public)'
     )
 
 
@@ -185,15 +185,15 @@ def test_a_location_that_no_other_site_may_read_by_default_can_go():
 @pytest.mark.parametrize(
     'line, wrong',
     [
-        ('', 'sets none of geo_policy'),
-        ('image_type=snapshot', 'sets none of geo_policy'),
-        ('snapshot geo_policy=local', "'snapshot' is not NAME=VALUE"),
-        ('geo_policy=', 'is not NAME=VALUE'),
+        ('', 'must set at least one of geo_policy'),
+        ('image_type=snapshot', 'must set at least one of geo_policy'),
+        ('snapshot geo_policy=local', "'snapshot' in .* form NAME=VALUE"),
+        ('geo_policy=', 'is not of the form NAME=VALUE'),
         ('geo_policy=everwhere', 'use one of on-demand'),
-        ('geo_polcy=local', 'there is no property geo_polcy'),
+        ('geo_polcy=local', 'unknown property geo_polcy'),
         ('geo_policy=replicas geo_replicas=0', 'from 1 to 64'),
-        ('geo_policy=local geo_policy=sites', 'is there twice'),
-        (f'x={"y" * 200} geo_policy=local', 'more than 128 characters'),
+        ('geo_policy=local geo_policy=sites', 'appears twice'),
+        (f'x={"y" * 200} geo_policy=local', 'at most 128 characters'),
     ],
 )
 def test_a_line_that_nobody_can_mean_is_refused(line, wrong):

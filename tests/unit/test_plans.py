@@ -42,7 +42,8 @@ def test_p9_copies_are_near_to_all():
     found = plan(policy='replicas', replicas='2')
     assert found.sites == ('nice', 'paris')
     assert (
-        'geo_replicas=2' in found.reason and ' ms from a copy' in found.reason
+        'geo_replicas=2' in found.reason
+        and ' ms from a replica' in found.reason
     )
 
 
@@ -50,7 +51,7 @@ def test_p9_what_fits_nowhere_is_refused_with_the_reason():
     rule = parse_rule({'geo_policy': 'replicas'})
     found = plan(PlannerImage('i', 3 * GIB, 'paris', rule))
     assert (found.sites, found.shortfall) == ((), 2)
-    assert 'refused' in found.reason and '3.0 GiB' in found.reason
+    assert 'not placed' in found.reason and '3.0 GiB' in found.reason
 
 
 def test_p9_copies_that_lack_are_told():
@@ -62,7 +63,7 @@ def test_p9_copies_that_lack_are_told():
 def test_p9_everywhere_names_the_sites_without_room():
     found = plan(policy='everywhere', full=['lyon'])
     assert (found.sites, found.shortfall) == (('brest', 'nice', 'paris'), 1)
-    assert 'no room for 1.0 GiB at lyon' in found.reason
+    assert 'no space for 1.0 GiB at lyon' in found.reason
 
 
 def test_p9_named_sites_have_it_if_their_zone_may():
@@ -97,7 +98,7 @@ def test_p9_otherwise_it_stays_at_home(properties):
 def test_p8_when_its_home_leaves_another_site_has_it():
     assert len(plan(policy='on-demand', leaving=['paris']).sites) == 1
     found = plan(policy='local', leaving=['paris'])
-    assert found.sites == () and 'stay at paris' in found.reason
+    assert found.sites == () and 'stays at paris' in found.reason
 
 
 def test_p9_a_spread_image_is_whole_nowhere():

@@ -67,7 +67,7 @@ def test_an_image_is_wanted_where_it_was_asked_for_until_that_ends():
     assert not ask(log, 'rennes')
     found = wanted(log, 'rennes')
     assert found.required and found.reason.startswith(
-        'staged: asked for, and kept'
+        'prefetch: requested, and kept'
     )
     assert not wanted(log, 'nantes').required
     placement = Placement(log, read_image_info(log.get('image', ID)))
@@ -85,9 +85,12 @@ def test_an_image_is_wanted_where_it_was_asked_for_until_that_ends():
 @pytest.mark.parametrize(
     'properties, why',
     [
-        ({'geo_policy': 'local'}, 'geo_policy=local: the bits stay at paris'),
+        (
+            {'geo_policy': 'local'},
+            'geo_policy=local: the image data stays at paris',
+        ),
         ({'geo_policy': 'sites', 'geo_sites': 'nantes'}, 'stay at paris and'),
-        ({'geo_zones': 'paris,nantes'}, 'may be nowhere else'),
+        ({'geo_zones': 'paris,nantes'}, 'must stay in these zones'),
         ({'geo_policy': 'everwhere'}, 'is unknown'),
     ],
 )

@@ -99,7 +99,7 @@ def test_a_corrupt_record_stops_no_other_and_comes_again(origin):
     assert list(origin.newer(here.vector()))  # not taken for seen
     (aside,) = here.list_quarantine()
     assert (aside.peer, aside.value) == ('paris', b'\x01garbage')
-    assert 'does not parse' in aside.reason
+    assert 'cannot decode record' in aside.reason
 
 
 def test_p4_a_newer_releases_record_is_kept_and_passed_on(origin, caplog):

@@ -112,7 +112,7 @@ def check_values(
         if size > limit and size > _size(name, current.get(name)):
             raise errors.RecordTooLarge.public(
                 f'{description}: {display_name(name)} would take {size} bytes, but a '
-                f'value and its name are limited to {limit} bytes'
+                f'value and its name may take at most {limit} bytes'
             )
 
 

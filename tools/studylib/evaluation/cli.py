@@ -211,7 +211,7 @@ def _wan(options):
         options.scenarios, engines, options.sites, options.rtts, options.losses
     )
     lacking = results.lacking(wanted)
-    chosen = matrix.within(options.transfer_limit, lacking)
+    chosen = matrix.within(options.budget, lacking)
     if lacking and not chosen:
         raise LabError('no comparison fits into this --budget: give more')
     print(
@@ -247,7 +247,7 @@ def _run(options, results, chosen):
     with scratch.of(options.out) as folder:
         results.begin(conditions, _this_run())
         runner = running.Runner(results, settings, folder)
-        return runner.run(chosen, options.seed, options.transfer_limit)
+        return runner.run(chosen, options.seed, options.budget)
 
 
 def _report(options):
