@@ -116,7 +116,7 @@ def repair(
                     problem.subject,
                     problem.manifest,
                     batch,
-                    purpose=Priority.REPAIR,
+                    priority=Priority.REPAIR,
                 )
                 place += len(batch)
                 progress(f'image {problem.subject}', place, place + 1)

@@ -74,7 +74,7 @@ class NoSource:
         manifest: bytes,
         names: Sequence[bytes],
         use_store: bool = True,
-        purpose: Priority = Priority.READ,
+        priority: Priority = Priority.READ,
         reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
         raise errors.ImageDataUnavailable(
@@ -366,7 +366,7 @@ class ImageReader:
         """
         # Range reads come from booting guests, which wait for each one.
         self._request_options = (
-            {} if length is None else {'purpose': Priority.BOOT}
+            {} if length is None else {'priority': Priority.BOOT}
         )
         self._start = start
         # _END is larger than any image.

@@ -22,7 +22,7 @@ def told(*given):
 
 
 def test_what_others_were_given_is_taken():
-    assert told(GIVEN).given == [tuple(GIVEN)]
+    assert told(GIVEN).sent == [tuple(GIVEN)]
 
 
 @pytest.mark.parametrize(

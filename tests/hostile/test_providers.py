@@ -30,7 +30,7 @@ class Provider:
         self.asked = 0
 
     @contextlib.contextmanager
-    def chunks(self, image, manifest, names, purpose=None):
+    def chunks(self, image, manifest, names, priority=None):
         self.asked += 1
         yield self.frames(names)
 

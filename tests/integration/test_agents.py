@@ -236,7 +236,9 @@ def test_p2_wrong_bytes_from_a_peer_are_never_stored(sites, monkeypatch):
 
     # The reader's own view of an empty store has nothing to lie about.
     monkeypatch.setattr(LocalChunkView, 'load', lying)
-    with pytest.raises(errors.ImageDataUnavailable, match='wrong bytes'):
+    with pytest.raises(
+        errors.ImageDataUnavailable, match='does not match the hash'
+    ):
         read(rennes, manifest)
     assert rennes.store.index.totals()[0] == 0
 

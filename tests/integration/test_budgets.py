@@ -192,12 +192,12 @@ def test_a_pause_outlives_the_agent(sites, seen):
         {'kind': 'site', 'name': 'paris', 'names': []}
     )
     again = Pauses(rennes.records.local_state)
-    again.look()
+    again.reload()
     with pytest.raises(errors.TransferPaused, match='site paris'):
         again.check('paris', IMAGE)
     again.check('nantes', IMAGE)
     rennes.agent.transfers.traffic.resume({})
-    assert again.look()
+    assert again.reload()
     again.check('paris', IMAGE)
 
 

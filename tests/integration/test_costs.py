@@ -566,7 +566,7 @@ class Pulled:
     def __init__(self, origin, id, given):
         self._origin, self._id, self._given = origin, id, given
 
-    def chunks(self, image, manifest, names, purpose):
+    def chunks(self, image, manifest, names, priority):
         import contextlib
 
         view = self._origin.view([self._id], manifest)

@@ -205,7 +205,7 @@ def test_nobody_has_it(pair, monkeypatch):
     paris.serving = None
     with pytest.raises(
         errors.ImageDataUnavailable,
-        match='site paris.*not kept here: .*MiB are free',
+        match='site paris.*cannot be stored locally: .*MiB are free',
     ):
         read(rennes, manifest)
 

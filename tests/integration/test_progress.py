@@ -489,7 +489,7 @@ def test_p9_a_pull_that_failed_half_way_is_told_alike_everywhere(
         )
         assert (found.source, found.error) == (
             'paris',
-            'site paris is unreachable; site nantes does not have it',
+            'site paris is unreachable; site nantes does not have the image data',
         )
         assert found.since and found.retry_seconds
         # Its agent counts what it holds by its own clock.

@@ -36,8 +36,8 @@ def burst(rate):
 def moved(budget, wants, seconds, began=0.0):
     """Yield (time, claim, bytes) while all want something all the time."""
     made = [
-        (Ticket(purpose, (NODE, link)), wanted)
-        for purpose, link, wanted in wants
+        (Ticket(priority, (NODE, link)), wanted)
+        for priority, link, wanted in wants
     ]
     for tick in range(int(seconds / STEP)):
         now = began + tick * STEP
@@ -99,7 +99,7 @@ def shares(budget, wants, seconds):
     found = dict.fromkeys(Priority, 0)
     for now, claim, size in moved(budget, wants, seconds):
         if now >= 2 * BURST_SECONDS:
-            found[claim.purpose] += size
+            found[claim.priority] += size
     return found
 
 

@@ -23,20 +23,20 @@ def test_p6_a_request_goes_on_the_account_of_the_most_urgent():
     schedule = Schedule(random.Random(1))
     schedule.providers.register('paris', SourceRank.COMPLETE)
 
-    def purpose():
-        return schedule.next_request('paris', 1, 0.0).purpose
+    def priority():
+        return schedule.next_request('paris', 1, 0.0).priority
 
     schedule.demand.plan({1: bitmaps.ALL}, Priority.REPAIR)
-    assert purpose() is Priority.REPAIR
+    assert priority() is Priority.REPAIR
     schedule.demand.plan({2: bitmaps.ALL}, Priority.PLACEMENT)
-    assert purpose() is Priority.PLACEMENT
+    assert priority() is Priority.PLACEMENT
     schedule.demand.set_reader_window('a guest', {3: 1}, Priority.BOOT)
     schedule.demand.set_reader_window('a reader', {3: 2})
-    assert purpose() is Priority.BOOT
+    assert priority() is Priority.BOOT
     schedule.demand.discard(3, 1)
-    assert purpose() is Priority.READ
+    assert priority() is Priority.READ
     schedule.demand.set_reader_window('a reader', {})
-    assert purpose() is Priority.PLACEMENT
+    assert priority() is Priority.PLACEMENT
 
 
 def test_p6_others_take_over_what_a_full_link_does_not_let_through():
@@ -85,11 +85,11 @@ def test_p5_no_chunk_is_asked_for_more_than_twice_at_once(pauses):
     schedule, now = Schedule(random.Random(1)), 0.0
     for name in ('paris', 'nantes'):
         schedule.providers.register(name, SourceRank.COMPLETE)
-        schedule.providers[name].gave(2, -1.0, now)
+        schedule.providers[name].record_request(2, -1.0, now)
     schedule.demand.set_reader_window('a reader', {1: 0xFF})
     asked = collections.Counter()
     for name, pause in zip(itertools.cycle(('paris', 'nantes')), pauses):
-        if any(each.silent for each in schedule.providers):
+        if any(each.unresponsive for each in schedule.providers):
             break  # What was asked of it counts as lost.
         assert max(asked.values(), default=0) <= 2
         now += pause
@@ -105,7 +105,9 @@ def test_p5_what_is_asked_for_twice_keeps_to_a_budget(data):
     names = 'paris', 'nantes', 'brest'
     for name in names:
         schedule.providers.register(name, SourceRank.COMPLETE)
-        schedule.providers[name].gave(data.draw(st.integers(1, 99)), -1.0, now)
+        schedule.providers[name].record_request(
+            data.draw(st.integers(1, 99)), -1.0, now
+        )
     schedule.demand.set_reader_window(
         'a reader', dict.fromkeys(range(3), bitmaps.ALL)
     )
@@ -132,7 +134,7 @@ def _slow_and_fast(chunks):
     schedule = Schedule(random.Random(1))
     for name, speed in (('slow', chunks), ('fast', 1000)):
         schedule.providers.register(name, SourceRank.COMPLETE)
-        schedule.providers[name].gave(speed, -1.0, 0.0)
+        schedule.providers[name].record_request(speed, -1.0, 0.0)
     schedule.demand.set_reader_window('a reader', {1: (1 << chunks) - 1})
     return schedule, schedule.next_request('slow', 2 * chunks, 0.0)
 
@@ -176,7 +178,7 @@ def test_p6_a_straggler_does_not_hedge_itself_before_a_faster_one():
     for name in ('slow', 'fast'):
         schedule.providers.register(name, SourceRank.COMPLETE)
         schedule.providers[name].throughput.record_received(100, 0.0)
-        schedule.providers[name].gave(100, -1.0, 0.0)
+        schedule.providers[name].record_request(100, -1.0, 0.0)
     schedule.demand.set_reader_window('a reader', {1: 0xFF})
     first = schedule.next_request('slow', 20, 0.0)
     schedule.record_received(first, 1, 1, 4.0)
@@ -214,7 +216,7 @@ def test_p5_what_a_member_is_bringing_is_not_asked_of_the_origin_too():
         ('nantes', SourceRank.PARTIAL, 1),
     ):
         schedule.providers.register(name, standing)
-        schedule.providers[name].gave(speed, -1.0, 0.0)
+        schedule.providers[name].record_request(speed, -1.0, 0.0)
     schedule.providers.record_announced('nantes', 1, bitmaps.ALL)
     schedule.demand.set_reader_window('a reader', {1: bitmaps.ALL})
     first = schedule.next_request('nantes', 16, 1.0)
@@ -228,7 +230,7 @@ def test_p5_a_hedge_that_brings_nothing_leaves_the_first_request(how):
     schedule = Schedule(random.Random(1))
     for name, speed in (('paris', 2), ('liar', 100)):
         schedule.providers.register(name, SourceRank.COMPLETE)
-        schedule.providers[name].gave(speed, -1.0, 0.0)
+        schedule.providers[name].record_request(speed, -1.0, 0.0)
     schedule.demand.set_reader_window('a reader', {1: 0xFF})
     assert schedule.next_request('paris', 20, 0.0).positions == {1: 0xFF}
     hedge = schedule.next_request('liar', 20, 0.1)
@@ -245,11 +247,11 @@ def test_p5_what_waits_for_the_own_budget_is_not_asked_again(is_held_back):
     """A second request would be paid from the same budget."""
     schedule = Schedule(random.Random(1))
     schedule.providers.register('paris', SourceRank.COMPLETE)
-    schedule.providers['paris'].gave(10, -1.0, 0.0)
+    schedule.providers['paris'].record_request(10, -1.0, 0.0)
     schedule.demand.plan({1: 0xFF}, Priority.PLACEMENT)
     first = schedule.next_request('paris', 20, 0.0)
     if is_held_back:
-        first.hold_back()
+        first.mark_throttled()
     assert (schedule.next_request('paris', 20, 3.0) is None) is is_held_back
 
 
@@ -265,7 +267,7 @@ def test_p5_one_connection_that_hangs_does_not_make_a_provider_silent():
     schedule.record_received(sound, 2, 1, 59.0)
     for now, is_silent in ((60.0, False), (120.0, True)):
         schedule.next_request('nantes', 20, now)
-        assert schedule.providers['paris'].silent is is_silent
+        assert schedule.providers['paris'].unresponsive is is_silent
 
 
 def test_p5_what_others_brought_during_a_silence_is_not_waited_for():

@@ -267,7 +267,7 @@ class Node:
     def watch(self, request):
         """End a request of which nothing comes."""
         if request in self.running:
-            left = request.heard + TIMEOUT - self.crowd.clock()
+            left = request.last_response_at + TIMEOUT - self.crowd.clock()
             if left > 0:
                 self.crowd.clock.after(left, self.watch, request)
             else:
@@ -290,7 +290,9 @@ class Node:
             self.transfer.schedule.record_skipped(request, *place, now)
             return
         self.crowd.came[self.name] += 1
-        self.paces[request.provider].came(1, self.busy[request.provider], now)
+        self.paces[request.provider].record_bytes(
+            1, self.busy[request.provider], now
+        )
         is_over = self.transfer.schedule.record_received(request, *place, now)
         self.has.add(name)
         self.ledger.record_received(*place)

@@ -20,7 +20,7 @@ def test_all_that_does_not_come_is_said_before_it_is_told_who_has_it():
         label = 'site paris'
 
         @contextlib.contextmanager
-        def chunks(self, image, manifest, names, purpose=None):
+        def chunks(self, image, manifest, names, priority=None):
             yield iter([b'', b'one', b'', b''])
             happened.append('told')
 
@@ -37,7 +37,7 @@ def test_p5_who_asks_is_told_if_its_own_budget_holds_it_back(rate, times):
     """Or it would take the provider for slow, and ask for the same again."""
 
     class Provider:
-        def chunks(self, image, manifest, names, purpose=None):
+        def chunks(self, image, manifest, names, priority=None):
             return contextlib.nullcontext(iter([b'one']))
 
     flow, told = RateLimiter(Pauses(None)), []

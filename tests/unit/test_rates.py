@@ -38,7 +38,7 @@ def test_each_site_has_its_own():
 @pytest.mark.parametrize(
     'entries, said',
     [
-        (['fast'], "'fast' is no rate"),
+        (['fast'], "'fast' is not a valid bandwidth limit"),
         ([''], 'is not a valid bandwidth limit'),
         (['0'], 'transfer pause'),
         (['10M', '20M'], 'several bandwidth limits'),

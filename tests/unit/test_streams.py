@@ -35,7 +35,7 @@ class Provider:
     label = 'site paris'
 
     @contextlib.contextmanager
-    def chunks(self, image, manifest, names, purpose=None):
+    def chunks(self, image, manifest, names, priority=None):
         yield self.frames(names)
 
     def frames(self, names):
@@ -51,32 +51,34 @@ def transfer(image):
         lambda: [Candidate('paris/paris', Provider(), SourceRank.COMPLETE)],
         random.Random(1),
     )
-    made.look()
+    made.refresh_candidates()
     return made
 
 
-@pytest.mark.parametrize('purpose', [Priority.READ, Priority.PLACEMENT])
-def test_p6_an_image_that_comes_leaves_others_their_part_of_a_link(purpose):
+@pytest.mark.parametrize('priority', [Priority.READ, Priority.PLACEMENT])
+def test_p6_an_image_that_comes_leaves_others_their_part_of_a_link(priority):
     def keep(its, label, name, data):
         with streams.lock:
-            its.came([name])
+            its.mark_stored([name])
 
     streams = Streams(keep)
     both = first, second = transfer('first'), transfer('second')
-    streams.transfers.update({its.wanted[:2]: its for its in both})
-    all_of_it = Waiter(PLACES, purpose)
+    streams.transfers.update({its.key[:2]: its for its in both})
+    all_of_it = Waiter(PLACES, priority)
     some = Waiter(dict(itertools.islice(PLACES.items(), 20)))
 
     def begin(its, waiter):
         with streams.lock:
-            its.expect(waiter)
+            its.add_waiter(waiter)
             streams.schedule_waiter(its, waiter)
 
     begin(first, all_of_it)
-    while len(all_of_it.left) > len(PLACES) * 0.9:  # until it has its pace
+    while (
+        len(all_of_it.remaining) > len(PLACES) * 0.9
+    ):  # until it has its pace
         time.sleep(0.001)
     begin(second, some)
-    assert some.over.wait(30)
-    left = len(all_of_it.left)
-    assert all_of_it.over.wait(30)
+    assert some.done.wait(30)
+    left = len(all_of_it.remaining)
+    assert all_of_it.done.wait(30)
     assert left > len(PLACES) / 2

@@ -54,7 +54,9 @@ def test_who_comes_while_another_one_looks_finds_the_same():
 
     made, found = transfer(find), []
     both = [
-        threading.Thread(target=lambda: found.append(len(made.look())))
+        threading.Thread(
+            target=lambda: found.append(len(made.refresh_candidates()))
+        )
         for _ in range(2)
     ]
     both[0].start()
@@ -70,26 +72,26 @@ def test_who_comes_while_another_one_looks_finds_the_same():
 def test_p2_who_refers_a_chunk_to_one_that_fails_gives_it_itself():
     now = [0.0]
     made = transfer(candidates, lambda: now[0])
-    made.look()
+    made.refresh_candidates()
 
     def wait():
         waiter = Waiter({0: PLACE})
-        made.expect(waiter)
-        made.want(waiter, waiter.remaining)
+        made.add_waiter(waiter)
+        made.request_chunks(waiter, waiter.remaining)
         return waiter
 
     def ask(node):
         now[0] += 5.0
-        _, request = made.next(node, ConcurrencyControl(), now[0])
+        _, request = made.next_request(node, ConcurrencyControl(), now[0])
         return request
 
     def fail(request):
-        made.ended(request, now[0], errors.Unreachable('cut off'))
+        made.finish_request(request, now[0], errors.Unreachable('cut off'))
 
     def refer(request):
         made.schedule.record_skipped(request, *PLACE, now[0])
-        made.told(request, SwarmInfo([(BREST, *PLACE)], 1))
-        made.ended(request, now[0], None)
+        made.apply_swarm_info(request, SwarmInfo([(BREST, *PLACE)], 1))
+        made.finish_request(request, now[0], None)
 
     first = wait()
     refer(ask(PARIS))
@@ -108,29 +110,29 @@ def test_p2_who_refers_a_chunk_to_one_that_fails_gives_it_itself():
 
 def test_p7_what_others_were_given_is_noted_only_of_the_image():
     made = transfer(candidates)
-    made.look()
+    made.refresh_candidates()
     waiter = Waiter({0: PLACE})
-    made.expect(waiter)
-    made.want(waiter, waiter.remaining)
-    _, request = made.next(PARIS, ConcurrencyControl(), 1.0)
+    made.add_waiter(waiter)
+    made.request_chunks(waiter, waiter.remaining)
+    _, request = made.next_request(PARIS, ConcurrencyControl(), 1.0)
     there, _ = PLACE
-    made.told(
+    made.apply_swarm_info(
         request,
         SwarmInfo([(BREST, part, 1) for part in (there, there << 20)], 1),
     )
-    assert made.schedule.providers[BREST].held.keys() == {there}
+    assert made.schedule.providers[BREST].announced.keys() == {there}
 
 
 def test_readers_that_have_gone_take_no_room():
     """An image that is read all the time has one transfer for ever."""
     made = transfer(candidates)
-    made.look()
+    made.refresh_candidates()
     before = len(
         pickle.dumps([vars(made.schedule.demand), made._next_scan_at])
     )
     for number in range(2000):
-        made.read(str(number), {0: PLACE}, until=math.inf)
-        made.came([0])
+        made.set_read_ahead(str(number), {0: PLACE}, until=math.inf)
+        made.mark_stored([0])
         made._stored_columns.clear()  # as if it had been long ago
     after = len(pickle.dumps([vars(made.schedule.demand), made._next_scan_at]))
     assert after < before + 10_000
@@ -148,18 +150,18 @@ def test_why_chunks_do_not_come_names_everybody_who_was_asked():
     )
     assert str(error).endswith(
         'site paris (::1): cut off; site brest: a frame of 9 bytes; '
-        'site lyon does not have them'
+        'site lyon does not have the chunks'
     )
 
 
 @pytest.mark.parametrize('standing', [None, *SourceRank])
 def test_p5_everybody_is_asked_as_he_stands(standing):
     made = transfer(lambda: [Candidate(PARIS, Label('paris'), standing)])
-    made.look()
+    made.refresh_candidates()
     waiter = Waiter({0: PLACE})
-    made.want(waiter, waiter.remaining)
+    made.request_chunks(waiter, waiter.remaining)
     # Of whom nothing is known may have all.
-    assert made.schedule.providers[PARIS].standing is (
+    assert made.schedule.providers[PARIS].rank is (
         SourceRank.COMPLETE if standing is None else standing
     )
 
@@ -180,4 +182,4 @@ def test_p5_a_segment_in_a_request_does_not_cost_its_differences(
     made.schedule.providers.register(PARIS, SourceRank.COMPLETE)
     made.schedule.demand.set_reader_window('a reader', places)
     request = made.schedule.next_request(PARIS, 9, 0.0)
-    assert made.asked(request, print).bases() == bases
+    assert made.build_request(request, print).bases() == bases

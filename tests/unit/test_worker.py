@@ -91,7 +91,7 @@ def test_what_nobody_foresaw_ends_nothing_either(started):
 
 
 def test_it_ends_while_it_waits(started):
-    worker = started(lambda: 3600.0, first=3600.0)
+    worker = started(lambda: 3600.0, initial_delay=3600.0)
     worker.stop()
     assert worker.stopping and worker.status()['runs'] == 0
 

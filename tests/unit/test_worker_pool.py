@@ -63,7 +63,7 @@ def test_p3_who_hangs_does_not_keep_others_from_being_on_time(
 def test_p3_however_many_hang_half_of_the_threads_are_for_others(
     make_pool, hang
 ):
-    pool, ran = make_pool('few', most=8), []
+    pool, ran = make_pool('few', max_threads=8), []
     for number in range(500):
         pool.worker(str(number), hang).start()
     for number in range(500):
@@ -77,7 +77,7 @@ def test_p3_however_many_hang_half_of_the_threads_are_for_others(
 def test_p3_who_waits_behind_those_that_hang_leaves_them_when_he_is_heard(
     make_pool, hang
 ):
-    pool, ran = make_pool('heard', most=8), []
+    pool, ran = make_pool('heard', max_threads=8), []
     for number in range(500):
         pool.worker(str(number), hang).start()
     worker = pool.worker('heard of', lambda: ran.append(1))

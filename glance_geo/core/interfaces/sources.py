@@ -23,7 +23,7 @@ class ChunkProvider(Protocol):
         image: str,
         manifest: bytes,
         names: Sequence[bytes],
-        purpose: Priority = ...,
+        priority: Priority = ...,
     ) -> AbstractContextManager[Iterable[bytes]]:
         """Request chunks of an image, and return a context manager that yields
         their contents in the order of ``names``.
@@ -34,7 +34,7 @@ class ChunkProvider(Protocol):
 
         :param names: content hashes of the chunks; may be a
             ``core.transfer.requests.PositionedNames``
-        :param purpose: priority of the request
+        :param priority: priority of the request
         :raises Unreachable, PeerRefused, PeerMisbehaved: the request failed
         """
 
@@ -82,7 +82,7 @@ class ChunkSource(Protocol):
         manifest: bytes,
         names: Sequence[bytes],
         use_store: bool = ...,
-        purpose: Priority = ...,
+        priority: Priority = ...,
         reading: ReadPosition | None = ...,
     ) -> Mapping[bytes, bytes]:
         """Block until the named chunks of an image are available locally.
@@ -92,7 +92,7 @@ class ChunkSource(Protocol):
 
         :param use_store: if False, return all chunks, regardless of what the local
             store contains
-        :param purpose: priority of the download
+        :param priority: priority of the download
         :param reading: position of the client that needs the chunks
         :returns: a mapping from name to content of the chunks that could not
             be stored; all others are in the local chunk store

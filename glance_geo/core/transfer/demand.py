@@ -25,7 +25,7 @@ class ChunkDemand:
     def plan(
         self,
         positions: Mapping[int, int],
-        purpose: Priority = Priority.PLACEMENT,
+        priority: Priority = Priority.PLACEMENT,
     ) -> None:
         """Add chunks to download in the background, after those that readers
         need.
@@ -35,8 +35,8 @@ class ChunkDemand:
             given
         """
         if self._planned:
-            purpose = min(purpose, self._planned_priority)
-        self._planned_priority = purpose
+            priority = min(priority, self._planned_priority)
+        self._planned_priority = priority
         for part, mask in positions.items():
             add(self._planned, part, mask)
 
@@ -53,7 +53,7 @@ class ChunkDemand:
         self,
         reader: str,
         positions: ChunkBitmaps,
-        purpose: Priority = Priority.READ,
+        priority: Priority = Priority.READ,
     ) -> None:
         """Replace the ordered set of chunks that a reader needs next.
 
@@ -62,7 +62,7 @@ class ChunkDemand:
         """
         if positions:
             self._readers[reader] = dict(positions)
-            self._priorities[reader] = purpose
+            self._priorities[reader] = priority
         else:
             self._readers.pop(reader, None)
             self._priorities.pop(reader, None)
@@ -125,7 +125,7 @@ class ChunkDemand:
         return any(self._readers.values())
 
     @property
-    def purpose(self) -> Priority:
+    def priority(self) -> Priority:
         """The priority for the next chunk request.
 
         This is the most urgent priority among the readers that need chunks, or

@@ -118,7 +118,7 @@ class FirstRequest:
     start: int
     stop: int
     limit: int
-    purpose: Priority
+    priority: Priority
     on_swarm_size: Callable[[int], None]
 
 
@@ -151,7 +151,7 @@ class ChunkRequest:
     started_at: float
     last_response_at: float
     remaining: ChunkBitmaps
-    purpose: Priority
+    priority: Priority
     skipped: ChunkBitmaps = dataclasses.field(default_factory=dict)
     received: int = 0
     hedged: ChunkBitmaps = dataclasses.field(default_factory=dict)

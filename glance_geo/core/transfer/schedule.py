@@ -206,7 +206,7 @@ class Schedule:
             now,
             now,
             dict(positions),
-            self.demand.purpose,
+            self.demand.priority,
         )
         self._requests[request] = None
         return request

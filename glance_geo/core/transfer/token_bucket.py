@@ -64,18 +64,18 @@ class _Bucket:
         """Return True if the ticket's priority has enough credit to be served
         first.
         """
-        return self.earned[ticket.purpose] >= self.step(ticket.requested)
+        return self.earned[ticket.priority] >= self.step(ticket.requested)
 
     def take(self, ticket: 'Ticket', size: int, others: set[Priority]) -> None:
         self.level -= size
-        for purpose in others:
-            self.earned[purpose] = min(
-                self.earned[purpose] + size * CREDIT_FRACTION, self._burst
+        for priority in others:
+            self.earned[priority] = min(
+                self.earned[priority] + size * CREDIT_FRACTION, self._burst
             )
         if self.has_credit(ticket):
-            self.earned[ticket.purpose] -= size
+            self.earned[ticket.priority] -= size
         else:
-            self.earned[ticket.purpose] = 0.0
+            self.earned[ticket.priority] = 0.0
 
 
 class Ticket:
@@ -89,10 +89,10 @@ class Ticket:
     """
 
     def __init__(
-        self, purpose: Priority, rates: tuple[str, ...], image: str = ''
+        self, priority: Priority, rates: tuple[str, ...], image: str = ''
     ):
         self.image = image
-        self.purpose = purpose
+        self.priority = priority
         self.rates = rates
         self.requested = self.granted = 0
 
@@ -218,7 +218,7 @@ class TokenBuckets:
                 bucket.has_credit(ticket)
                 for bucket in self._buckets_for(ticket).values()
             ),
-            ticket.purpose,
+            ticket.priority,
             self._waiting[ticket],
         )
 
@@ -227,8 +227,10 @@ class TokenBuckets:
         size = min([ticket.requested, *levels])
         for name, bucket in buckets.items():
             others = {
-                entry.purpose for entry in self._waiting if name in entry.rates
+                entry.priority
+                for entry in self._waiting
+                if name in entry.rates
             }
-            bucket.take(ticket, size, others - {ticket.purpose})
+            bucket.take(ticket, size, others - {ticket.priority})
         del self._waiting[ticket]
         ticket.granted = size

@@ -99,17 +99,17 @@ class Filler:
     # -- news -------------------------------------------------------------
     @contextlib.contextmanager
     def reading(
-        self, image: str, manifest: bytes, purpose: Priority
+        self, image: str, manifest: bytes, priority: Priority
     ) -> Iterator[None]:
         """Note that somebody reads an image, of which something was not here;
         while he waits for that."""
-        if purpose > Priority.READ:  # a repair, say
+        if priority > Priority.READ:  # a repair, say
             yield
             return
         with self._lock:
             read = self._reads.setdefault((image, manifest), _Read())
             read.asking += 1
-            read.is_of_all |= purpose is Priority.READ
+            read.is_of_all |= priority is Priority.READ
         try:
             yield
         finally:

@@ -174,17 +174,19 @@ class Storage:
         manifest: bytes,
         names: Sequence[bytes],
         use_store: bool = True,
-        purpose: Priority = Priority.READ,
+        priority: Priority = Priority.READ,
         reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
         """Bring chunks for this node's glance-api; see ``ChunkSource``."""
         # Who only tells where he reads waits for nothing.
         with (
-            self.chunks.filler.reading(image_id, manifest, purpose),
-            self.reads.waiting(purpose) if names else contextlib.nullcontext(),
+            self.chunks.filler.reading(image_id, manifest, priority),
+            self.reads.waiting(priority)
+            if names
+            else contextlib.nullcontext(),
         ):
             return self.passer.ensure(
-                image_id, manifest, names, use_store, purpose, reading
+                image_id, manifest, names, use_store, priority, reading
             )
 
     # -- telling ----------------------------------------------------------

@@ -185,7 +185,7 @@ class LocalAgent:
         manifest: bytes,
         names: Sequence[bytes],
         use_store: bool = True,
-        purpose: Priority = Priority.READ,
+        priority: Priority = Priority.READ,
         reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
         waits = bool(names) and reading is not None and reading.has_begun
@@ -197,7 +197,7 @@ class LocalAgent:
                     'manifest': manifest,
                     'names': list(names),
                     'kept': use_store,
-                    'purpose': int(purpose),
+                    'purpose': int(priority),
                     'reading': reading,
                 },
                 self._patience if waits else 0.0,

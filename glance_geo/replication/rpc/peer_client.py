@@ -194,7 +194,7 @@ class PeerClient(Exchanges):
         image: str,
         manifest: bytes,
         names: Sequence[bytes],
-        purpose: Priority = Priority.READ,
+        priority: Priority = Priority.READ,
     ) -> Iterator[framing.FrameReader | Joined]:
         """Ask for chunks of an image.
 
@@ -207,7 +207,7 @@ class PeerClient(Exchanges):
         asked: dict[str, Any] = {
             'image': image,
             'manifest': manifest,
-            'purpose': int(purpose),
+            'purpose': int(priority),
         }
         if isinstance(names, PositionedNames):
             if not names.once:
@@ -246,7 +246,7 @@ class PeerClient(Exchanges):
                 'start': asked.start,
                 'stop': asked.stop,
                 'most': asked.limit,
-                'purpose': int(asked.purpose),
+                'purpose': int(asked.priority),
             },
             asked.limit + 2,
         ) as frames:

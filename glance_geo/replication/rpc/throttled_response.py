@@ -41,13 +41,13 @@ class _PacedBody:
         body: Iterable[bytes],
         flow: RateLimiter,
         site: str,
-        purpose: Priority,
+        priority: Priority,
         check: Callable[[], None],
     ):
         self._body = body
         self._flow = flow
         self._check = check
-        self._claim = flow.create_ticket(site, purpose)
+        self._claim = flow.create_ticket(site, priority)
         self._granted = 0
 
     def __iter__(self) -> Iterator[bytes]:

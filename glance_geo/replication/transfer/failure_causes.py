@@ -9,7 +9,7 @@ _FAILURES = {
     errors.TransferPaused: 'was skipped because an operator paused the '
     'transfer',
     errors.Unreachable: 'is unreachable',
-    errors.PeerRefused: 'refuses',
+    errors.PeerRefused: 'rejected the request',
     errors.PeerMisbehaved: 'sent an invalid response',
 }
 'A short description of each provider error, for messages to API users.'
@@ -43,7 +43,7 @@ def unavailable_error(
                 for kind, description in _FAILURES.items()
                 if isinstance(cause, kind)
             ),
-            'fails',
+            'failed',
         )
         brief.append(f'{label} {summary}')
     if len(brief) > _MAX_NAMED_PROVIDERS:

@@ -98,7 +98,7 @@ class Fetcher:
         image_id: str,
         manifest: bytes,
         names: Sequence[bytes],
-        purpose: Priority = Priority.READ,
+        priority: Priority = Priority.READ,
         reading: ReadPosition | None = None,
     ) -> None:
         """Block until the named chunks are in the local store, downloading any
@@ -120,7 +120,7 @@ class Fetcher:
             if not missing:
                 current = self._existing_transfer(image_id, manifest)
                 if reading is not None and current is not None:
-                    self._read_ahead(current, view, reading, purpose)
+                    self._read_ahead(current, view, reading, priority)
                 if not names or self._retain_present(
                     image_id, manifest, names
                 ):
@@ -129,7 +129,7 @@ class Fetcher:
             transfer = self._transfer(image_id, manifest)
             absent = self._absent(transfer, missing)
             try:
-                self._download(transfer, view, absent, purpose, reading)
+                self._download(transfer, view, absent, priority, reading)
             except errors.ImageDataUnavailable:
                 current = self._existing_transfer(image_id, manifest)
                 # Retry if the transfer was replaced or has new sources.
@@ -221,23 +221,23 @@ class Fetcher:
         transfer: Transfer,
         view: ChunkView,
         names: list[bytes],
-        purpose: Priority,
+        priority: Priority,
         reading: ReadPosition | None,
     ) -> None:
         """Download the named chunks, and wait until they are stored."""
         transfer.refresh_candidates()
         if transfer.key.manifest in names:
-            self._fetch_manifest(transfer, view, purpose, reading)
+            self._fetch_manifest(transfer, view, priority, reading)
             names = view.missing(names)
         if not names:
             return
         start = reading.start if reading else 0
-        positions = self._find_positions(transfer, names, start, purpose)
-        waiter = self._request_chunks(transfer, view, positions, purpose)
+        positions = self._find_positions(transfer, names, start, priority)
+        waiter = self._request_chunks(transfer, view, positions, priority)
 
         def read_ahead() -> None:
             if reading is not None:
-                self._read_ahead(transfer, view, reading, purpose)
+                self._read_ahead(transfer, view, reading, priority)
 
         read_ahead()
         self._wait(transfer, waiter, on_poll=read_ahead)
@@ -246,14 +246,14 @@ class Fetcher:
         self,
         transfer: Transfer,
         view: ChunkView,
-        purpose: Priority,
+        priority: Priority,
         reading: ReadPosition | None,
     ) -> None:
         """Download the manifest root, together with the first data that a
         reader needs.
         """
         key = transfer.key
-        waiter = Waiter({key.manifest: None}, purpose)
+        waiter = Waiter({key.manifest: None}, priority)
         with transfer.manifest_locks[not waiter.is_reader]:
             if not view.missing([key.manifest]):
                 return
@@ -265,7 +265,7 @@ class Fetcher:
                         key,
                         transfer.refresh_candidates(),
                         reading,
-                        purpose,
+                        priority,
                         transfer.record_swarm_size,
                     )
                 )
@@ -287,7 +287,7 @@ class Fetcher:
         transfer: Transfer,
         names: Sequence[bytes],
         start: int,
-        purpose: Priority,
+        priority: Priority,
     ) -> ChunkPositions:
         """Return the position of each named chunk in the manifest.
 
@@ -304,7 +304,7 @@ class Fetcher:
                 break
             # The reader got this segment by a pass-through read while the disk
             # was full, so it is not stored yet.
-            self.ensure(key.image, key.manifest, [missing_segment], purpose)
+            self.ensure(key.image, key.manifest, [missing_segment], priority)
         unlisted = set(names) - positions.keys()
         if unlisted:
             raise errors.ImageDataUnavailable(
@@ -319,10 +319,10 @@ class Fetcher:
         transfer: Transfer,
         view: ChunkView,
         positions: ChunkPositions,
-        purpose: Priority,
+        priority: Priority,
     ) -> Waiter:
         """Schedule the download of some chunks, and return a waiter for them."""
-        waiter = Waiter(positions, purpose)
+        waiter = Waiter(positions, priority)
         with self._streams.lock:
             transfer.add_waiter(waiter)
         # Some chunks may have arrived before the waiter was registered.
@@ -364,7 +364,7 @@ class Fetcher:
         transfer: Transfer,
         view: ChunkView,
         reading: ReadPosition,
-        purpose: Priority,
+        priority: Priority,
     ) -> None:
         """Schedule the chunks that a reader will need after its current ones."""
         with self._streams.lock:
@@ -380,7 +380,7 @@ class Fetcher:
             transfer.tables, reading, ahead, absent
         )
         with self._streams.lock:
-            transfer.set_read_ahead(reading.reader, positions, purpose, until)
+            transfer.set_read_ahead(reading.reader, positions, priority, until)
             self._streams.dispatch()
 
     # -- received chunks --------------------------------------------------

@@ -41,7 +41,13 @@ class FirstRequestProvider(Protocol):
 
     def first_request(
         self, request: FirstRequest
-    ) -> AbstractContextManager[Iterable[bytes]]: ...
+    ) -> AbstractContextManager[Iterable[bytes]]:
+        """Request the start of a byte range, and provide the response frames.
+
+        The frames are the manifest root, the segment that covers the start of
+        the range, and the first chunks. An empty frame means that the provider
+        lacks that item.
+        """
 
 
 def as_first_request_provider(provider: ChunkProvider) -> FirstRequestProvider:
@@ -62,7 +68,7 @@ def fetch_manifest(
     key: TransferKey,
     candidates: Iterable[Candidate],
     reading: ReadPosition | None,
-    purpose: Priority,
+    priority: Priority,
     on_swarm_size: Callable[[int], None],
 ) -> Iterator[tuple[str, bytes, bytes]]:
     """Download an image's manifest root from the first candidate that has it.
@@ -80,7 +86,7 @@ def fetch_manifest(
         has_manifest, cause = False, None
         try:
             for name, data in _fetch_from(
-                provider, key, reading, purpose, on_swarm_size
+                provider, key, reading, priority, on_swarm_size
             ):
                 has_manifest = True
                 yield provider.label, name, data
@@ -96,7 +102,7 @@ def _fetch_from(
     provider: ChunkProvider,
     key: TransferKey,
     reading: ReadPosition | None,
-    purpose: Priority,
+    priority: Priority,
     on_swarm_size: Callable[[int], None],
 ) -> Iterator[NamedChunk]:
     if reading is not None:
@@ -106,7 +112,7 @@ def _fetch_from(
             reading.start,
             reading.stop,
             _FIRST_CHUNKS,
-            purpose,
+            priority,
             on_swarm_size,
         )
         try:
@@ -120,7 +126,7 @@ def _fetch_from(
         except errors.UnknownToPeer:
             pass  # For example IPFS: fetch only the manifest.
     for name, data in fetch_verified(
-        provider, key.image, key.manifest, [key.manifest], purpose
+        provider, key.image, key.manifest, [key.manifest], priority
     ):
         if data:
             yield name, data

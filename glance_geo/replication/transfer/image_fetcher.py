@@ -26,7 +26,7 @@ class ImageFetcher(Fetcher):
         name: bytes,
         stopped: Callable[[], bool] = lambda: False,
         check_capacity: Callable[[], None] = lambda: None,
-        purpose: Priority = Priority.PLACEMENT,
+        priority: Priority = Priority.PLACEMENT,
         keeps: ChunkFilter = all_chunks,
     ) -> None:
         """Download an image's manifest and chunks, and block until they are
@@ -44,9 +44,9 @@ class ImageFetcher(Fetcher):
         :raises ManifestInvalid: the manifest cannot be parsed
         """
         view = self._store.view([image], name)
-        self.ensure(image, name, [name], purpose)
+        self.ensure(image, name, [name], priority)
         segments = view.manifest().numbers
-        self.ensure(image, name, [ref.name for ref in segments], purpose)
+        self.ensure(image, name, [ref.name for ref in segments], priority)
         check_capacity()
         transfer = self._transfer(image, name)
         transfer.refresh_candidates()
@@ -56,7 +56,7 @@ class ImageFetcher(Fetcher):
                 if stopped():
                     return
                 waiting.append(
-                    self._plan(transfer, view, number, purpose, keeps)
+                    self._plan(transfer, view, number, priority, keeps)
                 )
                 while (
                     sum(len(waiter.remaining) for waiter in waiting)
@@ -82,7 +82,7 @@ class ImageFetcher(Fetcher):
                 list(
                     dict.fromkeys(filter(keeps, transfer.tables.table(number)))
                 ),
-                purpose,
+                priority,
             )
 
     def _plan(
@@ -90,7 +90,7 @@ class ImageFetcher(Fetcher):
         transfer: Transfer,
         view: ChunkView,
         number: int,
-        purpose: Priority,
+        priority: Priority,
         keeps: ChunkFilter,
     ) -> Waiter:
         """Schedule the missing chunks of one segment as background work."""
@@ -102,5 +102,8 @@ class ImageFetcher(Fetcher):
         missing = view.missing(positions)
         absent = self._absent(transfer, missing) if missing else []
         return self._request_chunks(
-            transfer, view, {name: positions[name] for name in absent}, purpose
+            transfer,
+            view,
+            {name: positions[name] for name in absent},
+            priority,
         )

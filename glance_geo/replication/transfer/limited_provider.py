@@ -51,14 +51,14 @@ class LimitedProvider:
         image: str,
         manifest: bytes,
         names: Sequence[bytes],
-        purpose: Priority = Priority.READ,
+        priority: Priority = Priority.READ,
     ) -> Iterator[Iterator[bytes]]:
         """Request chunks like ``ChunkProvider.chunks``, within the bandwidth
         limits.
 
         :raises TransferPaused: an operator has paused this image or site
         """
-        ticket = self._limiter.create_ticket(self._site, purpose, image)
+        ticket = self._limiter.create_ticket(self._site, priority, image)
         try:
             with contextlib.closing(
                 self._frames(ticket, manifest, names)
@@ -80,7 +80,7 @@ class LimitedProvider:
             request
         """
         ticket = self._limiter.create_ticket(
-            self._site, request.purpose, request.image
+            self._site, request.priority, request.image
         )
         try:
             granted = self._acquire(ticket, (request.limit + 2) * AVERAGE)
@@ -89,7 +89,7 @@ class LimitedProvider:
             ) as frames:
                 yield self._throttle(ticket, frames, granted)
         except errors.UnknownToPeer:
-            raise  # not a link failure: the provider has no such call
+            raise  # The request is unsupported; the link has not failed.
         except errors.GeoError as error:
             self._limiter.record_failure(self._site, error)
             raise
@@ -121,7 +121,7 @@ class LimitedProvider:
         )
         received = skipped = 0
         with self._provider.chunks(
-            ticket.image, manifest, limited, ticket.purpose
+            ticket.image, manifest, limited, ticket.priority
         ) as frames:
             for data in self._throttle(ticket, frames, granted):
                 if not data:
@@ -157,7 +157,7 @@ class LimitedProvider:
                 batch = names[: max(1, granted // AVERAGE)]
                 received = 0
                 with self._provider.chunks(
-                    ticket.image, manifest, batch, ticket.purpose
+                    ticket.image, manifest, batch, ticket.priority
                 ) as frames:
                     for data in self._throttle(ticket, frames, granted):
                         received += 1

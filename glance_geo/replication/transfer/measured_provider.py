@@ -35,14 +35,14 @@ class MeasuredProvider:
         image: str,
         manifest: bytes,
         names: Sequence[bytes],
-        purpose: Priority = Priority.READ,
+        priority: Priority = Priority.READ,
     ) -> Iterator['_CountedFrames']:
         """Request chunks like ``ChunkProvider.chunks``, counting the received
         bytes.
         """
         with (
-            self._track_request(image, manifest, purpose) as on_received,
-            self._provider.chunks(image, manifest, names, purpose) as frames,
+            self._track_request(image, manifest, priority) as on_received,
+            self._provider.chunks(image, manifest, names, priority) as frames,
         ):
             yield _CountedFrames(frames, on_received)
 
@@ -58,7 +58,7 @@ class MeasuredProvider:
         """
         with (
             self._track_request(
-                request.image, request.manifest, request.purpose
+                request.image, request.manifest, request.priority
             ) as on_received,
             as_first_request_provider(self._provider).first_request(
                 request
@@ -67,10 +67,10 @@ class MeasuredProvider:
             yield _CountedFrames(frames, on_received)
 
     def _track_request(
-        self, image: str, manifest: bytes, purpose: Priority
+        self, image: str, manifest: bytes, priority: Priority
     ) -> AbstractContextManager[Callable[[int, int], None]]:
         source = self.label.removeprefix('site ').removeprefix('node ')
-        return self._tracker.track_request(image, manifest, source, purpose)
+        return self._tracker.track_request(image, manifest, source, priority)
 
 
 class _CountedFrames:

@@ -39,7 +39,7 @@ def fetch_verified(
     image: str,
     manifest: bytes,
     names: Sequence[bytes],
-    purpose: Priority,
+    priority: Priority,
 ) -> Iterator[tuple[bytes, bytes]]:
     """Request chunks from a provider, and verify each one against its hash.
 
@@ -49,7 +49,7 @@ def fetch_verified(
         sent more chunks than requested
     :raises Unreachable, PeerRefused: the request failed
     """
-    with provider.chunks(image, manifest, names, purpose) as frames:
+    with provider.chunks(image, manifest, names, priority) as frames:
         for index, data in enumerate(frames):
             if index >= len(names):
                 raise errors.PeerMisbehaved(
@@ -105,7 +105,7 @@ class PassThroughReader:
         manifest: bytes,
         names: Sequence[bytes],
         use_store: bool = True,
-        purpose: Priority = Priority.READ,
+        priority: Priority = Priority.READ,
         reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
         """Make the named chunks available to a reader; see ``ChunkSource``.
@@ -123,7 +123,7 @@ class PassThroughReader:
         while True:
             try:
                 chunks = self._ensure(
-                    image, manifest, names, use_store, purpose, reading
+                    image, manifest, names, use_store, priority, reading
                 )
             except errors.ImageDataUnavailable as error:
                 now = time.monotonic()
@@ -148,7 +148,7 @@ class PassThroughReader:
         manifest: bytes,
         names: Sequence[bytes],
         kept: bool,
-        purpose: Priority,
+        priority: Priority,
         reading: ReadPosition | None,
     ) -> Mapping[bytes, bytes]:
         optional = names[reading.needed :] if reading else ()
@@ -158,12 +158,12 @@ class PassThroughReader:
                 manifest,
                 names,
                 'the locally stored chunks cannot be read',
-                purpose,
+                priority,
                 optional,
             )
         try:
             self._fetch_to_store(
-                image, manifest, names, purpose=purpose, reading=reading
+                image, manifest, names, priority=priority, reading=reading
             )
         except (errors.StoreFull, errors.StoreUnusable) as error:
             return self.fetch_unstored(
@@ -171,7 +171,7 @@ class PassThroughReader:
                 manifest,
                 self._store.view([image], manifest).missing(names),
                 str(error),
-                purpose,
+                priority,
                 optional,
             )
         self._touched(image, manifest)
@@ -183,7 +183,7 @@ class PassThroughReader:
         manifest: bytes,
         names: Sequence[bytes],
         reason: str,
-        purpose: Priority = Priority.READ,
+        priority: Priority = Priority.READ,
         optional: Sequence[bytes] = (),
     ) -> dict[bytes, bytes]:
         """Download and verify chunks without storing them; return their data
@@ -204,7 +204,7 @@ class PassThroughReader:
         )
         chunks: dict[bytes, bytes] = {}
         to_fetch, in_flight = self._partition(image, manifest, names, chunks)
-        causes = self._fetch(image, manifest, to_fetch, chunks, purpose)
+        causes = self._fetch(image, manifest, to_fetch, chunks, priority)
         for name, future in in_flight.items():
             data = future.result()
             if data is not None:
@@ -252,7 +252,7 @@ class PassThroughReader:
         manifest: bytes,
         names: list[bytes],
         chunks: dict[bytes, bytes],
-        purpose: Priority,
+        priority: Priority,
     ) -> list[str]:
         """Try the providers in order; return the errors of those that failed."""
         causes: list[str] = []
@@ -261,7 +261,7 @@ class PassThroughReader:
             for provider in self._order(image, manifest) if names else ():
                 try:
                     for name, data in fetch_verified(
-                        provider, image, manifest, list(remaining), purpose
+                        provider, image, manifest, list(remaining), priority
                     ):
                         if not data:
                             continue

@@ -100,14 +100,14 @@ class RateLimiter:
             )
 
     def create_ticket(
-        self, site: str, purpose: Priority, image: str = ''
+        self, site: str, priority: Priority, image: str = ''
     ) -> Ticket:
         """Create the ticket with which a transfer to or from a site requests
         bandwidth.
 
         Pass the ticket to ``release`` when the transfer ends.
         """
-        return Ticket(purpose, (NODE, site), image)
+        return Ticket(priority, (NODE, site), image)
 
     def try_acquire(self, ticket: Ticket, nbytes: int) -> tuple[int, float]:
         """Request bandwidth for a transfer without blocking.
@@ -125,7 +125,7 @@ class RateLimiter:
             self._saturated_at[rate] = now
             is_newly_throttled = (
                 rate != NODE
-                and ticket.purpose is Priority.PLACEMENT
+                and ticket.priority is Priority.PLACEMENT
                 and self._record_throttled(rate, ticket.image, now)
             )
         if is_newly_throttled:
@@ -219,7 +219,7 @@ class RateLimiter:
         bandwidth.
         """
         with self._lock:
-            self._waited[ticket.purpose] += seconds
+            self._waited[ticket.priority] += seconds
 
     def record_bytes(self, ticket: Ticket, size: int, granted: int) -> None:
         """Count transferred bytes, and charge or refund their difference from
@@ -229,7 +229,7 @@ class RateLimiter:
         :param granted: bytes that the limiter had granted for them
         """
         with self._lock:
-            self._transferred[ticket.rates[-1], ticket.purpose] += size
+            self._transferred[ticket.rates[-1], ticket.priority] += size
             self._buckets.adjust(ticket, size - granted)
 
     def record_failure(self, site: str, error: errors.GeoError) -> None:
@@ -270,21 +270,21 @@ class RateLimiter:
         with self._lock:
             self._refresh_limits(self._clock())
             waiting = Counter(
-                ticket.purpose.label for ticket in self._buckets.waiting
+                ticket.priority.label for ticket in self._buckets.waiting
             )
             return {
                 'rate_limits': dict(self._current_limits),
                 'bytes': _by_site(
                     {
-                        (site, purpose.label): size
-                        for (site, purpose), size in self._transferred.items()
+                        (site, priority.label): size
+                        for (site, priority), size in self._transferred.items()
                     }
                 ),
                 'failures': _by_site(self._failures),
                 'waiting': dict(waiting),
                 'waited_seconds': {
-                    purpose.label: round(seconds, 1)
-                    for purpose, seconds in self._waited.items()
+                    priority.label: round(seconds, 1)
+                    for priority, seconds in self._waited.items()
                     if seconds
                 },
             }

@@ -47,7 +47,7 @@ class ReadStats:
         self._local = self._missing = 0
 
     @contextlib.contextmanager
-    def waiting(self, purpose: Priority) -> Iterator[None]:
+    def waiting(self, priority: Priority) -> Iterator[None]:
         """Count and time the enclosed block as a read that waits for remote
         chunks.
         """
@@ -59,8 +59,8 @@ class ReadStats:
         finally:
             with self._lock:
                 self._waiting -= 1
-                self._waits[purpose] += 1
-                self._seconds[purpose] += self._clock() - started_at
+                self._waits[priority] += 1
+                self._seconds[priority] += self._clock() - started_at
 
     def record_report(self, datagram: bytes) -> bool:
         """Add a read report from glance-api to the counts of local and missing
@@ -87,12 +87,12 @@ class ReadStats:
             return {
                 'waiting': self._waiting,
                 'waits': {
-                    purpose.label: count
-                    for purpose, count in self._waits.items()
+                    priority.label: count
+                    for priority, count in self._waits.items()
                 },
                 'waited_seconds': {
-                    purpose.label: round(self._seconds[purpose], 3)
-                    for purpose in self._waits
+                    priority.label: round(self._seconds[priority], 3)
+                    for priority in self._waits
                 },
                 'chunks_local': self._local,
                 'chunks_missing': self._missing,

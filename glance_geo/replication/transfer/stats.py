@@ -127,7 +127,7 @@ class TransferTracker:
 
     @contextlib.contextmanager
     def track_request(
-        self, image: str, manifest: bytes, source: str, purpose: Priority
+        self, image: str, manifest: bytes, source: str, priority: Priority
     ) -> Iterator[Callable[[int, int], None]]:
         """Track the enclosed block as a request to ``source`` for chunks of an
         image.
@@ -135,7 +135,7 @@ class TransferTracker:
         The context value is a callback. Call it with (bytes on the network,
         bytes of uncompressed image data) whenever data arrives.
         """
-        label = _PURPOSE_LABELS[purpose]
+        label = _PURPOSE_LABELS[priority]
         with self._lock:
             stats = self._image(manifest)
             source_stats = stats.sources[source]
@@ -213,13 +213,13 @@ class TransferTracker:
         )
         return fetch
 
-    def end(self, image: str, purpose: Priority) -> str:
+    def end(self, image: str, priority: Priority) -> str:
         """Stop tracking a finished download, and return a summary for the log.
 
         :returns: text with the bytes, sources and duration; '' if nothing was
             received
         """
-        return self._end(image, _PURPOSE_LABELS[purpose])
+        return self._end(image, _PURPOSE_LABELS[priority])
 
     def _end(self, image: str, label: str) -> str:
         with self._lock:

@@ -182,12 +182,12 @@ class Streams:
             with self.lock:
                 transfer.apply_swarm_info(request, swarm_info)
 
-        names, purpose = (
+        names, priority = (
             transfer.build_request(request, on_swarm_info),
-            request.purpose,
+            request.priority,
         )
         for (name, data), position in zip(
-            fetch_verified(provider, key.image, key.manifest, names, purpose),
+            fetch_verified(provider, key.image, key.manifest, names, priority),
             bitmaps.iter_positions(request.positions),
             strict=False,
         ):

@@ -226,10 +226,10 @@ class Transfer:
         needed = self._enter(positions, self._storing)
         if waiter.is_reader:
             self.schedule.demand.set_reader_window(
-                str(id(waiter)), needed, waiter.purpose
+                str(id(waiter)), needed, waiter.priority
             )
         else:
-            self.schedule.demand.plan(needed, waiter.purpose)
+            self.schedule.demand.plan(needed, waiter.priority)
         if not self._registered:
             self._register_candidates()
         if self.schedule.unobtainable_chunks(self._clock()):
@@ -253,7 +253,7 @@ class Transfer:
         self,
         reader: str,
         positions: ChunkPositions,
-        purpose: Priority = Priority.READ,
+        priority: Priority = Priority.READ,
         until: float = 0,
     ) -> None:
         """Replace the chunks that are scheduled for download ahead of a
@@ -272,7 +272,7 @@ class Transfer:
         self.schedule.demand.set_reader_window(
             reader,
             self._enter(positions, self._storing | self._stored),
-            purpose,
+            priority,
         )
 
     def _enter(
@@ -397,7 +397,7 @@ class Transfer:
         seen: int | None = None
         if len(self._unknown_nodes) <= _MAX_UNKNOWN_NODES:
             seen = self._seen.get(request.provider, 0)
-        rank = self.schedule.providers[request.provider].standing
+        rank = self.schedule.providers[request.provider].rank
         request.excluded_nodes |= self._unknown_nodes
         # Segments get no delta bases: they are needed to find similar images.
         is_of_segments = not any(map(bitmaps.table_of, request.positions))

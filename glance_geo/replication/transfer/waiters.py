@@ -39,9 +39,9 @@ class Waiter:
     def __init__(
         self,
         positions: Mapping[bytes, ChunkPosition | None],
-        purpose: Priority = Priority.READ,
+        priority: Priority = Priority.READ,
     ):
-        self.purpose = purpose
+        self.priority = priority
         self.remaining = dict(positions)
         self.elsewhere: set[bytes] = set()
         self.error: Exception | None = None
@@ -53,7 +53,7 @@ class Waiter:
         """True if a client is waiting for the chunks, so they precede
         background work.
         """
-        return self.purpose <= Priority.READ
+        return self.priority <= Priority.READ
 
     def mark_stored(self, names: Iterable[bytes]) -> None:
         """Stop waiting for the named chunks, and set ``done`` if none remain."""

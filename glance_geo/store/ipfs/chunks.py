@@ -199,7 +199,7 @@ class IPFSChunkProvider:
         image: str,
         manifest: bytes,
         names: Sequence[bytes],
-        purpose: Priority = Priority.READ,
+        priority: Priority = Priority.READ,
     ) -> Iterator[Iterator[bytes]]:
         """Download chunks through IPFS, and yield an iterator over their data
         in order.
@@ -209,7 +209,7 @@ class IPFSChunkProvider:
         caller must verify each chunk.
         """
         # IPFS requests a block by its hash alone.
-        del image, manifest, purpose
+        del image, manifest, priority
         batch = self._node.put_node(publication.build_batch(names))
         with self._lock:
             FETCHING.add(str(batch))
