@@ -67,7 +67,7 @@ class Node:
             if record.kind == 'holding':
                 list(self.gatherer.told(record))
         self.cursor = vector
-        self.gatherer._search = self.gatherer._round = 0
+        self.gatherer._look = self.gatherer._round = 0
         self.gatherer.gather(self.cursor)
 
     def told(self):

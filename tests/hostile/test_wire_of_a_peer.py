@@ -99,7 +99,7 @@ def watch(site, peer):
         site.records,
         site.records.get('image', IMAGE),
         site.agent.peers,
-        watching._self_announced[IMAGE, peer.site].holdings,
+        watching._said[IMAGE, peer.site].holdings,
     ):
         assert json.dumps(progress.as_fields(place.progress, 1))
 

@@ -133,7 +133,7 @@ def test_a_peer_that_is_dropped_while_it_answers_is_out_of_reach(make):
         peer.close()
         socket._sslobj.getpeercert()
 
-    peer._check_paused = check
+    peer._check = check
     with pytest.raises(errors.Unreachable, match='no peer any more'):
         peer.hint()
 

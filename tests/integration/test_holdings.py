@@ -201,7 +201,7 @@ def test_p8_what_a_transfer_finds_here_is_kept_from_a_collection(
     rennes.store.add_replica(other, manifest, '')
     from glance_geo.store.chunks import gc
 
-    start = gc._start_requests
+    start = gc._begin
     view = rennes.store.view([IMAGE], manifest)
     names = [name for names, _ in view.walk() for name in names]
     for image in (IMAGE, other):
@@ -214,7 +214,7 @@ def test_p8_what_a_transfer_finds_here_is_kept_from_a_collection(
         rennes.agent.transfers.fetcher.ensure(IMAGE, manifest, names)
         return found
 
-    monkeypatch.setattr(gc, '_start_requests', begun)
+    monkeypatch.setattr(gc, '_begin', begun)
     rennes.store.collect()
     monkeypatch.undo()
     assert whole(rennes, manifest)

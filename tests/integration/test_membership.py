@@ -242,10 +242,10 @@ def test_hints_and_pulls_use_one_connection(sites, monkeypatch):
     cost three round trips."""
     peer = client(sites, 'rennes', 'paris')
     ports = set()
-    check = peer._check_paused
+    check = peer._check
     monkeypatch.setattr(
         peer,
-        '_check_paused',
+        '_check',
         lambda answer: (
             ports.add(
                 answer.extensions['network_stream'].get_extra_info(

@@ -198,7 +198,7 @@ def test_p9_many_failures_are_few_writes_and_all_are_told_in_the_end(
     # That one is whole is told at once, and not what was to be told before.
     tells.tell({**MINIMAL, 'image': 'i199', 'here': 40})
     assert written()['i199']['here'] == 40
-    tells._buckets = Budget(200, 3600)
+    tells._budget = Budget(200, 3600)
     tells.tell_on()
     assert len(written()) == 200 and written()['i199']['here'] == 40
     assert not tells._untold
@@ -454,7 +454,7 @@ def test_p9_what_is_told_in_a_page_is_shown_like_the_rest(sites, monkeypatch):
 
     def is_gathered():
         for site in sites:
-            site.agent.storage.follower._gatherer._search = 0
+            site.agent.storage.follower._gatherer._look = 0
             site.agent.storage.follower._gatherer._round = 0
         return all(
             replica_index.is_page(each.id)

@@ -179,7 +179,7 @@ def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
     segment_wanted = threading.Event()
     want, write = (
         Transfer.request_chunks,
-        writer.ChunkBatchWriter._commit_reference,
+        writer.ChunkBatchWriter._store_batch,
     )
 
     def want_and_signal(transfer, waiter, places):
@@ -193,9 +193,7 @@ def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
     monkeypatch.setattr(Transfer, 'request_chunks', want_and_signal)
     monkeypatch.setattr(writer, 'BATCH', 1)
     monkeypatch.setattr(
-        writer.ChunkBatchWriter,
-        '_commit_reference',
-        write_only_the_manifest_early,
+        writer.ChunkBatchWriter, '_store_batch', write_only_the_manifest_early
     )
     assert read(rennes, manifest) == data
     total = paris.store.view([IMAGE], manifest).chunk_counts()[1]

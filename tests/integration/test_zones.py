@@ -83,9 +83,7 @@ def test_p7_an_answer_that_is_under_way_ends_when_zones_are_narrower(
     paris = zoned[0]
     manifest = paris.create(data_of(300_000))
     giving = paris.agent.peer_server._bits
-    asked = giving._requested_at(
-        'nantes', {'image': IMAGE, 'manifest': manifest}
-    )
+    asked = giving._asked('nantes', {'image': IMAGE, 'manifest': manifest})
     chunks = giving._load(asked, [manifest] * 3 * chunk_handlers._LOADED)
     assert next(chunks)
     paris.place(geo_zones='eu-*')

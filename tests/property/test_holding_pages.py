@@ -174,7 +174,7 @@ class Site:
         self.cursor = vector
 
     def gather(self):
-        self.gatherer._search = self.gatherer._round = 0
+        self.gatherer._look = self.gatherer._round = 0
         self.gatherer.gather(self.cursor)
 
     def pull(self, other):

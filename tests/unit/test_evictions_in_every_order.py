@@ -146,7 +146,7 @@ class World:
             (
                 node.store.has,
                 len(node.evictor.shares._leaving),
-                len(node.evictor._verifier._next_scan_at),
+                len(node.evictor._verifier._read),
                 *node.heard,
             )
             for node in self.nodes.values()

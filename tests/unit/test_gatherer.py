@@ -77,11 +77,11 @@ class Node:
 
     def gather(self, everything=False):
         self.follow()
-        self.gatherer._search = 0
+        self.gatherer._look = 0
         if everything:
             self.gatherer._round = 0
         found = []
-        while not self.gatherer._search:
+        while not self.gatherer._look:
             self.gatherer.gather(self.cursor)
             found += self.follow()
         return found

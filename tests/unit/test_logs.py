@@ -98,10 +98,10 @@ def test_p9_whatever_fails_for_a_day_has_few_lines(
 def test_p9_very_many_failures_fill_neither_memory_nor_log(incidents, caplog):
     for image in range(5000):
         incidents.failed(f'Pull of image {image}', f'{image} is nowhere')
-    assert len(incidents._matches) <= 1001 and len(caplog.records) <= 1006
+    assert len(incidents._incidents) <= 1001 and len(caplog.records) <= 1006
     for image in range(5000):
         incidents.ended(f'Pull of image {image}')
-    assert len(incidents._matches) <= 1
+    assert len(incidents._incidents) <= 1
 
 
 @pytest.mark.parametrize(

@@ -189,7 +189,7 @@ class World:
                 node.log.detect_rollback,
                 len(node.evictor.shares._leaving),
                 frozenset(node.evictor.shares.given_up.items()),
-                len(node.evictor._verifier._next_scan_at),
+                len(node.evictor._verifier._read),
                 *node.heard,
             )
             for node in self.nodes.values()

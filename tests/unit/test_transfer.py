@@ -133,7 +133,7 @@ def test_readers_that_have_gone_take_no_room():
     for number in range(2000):
         made.set_read_ahead(str(number), {0: PLACE}, until=math.inf)
         made.mark_stored([0])
-        made._stored_columns.clear()  # as if it had been long ago
+        made._stored.clear()  # as if it had been long ago
     after = len(pickle.dumps([vars(made.schedule.demand), made._next_scan_at]))
     assert after < before + 10_000
 
@@ -177,7 +177,7 @@ def test_p5_a_segment_in_a_request_does_not_cost_its_differences(
         TABLES,
         candidates,
         random.Random(1),
-        bases=SimpleNamespace(at=lambda node: ('a base',)),
+        bases=SimpleNamespace(for_node=lambda node: ('a base',)),
     )
     made.schedule.providers.register(PARIS, SourceRank.COMPLETE)
     made.schedule.demand.set_reader_window('a reader', places)

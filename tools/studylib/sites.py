@@ -181,13 +181,13 @@ class Node:
         """Know how far all others are, as after hours; of its partners also
         what they have, and that they know of the same round."""
         self.presence.join()
-        self._server._reported.remember(vector)
+        self._server._told.remember(vector)
         for site, sync in self.syncs.items():
             sync.peer.rtt = 2 * self._network.latency(self.site, site)
         self.syncs._choose()
         for site, sync in self.syncs.items():
             if sync.is_partner and site in agreed.told:
-                sync.peer._record_response.vector = vector
+                sync.peer._heard.vector = vector
                 sync.upkeep._agreed = agreed
 
     def read_records(self) -> None:

@@ -11,15 +11,16 @@ class Priority(enum.IntEnum):
     """
 
     BOOT = 0
-    ('A client reads byte ranges and waits for each, like a booting instance.')
+    """A client reads byte ranges and waits for each, like a booting
+    instance."""
     READ = 1
-    'A client downloads the image.'
+    """A client downloads the image."""
     PREFETCH = 2
-    'No client is waiting, but one may need the image soon.'
+    """No client is waiting, but one may need the image soon."""
     PLACEMENT = 3
-    'The placement policy requires a replica.'
+    """The placement policy requires a replica."""
     REPAIR = 4
-    'A check of the chunk store found damaged chunks.'
+    """A check of the chunk store found damaged chunks."""
 
     @property
     def label(self) -> str:

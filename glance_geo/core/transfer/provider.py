@@ -44,17 +44,13 @@ class SourceRank(enum.IntEnum):
     """The preference class of a download source for an image; lowest is best."""
 
     SAME_SITE = 1
-    (
-        'A node of this site with some or all of the image. Other sites are '
-        'asked only for the chunks that it lacks.'
-    )
+    """A node of this site with some or all of the image. Other sites are asked
+    only for the chunks that it lacks."""
     COMPLETE = 2
     """All."""
     PARTIAL = 3
-    (
-        'A node that is still downloading the image, and has only the '
-        'chunks that were announced for it.'
-    )
+    """A node that is still downloading the image, and has only the chunks that
+    were announced for it."""
 
 
 class Provider:

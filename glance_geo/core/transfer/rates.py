@@ -12,7 +12,8 @@ _DAY = 24 * 60
 _UNLIMITED = 'unlimited'
 
 MIN_RATE = 1000
-('The lowest limit in bytes per second. Below it, a chunk would take minutes.')
+"""The lowest limit in bytes per second. Below it, a chunk would take
+minutes."""
 
 
 class RateWindow(NamedTuple):

@@ -9,7 +9,7 @@ from glance_geo.core.transfer.bitmaps import ChunkBitmaps
 from glance_geo.core.transfer.priority import Priority
 
 MAX_REQUEST_CHUNKS = 4096
-'The maximum number of chunks in one request.'
+"""The maximum number of chunks in one request."""
 # Weight of the provider's usual speed in a request's speed estimate, expressed
 # as seconds of measurement.
 _PRIOR_WEIGHT_SECONDS = 1.0

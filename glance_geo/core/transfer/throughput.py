@@ -9,7 +9,7 @@ in by the caller.
 from collections import deque
 
 WINDOW_SECONDS = 5.0
-'Length of the window over which the current rate of a link is measured.'
+"""Length of the window over which the current rate of a link is measured."""
 _STEP_SECONDS = 0.1
 
 

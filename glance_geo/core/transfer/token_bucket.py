@@ -17,10 +17,11 @@ from collections.abc import Mapping
 from glance_geo.core.transfer.priority import Priority
 
 CREDIT_FRACTION = 0.05
-('The fraction of granted bytes that each other waiting priority is credited.')
+"""The fraction of granted bytes that each other waiting priority is
+credited."""
 BURST_SECONDS = 1.0
 MIN_BURST_BYTES = 32 * 1024
-'The smallest burst in bytes, however low the limit is: about one chunk.'
+"""The smallest burst in bytes, however low the limit is: about one chunk."""
 # A large request is granted once a bucket holds 1/_STEPS of a burst. Other
 # transfers can then interleave, and each grant is still worth a request.
 _STEPS = 4

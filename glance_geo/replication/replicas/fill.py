@@ -232,7 +232,7 @@ class Filler:
                 'Image %s is whole at this node, as geo_fill=%s wants it: %s',
                 image,
                 fill,
-                self._fetcher.movements.end(
+                self._fetcher.tracker.end(
                     bits.location_image_id, Priority.PREFETCH
                 )
                 or 'the rest was here',

@@ -295,7 +295,7 @@ class Puller:
             with self._turns:
                 self.ended(bits.location_image_id)
                 self._try_those_behind()
-        return self._fetcher.movements.end(
+        return self._fetcher.tracker.end(
             bits.location_image_id, Priority.PLACEMENT
         )
 

@@ -183,7 +183,5 @@ class Worker:
 
 
 WorkerFactory = Callable[[str, Callable[[], float | None]], Worker]
-(
-    'A factory that creates a ``Worker`` from a name and a ``run_once`` '
-    'function.'
-)
+"""A factory that creates a ``Worker`` from a name and a ``run_once``
+function."""

@@ -35,7 +35,7 @@ from glance_geo.replication.transfer.manifest_index import (
 LOG = logging.getLogger(__name__)
 
 MAX_BASES = 2
-'The maximum number of delta bases in one request.'
+"""The maximum number of delta bases in one request."""
 # Examine _CANDIDATES images, and keep the best _MAX_MATCHES that reach
 # _MIN_SIMILARITY. Several are kept because not every provider has all of them.
 _CANDIDATES = 64

@@ -12,7 +12,7 @@ _FAILURES = {
     errors.PeerRefused: 'rejected the request',
     errors.PeerMisbehaved: 'sent an invalid response',
 }
-'A short description of each provider error, for messages to API users.'
+"""A short description of each provider error, for messages to API users."""
 FAILURES = tuple(_FAILURES)
 # The maximum number of providers that the message for API users names.
 _MAX_NAMED_PROVIDERS = 5

@@ -45,7 +45,8 @@ _POLL_SECONDS = 0.25
 _IDLE_TRANSFER_SECONDS = 60.0
 
 FindCandidates = Callable[[str, bytes], Sequence[Candidate]]
-('Returns the possible sources for an image ID and manifest hash, best first.')
+"""Returns the possible sources for an image ID and manifest hash, best
+first."""
 
 
 class Fetcher:

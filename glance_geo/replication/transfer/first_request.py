@@ -30,7 +30,7 @@ from glance_geo.replication.transfer.waiters import TransferKey
 _FIRST_CHUNKS = 1
 
 NamedChunk = tuple[bytes, bytes]
-'The name and the data of a chunk.'
+"""The name and the data of a chunk."""
 
 
 @runtime_checkable

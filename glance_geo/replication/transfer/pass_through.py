@@ -28,10 +28,8 @@ _RETRY_SECONDS = 0.25
 
 ProviderOrder = Callable[[str, bytes], Sequence[ChunkProvider]]
 Key = tuple[str, bytes, bytes]
-(
-    '(image, manifest, chunk). The image is part of the key, so that its '
-    'readers cannot obtain the chunks of another image.'
-)
+"""(image, manifest, chunk). The image is part of the key, so that its readers
+cannot obtain the chunks of another image."""
 
 
 def fetch_verified(
@@ -147,12 +145,12 @@ class PassThroughReader:
         image: str,
         manifest: bytes,
         names: Sequence[bytes],
-        kept: bool,
+        use_store: bool,
         priority: Priority,
         reading: ReadPosition | None,
     ) -> Mapping[bytes, bytes]:
         optional = names[reading.needed :] if reading else ()
-        if not kept:
+        if not use_store:
             return self.fetch_unstored(
                 image,
                 manifest,

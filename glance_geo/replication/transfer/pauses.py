@@ -14,14 +14,11 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.records import LocalState
 
 STATE_KEY = 'paused'
-(
-    'The key of the pauses in the local state. The value maps ``site`` or '
-    '``image`` to a name, and the name to ``since`` (microseconds since '
-    '1970) and ``names`` (for an image, the IDs by which chunk requests '
-    'refer to it).'
-)
+"""The key of the pauses in the local state. The value maps ``site`` or
+``image`` to a name, and the name to ``since`` (microseconds since 1970) and
+``names`` (for an image, the IDs by which chunk requests refer to it)."""
 ALL = ''
-'The site name that stands for all sites.'
+"""The site name that stands for all sites."""
 
 
 class Pauses:

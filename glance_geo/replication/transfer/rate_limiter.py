@@ -18,7 +18,7 @@ from glance_geo.core.transfer.token_bucket import Ticket, TokenBuckets
 from glance_geo.replication.transfer.pauses import Pauses
 
 NODE = ''
-'The site name that stands for the limit on all sites together.'
+"""The site name that stands for the limit on all sites together."""
 # Limits apply to the link, where headers take about 5% of each packet.
 _PAYLOAD = 0.95
 # A link counts as saturated for this long after a transfer had to wait for it.

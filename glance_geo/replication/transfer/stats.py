@@ -39,7 +39,7 @@ _PURPOSE_LABELS = {
     Priority.PLACEMENT: 'placement',
     Priority.REPAIR: 'a repair',
 }
-'The purpose of a download, as shown in log messages.'
+"""The purpose of a download, as shown in log messages."""
 
 
 class _Source:

@@ -27,7 +27,7 @@ LOG = logging.getLogger(__name__)
 _THREADS = 64
 
 StoreChunk = Callable[[Transfer, str, bytes, bytes], object]
-'Stores a received chunk, given (transfer, provider label, name, data).'
+"""Stores a received chunk, given (transfer, provider label, name, data)."""
 
 
 class Streams:

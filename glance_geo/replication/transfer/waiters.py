@@ -9,7 +9,7 @@ from glance_geo.core.transfer.priority import Priority
 
 ChunkPosition = tuple[int, int]
 ChunkPositions = Mapping[bytes, ChunkPosition]
-'Maps chunk names to their (part, bit) positions in the manifest.'
+"""Maps chunk names to their (part, bit) positions in the manifest."""
 
 
 class TransferKey(NamedTuple):
