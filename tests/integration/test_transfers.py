@@ -205,7 +205,7 @@ def test_what_is_here_ahead_of_a_slow_reader_is_not_looked_for_again(
 ):
     """On a fast link that is 32,768 chunks, four times a second: the reader
     waited for it, and a read of 20 GB fell to 3 MB a second."""
-    for name in ('_AHEAD', '_AHEAD_MOST'):
+    for name in ('_READ_AHEAD_MIN', '_READ_AHEAD_MAX'):
         monkeypatch.setattr(schedule, name, 16)
     paris, rennes, _ = sites
     manifest = paris.create(data_of(12_000_000))
