@@ -126,7 +126,11 @@ class _HelpFormatter(argparse.HelpFormatter):
             return text
         return '\n\n'.join(
             textwrap.fill(
-                ' '.join(paragraph.split()), width, break_on_hyphens=False
+                ' '.join(paragraph.split()),
+                width,
+                initial_indent=indent,
+                subsequent_indent=indent,
+                break_on_hyphens=False,
             )
             for paragraph in text.split('\n\n')
         )
