@@ -158,7 +158,7 @@ def test_p9_what_lacks_copies_is_told_everywhere(start, monkeypatch):
         each for each in health.find_problems(status) if IMAGE in each.text
     )
     assert found.level is health.Level.WARNING
-    assert '1 of 2, since' in found.text
+    assert '1 of 2 replicas, since' in found.text
     told = {
         sample.name: sample.value
         for metric in StatusCollector(lambda: status).collect()

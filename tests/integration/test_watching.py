@@ -218,7 +218,7 @@ def test_p9_watching_ends_when_it_is_whole(slow, monkeypatch):
     # It is whole: one look, and lines that a person reads.
     text = answer(images.ImageShow, nantes, monkeypatch, IMAGE, '--watch')
     assert len(text.splitlines()) == 3
-    assert re.search(r'Z rennes \(geo\): complete, 100.0 %, 11.4 of', text)
+    assert re.search(r'Z rennes \(geo\): complete, 100%, 11.4 of', text)
 
 
 def test_a_terminal_keeps_the_last_picture_alone(slow, monkeypatch):
