@@ -150,7 +150,7 @@ def test_a_bad_request_is_told_what_is_wrong(alice, image):
         (place, [], 400, 'object'),
         (place, {'replicas': 'two'}, 400, 'replicas'),
         (place, {'policy': 'all'}, 400, 'use one of on-demand'),
-        (place, {'sites': ['lyon']}, 400, 'there are nantes'),
+        (place, {'sites': ['lyon']}, 400, 'member sites are nantes'),
         (place, {'fill': 'x' * 262_144}, 413, 'at most'),
         (arrive, {}, 400, 'version, deleted'),
         (arrive, {'version': 'MQ=='}, 400, 'no version'),

@@ -207,7 +207,8 @@ def test_a_site_that_left_is_none_and_old_values_stay(data_api, ruled):
         data_api, ruled(), geo_policy='sites', geo_sites='rennes', os='linux'
     )
     with pytest.raises(
-        webob.exc.HTTPBadRequest, match='rennes; there are lyon, paris'
+        webob.exc.HTTPBadRequest,
+        match='rennes; the member sites are lyon, paris',
     ):
         update(data_api, ruled(), geo_policy='sites', geo_sites='rennes,lyon')
 

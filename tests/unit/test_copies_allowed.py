@@ -78,7 +78,7 @@ class Cloud:
 
 @pytest.fixture
 def cloud():
-    return Cloud(usual=10 * GIB)
+    return Cloud(default=10 * GIB)
 
 
 def test_p9_who_asks_for_too_much_is_told_the_figures(cloud):
@@ -116,8 +116,8 @@ def test_p9_what_turns_out_to_be_too_much_is_not_followed_and_says_so(cloud):
     assert (found.required, found.allowed) == (False, True)
     assert found.reason == (
         "the project's replica quota of 10.0 GiB is exceeded: its other "
-        'images use 8.0 GiB, and this image needs 10.0 GiB more; comes when it is '
-        'read'
+        'images use 8.0 GiB, and this image needs 10.0 GiB more; downloaded '
+        'on demand'
     )
     assert cloud.decision(large, 'paris').required
     # That opens no zone, nor a site that was not named.
@@ -173,7 +173,7 @@ def test_an_image_that_comes_with_its_bits_is_not_refused(cloud):
 
 
 def test_a_default_never_has_an_upload_refused():
-    cloud = Cloud('geo_policy=everywhere', usual=GIB)
+    cloud = Cloud('geo_policy=everywhere', default=GIB)
     image = cloud.create(1)
     cloud.upload(image, GIB)
     found = cloud.decision(image, 'lyon')

@@ -89,7 +89,7 @@ def test_an_image_is_wanted_where_it_was_asked_for_until_that_ends():
             {'geo_policy': 'local'},
             'geo_policy=local: the image data stays at paris',
         ),
-        ({'geo_policy': 'sites', 'geo_sites': 'nantes'}, 'stay at paris and'),
+        ({'geo_policy': 'sites', 'geo_sites': 'nantes'}, 'stays at paris and'),
         ({'geo_zones': 'paris,nantes'}, 'must stay in these zones'),
         ({'geo_policy': 'everwhere'}, 'is unknown'),
     ],

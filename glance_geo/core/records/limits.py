@@ -111,8 +111,9 @@ def check_values(
         size = _size(name, data)
         if size > limit and size > _size(name, current.get(name)):
             raise errors.RecordTooLarge.public(
-                f'{description}: {display_name(name)} would take {size} bytes, but a '
-                f'value and its name may take at most {limit} bytes'
+                f'{description}: {display_name(name)} would take {size} '
+                f'bytes, but a value and its name may take at most {limit} '
+                f'bytes'
             )
 
 
