@@ -52,8 +52,8 @@ geo_store_datadir = {folder}/chunks
 _AGENT = """\
 import sys
 from glance_geo.cmd.agent import main
-from glance_geo.db.records import roster
-roster.ACROSS_SITES = roster.AT_SITE
+from glance_geo.db.records import node_registry
+node_registry.ACROSS_SITES = node_registry.AT_SITE
 sys.exit(main())
 """
 _SQL = 'sql+'
