@@ -170,7 +170,7 @@ class Store(SignedStore):
     ) -> tuple[Iterator[bytes], int]:
         from glance_geo.assembly import stores
 
-        with self._position(location.store_location.image):
+        with self._reading(location.store_location.image):
             geo = self._listed(location)
             stores.check_read_zone(self.conf, geo.image, geo.manifest)
             reader = ImageReader(
