@@ -212,7 +212,7 @@ def assemble(conf: cfg.ConfigOpts, shows: Credentials) -> Agent:
     made.transfers.traffic.set_limits(*transfers)
     made.contacts.standing.zone = group.zone
     made.chunks.filler.usual = group.geo_fill
-    made.storage.allower.allowances = placement_options.allowances(conf)
+    made.storage.allower.quotas = placement_options.allowances(conf)
     made.exchange.absent.patience = group.site_dead_after_hours * 3600
     made.storage.passer.stall_timeout = group.read_stall_timeout
     materializer = made.storage.materializer

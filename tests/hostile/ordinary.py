@@ -222,7 +222,7 @@ def upkeep(agent):
     agent.contacts.standing.announce()
     agent.contacts.admission._read_at = float('-inf')
     agent.contacts.admission.lets_in('nobody')
-    agent.storage.stager.once()
+    agent.storage.stager.run_once()
     calls = SimpleNamespace(call=agent.local_server._answer)
     found, _ = prefetch_status.look(log, calls)
     as_json([commands._make_detail_row(each) for each in found])

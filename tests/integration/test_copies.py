@@ -61,7 +61,7 @@ def test_p9_as_many_sites_hold_it_as_were_asked_for(start):
     before = paris.records.get('placement', IMAGE)
     for site in sites:
         site.agent.storage.decider._all_due = 0.0
-        site.agent.storage.decider.once()
+        site.agent.storage.decider.run_once()
     assert paris.records.get('placement', IMAGE) == before
 
 

@@ -33,7 +33,7 @@ def start(tmp_path, authority, monkeypatch):
     :param zones: those that some of them say they are in, and they have room
         without end
     """
-    monkeypatch.setattr(placement_health, '_LOOK_SECONDS', 0.2)
+    monkeypatch.setattr(placement_health, '_CHECK_SECONDS', 0.2)
 
     def prepare(site, zones):
         standing = site.agent.contacts.standing
@@ -77,7 +77,7 @@ def test_p8_copies_of_a_site_that_stays_silent_are_made_elsewhere(start):
     # chosen again at most.
     having = holders(sites, manifest)
     lost.serve(lost.port)
-    wait(lambda: lost.name not in paris.agent.storage.decider.absent)
+    wait(lambda: lost.name not in paris.agent.storage.decider.dead_sites)
     paris.agent.storage.decider._look_at_all()
     for sync in lost.agent.syncs.values():
         sync.pull_soon()

@@ -15,8 +15,10 @@ from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records.families import PREFETCHES
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.placement.health import CopyKeeper
-from glance_geo.replication.placement.under_replication import missing
+from glance_geo.replication.placement.health import ReplicaHealthMonitor
+from glance_geo.replication.placement.under_replication import (
+    find_under_replication,
+)
 from tests.support.coordination import coordinator
 from tests.support.markers import ID
 
@@ -66,7 +68,7 @@ def test_p9_copies_are_missing_when_fewer_are_good(told, absent, copies):
         lambda _: {replica_set.FIELD: replica_set.to_document(decision)},
     )
     good = {site for site in SITES if told[site] == 4} - absent
-    found = missing(
+    found = find_under_replication(
         log,
         read_image_info(log.get('image', ID)),
         NODES,
@@ -85,7 +87,9 @@ def test_p9_with_named_sites_no_other_one_stands_in():
         {'paris': 4, 'lyon': 4}, geo_policy='sites', geo_sites='rennes,nantes'
     )
     hold(log, 'rennes', 3, {'state': 'failed', 'since': 7, 'error': 'x'})
-    found = missing(log, read_image_info(log.get('image', ID)), NODES, {}, NOW)
+    found = find_under_replication(
+        log, read_image_info(log.get('image', ID)), NODES, {}, NOW
+    )
     assert (found.copies, found.wanted, found.since) == (1, 3, 7)
     assert found.why == 'nantes: waiting; rennes: failed (x)'
 
@@ -93,7 +97,9 @@ def test_p9_with_named_sites_no_other_one_stands_in():
 def test_p7_what_a_site_tells_of_its_clock_is_no_time_to_come():
     log = made({'paris': 4}, geo_policy='everywhere')
     hold(log, 'rennes', 0, {'state': 'waiting', 'since': 1 << 57})
-    found = missing(log, read_image_info(log.get('image', ID)), NODES, {}, NOW)
+    found = find_under_replication(
+        log, read_image_info(log.get('image', ID)), NODES, {}, NOW
+    )
     assert found.since == NOW
     assert found.text()
 
@@ -111,12 +117,14 @@ def test_a_site_that_is_to_have_it_early_stands_in_for_none():
             ),
         },
     )
-    found = missing(log, read_image_info(log.get('image', ID)), NODES, {}, NOW)
+    found = find_under_replication(
+        log, read_image_info(log.get('image', ID)), NODES, {}, NOW
+    )
     assert found.sites.keys() == {'rennes'}
     # Once it is there, it is a copy like any other.
     hold(log, 'lyon', 4)
     bits = read_image_info(log.get('image', ID))
-    assert missing(log, bits, NODES, {}, NOW) is None
+    assert find_under_replication(log, bits, NODES, {}, NOW) is None
 
 
 def test_who_says_that_an_image_does_not_fit_is_not_given_up():
@@ -129,7 +137,7 @@ def test_who_says_that_an_image_does_not_fit_is_not_given_up():
     absent = SimpleNamespace(
         look=lambda sites: {}, known=lambda: {}, patience=1e-9
     )
-    keeper = CopyKeeper(
+    keeper = ReplicaHealthMonitor(
         coordinator('paris', log),
         absent,
         lambda sites: None,
@@ -137,8 +145,8 @@ def test_who_says_that_an_image_does_not_fit_is_not_given_up():
     )
     record = log.get('image', ID)
     keeper.image_changed(record, read_image_info(record))
-    keeper.once()
-    keeper.once()
+    keeper.run_once()
+    keeper.run_once()
     assert given_up == ['nantes']
     (its,) = keeper.status()['oldest'].values()
     assert 'rennes: does not fit (x)' in its['reason']

@@ -17,7 +17,7 @@ def starting(folder, authority, monkeypatch, prepare):
     :param prepare: called with each site before any runs, and with what the
         sites are started with
     """
-    monkeypatch.setattr(controller, '_LOOK_SECONDS', 0.2)
+    monkeypatch.setattr(controller, '_CHECK_SECONDS', 0.2)
     # On a busy machine one seems to be far from others, and then another.
     monkeypatch.setattr(controller, '_NEAR_SECONDS', 9.0)
     made = []

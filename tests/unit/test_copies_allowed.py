@@ -14,8 +14,10 @@ from glance_geo.core.records import validation
 from glance_geo.core.records.families import PREFETCHES
 from glance_geo.db import api
 from glance_geo.db.calls.placement import PlacementSettings
-from glance_geo.replication.placement.quota import Allower
-from glance_geo.replication.placement.under_replication import missing
+from glance_geo.replication.placement.quota import QuotaController
+from glance_geo.replication.placement.under_replication import (
+    find_under_replication,
+)
 from tests.histories.world import user
 from tests.support.callers import ADMIN
 from tests.support.coordination import coordinator
@@ -144,7 +146,7 @@ def test_p8_what_gets_no_copies_lacks_none_and_need_not_stay_elsewhere(cloud):
     placement = decisions.Placement(records, bits)
     assert placement.required_other_replicas('lyon', SITES) == 1
     nodes = {site: [f'{site}/{site}'] for site in SITES}
-    found = missing(records, bits, nodes, {}, 1)
+    found = find_under_replication(records, bits, nodes, {}, 1)
     assert found is not None and (found.copies, found.wanted) == (0, 1)
     assert found.sites.keys() == {'paris'}
     # An operator can have it at a site for some days all the same.
@@ -185,13 +187,13 @@ def test_p9_they_get_their_copies_once_others_went(cloud):
     small, large = (cloud.create(n, geo_policy='everywhere') for n in (1, 2))
     cloud.upload(small, 2 * GIB)
     cloud.upload(large, 3 * GIB)
-    allower = Allower(coordinator('paris', cloud.api.records))
-    allower.allowances = ReplicaQuotas(10 * GIB)
+    allower = QuotaController(coordinator('paris', cloud.api.records))
+    allower.quotas = ReplicaQuotas(10 * GIB)
 
     def follow():
         for record in cloud.api.records.list('image'):
             allower.image_changed(record, read_image_info(record))
-        return allower.once()
+        return allower.run_once()
 
     assert not follow()
     assert not cloud.decision(large, 'lyon').required
@@ -209,10 +211,10 @@ def test_p9_one_site_looks_at_what_a_retired_home_left(cloud):
     )
     done = []
     for site in SITES:
-        allower = Allower(coordinator(site, cloud.api.records))
+        allower = QuotaController(coordinator(site, cloud.api.records))
         for record in cloud.api.records.list('image'):
             allower.image_changed(record, read_image_info(record))
-        done.append(allower.once())
+        done.append(allower.run_once())
     assert sorted(done) == [0, 0, 0, 1]
 
 
@@ -220,11 +222,11 @@ def test_p9_they_get_their_copies_once_the_operator_allows_more(cloud):
     images = [cloud.create(n, geo_policy='everywhere') for n in range(3)]
     for image in images:
         cloud.upload(image, 4 * GIB)
-    allower = Allower(coordinator('paris', cloud.api.records))
-    allower.allowances = ReplicaQuotas(24 * GIB)
+    allower = QuotaController(coordinator('paris', cloud.api.records))
+    allower.quotas = ReplicaQuotas(24 * GIB)
     for record in cloud.api.records.list('image'):
         allower.image_changed(record, read_image_info(record))
-    assert allower.once() == 2
+    assert allower.run_once() == 2
     assert sum(cloud.decision(image, 'lyon').required for image in images) == 2
 
 

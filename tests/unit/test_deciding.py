@@ -15,7 +15,7 @@ from glance_geo.core.records import validation
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.placement import controller, exclusions
-from glance_geo.replication.placement.controller import Decider
+from glance_geo.replication.placement.controller import PlacementController
 from tests.support.coordination import coordinator
 
 GIB = 1 << 30
@@ -52,7 +52,7 @@ class World:
             for other in self.sites
             if other != site
         }
-        return Decider(coordinator(site, self.log, syncs))
+        return PlacementController(coordinator(site, self.log, syncs))
 
     def create(self, number, size, **properties):
         image = name_of(number)
@@ -77,7 +77,7 @@ class World:
             for record in records:
                 if record.kind == 'image':
                     decider.image_changed(record, read_image_info(record))
-        return sum(decider.once() for decider in deciders)
+        return sum(decider.run_once() for decider in deciders)
 
     def chosen(self, image):
         return decisions.replica_set_of(self.log.get('placement', image))

@@ -4,13 +4,13 @@
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records.record import Record
 from glance_geo.core.transfer.stats import RateMeter
-from glance_geo.replication.placement.drain_progress import HandingOn
+from glance_geo.replication.placement.drain_progress import DrainProgress
 
 
 def found(*sizes):
     """Return that nothing of some images was handed on; their ids are
     numbers."""
-    made = HandingOn.of(
+    made = DrainProgress.for_images(
         read_image_info(Record('image', str(n))) for n in range(len(sizes))
     )
     made.size = sum(sizes)
@@ -37,7 +37,10 @@ def test_p9_one_line_says_what_stands_in_the_way():
     )
     made.safe = True
     assert made.obstacle() is None
-    assert HandingOn(error='the disk is gone').obstacle() == 'the disk is gone'
+    assert (
+        DrainProgress(error='the disk is gone').obstacle()
+        == 'the disk is gone'
+    )
 
 
 def test_p9_what_is_left_takes_as_long_as_of_late():

@@ -17,7 +17,7 @@ from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import prefetch
 from glance_geo.replication.cluster import membership
-from glance_geo.replication.placement.handoff import Heirs
+from glance_geo.replication.placement.handoff import ImageHandoff
 from glance_geo.replication.replicas import shards
 from glance_geo.store.chunks.references import COPY, Reference
 from tests.unit import test_shares_in_every_order as orders
@@ -75,14 +75,14 @@ def test_p8_a_site_leaves_only_when_others_promise_all_parts():
         {'site': site, 'here': 1, 'total': 3, 'kept': True}
         for site in ('rennes', 'nantes')
     ]
-    heirs = Heirs(
+    heirs = ImageHandoff(
         'paris', paris.log, None, {}, None, paris.evictor.shares.promised
     )
     members = {'rennes', 'nantes'}
     with pytest.raises(errors.ImageDataUnavailable, match='site rennes'):
-        heirs.hand_on(found.bits, told, members)
+        heirs.hand_off(found.bits, told, members)
     rennes.hear()
-    assert heirs.hand_on(found.bits, told, members) == []
+    assert heirs.hand_off(found.bits, told, members) == []
     paris.store.chunks.clear()
     found.check()
 

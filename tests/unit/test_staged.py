@@ -24,7 +24,7 @@ from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.local_state import wall_ms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import prefetch as operations
-from glance_geo.replication.placement.prefetch import Stager
+from glance_geo.replication.placement.prefetch import PrefetchScheduler
 from tests.support.coordination import coordinator
 
 ID = '00000000-0000-4000-8000-000000000000'
@@ -237,7 +237,7 @@ def stager(log, site='paris', silent=()):
         for each in SITES
         if each != site
     }
-    return Stager(coordinator(site, log, syncs))
+    return PrefetchScheduler(coordinator(site, log, syncs))
 
 
 def follow(log, its):

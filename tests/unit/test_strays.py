@@ -9,7 +9,7 @@ from glance_geo.core.placement import prefetch
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.records.families import PREFETCHES
 from glance_geo.replication.placement import orphans
-from glance_geo.replication.placement.orphans import StrayDecisions
+from glance_geo.replication.placement.orphans import OrphanedPlacementCleaner
 from tests.support import deletions
 from tests.support.coordination import coordinator
 from tests.support.markers import ID
@@ -26,13 +26,13 @@ def end(sites):
     decisions they ended."""
     done = 0
     for name, log in sites.stores.items():
-        found = StrayDecisions(coordinator(name, log))
+        found = OrphanedPlacementCleaner(coordinator(name, log))
         for record in list(log.newer({})):
             if record.kind == 'placement':
                 found.record_changed(record)
         for record in log.list('image'):
             found.image_changed(record, read_image_info(record))
-        done += found.end()
+        done += found.clear_orphans()
     sites.meet()
     return done
 

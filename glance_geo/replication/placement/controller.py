@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Decides which sites hold the images that ask for copies.
+"""Chooses the sites that store each image whose policy needs a replica set.
 
-An image's home does, by ``core.placement.planner``, and another site while the
-home does not answer. The decision is a record, which all sites follow. It is
-made anew when sites come or go, when one has no room, or when others are much
+The image's home site runs ``core.placement.planner``. Another site takes over
+while the home site is unreachable. The result is written to a placement
+record, which all sites follow. An image is planned again when sites join or
+leave, when a chosen site runs out of space, or when other sites are much
 nearer.
 """
 
@@ -36,86 +37,94 @@ from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.cluster import distances, membership
 from glance_geo.replication.placement.coordinator import Coordinator
-from glance_geo.replication.placement.exclusions import Refusals
-from glance_geo.replication.placement.planner_input import Planned
+from glance_geo.replication.placement.exclusions import ExclusionList
+from glance_geo.replication.placement.planner_input import PlannerInput
 from glance_geo.replication.replicas.watcher import Holder
 from glance_geo.replication.runtime.worker import Worker
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
 
-# Images that come together are planned together.
-_GATHER_SECONDS = 0.5
-# What another site should have decided is looked at so often, and all images
-# of this site: distances change.
-_LOOK_SECONDS = 60.0
+# Debounce period: images that change together are planned together.
+_DEBOUNCE_SECONDS = 0.5
+# Intervals for checking images without a complete replica set, and for
+# replanning all images, because distances between sites change.
+_CHECK_SECONDS = 60.0
 _ALL_SECONDS = 600.0
-# A site that nobody has measured yet is taken to be so far.
+# Round-trip time assumed for a site that has not been measured yet.
 _UNKNOWN_SECONDS = 0.1
-# Nearer ones are all as good: an image comes as fast from each of them, and
-# what they differ by is mostly how busy they were.
+# Round-trip times below this are treated as equal. Such sites transfer equally
+# fast, and the differences mostly reflect their load.
 _NEAR_SECONDS = 0.02
 
 
-def _asks(bits: ImageInfo) -> bool:
-    """Say whether sites are to be chosen for an image."""
-    return bits.needs_replica_set and not bits.deleted
+def _needs_replica_set(image_info: ImageInfo) -> bool:
+    """Return True if the image is not deleted and needs a replica set."""
+    return image_info.needs_replica_set and not image_info.deleted
 
 
-class Decider(Holder):
-    """Decides for one site. Safe for several threads.
+class PlacementController(Holder):
+    """Chooses replica sets for the images that this site coordinates.
 
-    :ivar absent: the sites whose copies do not count: they are silent for long
+    A replica set lists the sites that must store an image. Thread-safe.
+
+    :ivar dead_sites: sites that have been unreachable for so long that their
+        replicas no longer count
     """
 
     def __init__(self, coordinator: Coordinator):
         self._coordinator = coordinator
-        self._log = coordinator.log
+        self._records = coordinator.records
         self._syncs = coordinator.syncs
         self._lock = threading.Lock()
-        # Image -> home, of those that ask for copies, or did.
+        # Image ID -> home site, for images that need or needed a replica set.
         self._homes: dict[str, str | None] = {}
-        # Image -> whether all its copies have a place, of those decided.
+        # Image ID -> whether its replica set has a site for every replica.
         self._decided: dict[str, bool] = {}
         self._due: set[str] = set()
         self._all_due = 0.0
         self._facts: dict[str, Any] = {}
-        self._refusals = Refusals()
-        self.absent: Collection[str] = ()
-        # Site -> the room that it told, and the bytes of each image that was
-        # planned there since.
+        self._exclusions = ExclusionList()
+        self.dead_sites: Collection[str] = ()
+        # Site -> its reported free space, and the bytes of each image that was
+        # assigned to the site since that report.
         self._planned: dict[str, tuple[int, dict[str, int]]] = {}
-        self._planner: _Measured | None = None
-        self.worker = Worker('placement', self._run, debounce=_GATHER_SECONDS)
+        self._planner: _CachedPlanner | None = None
+        self.worker = Worker(
+            'placement', self._run, debounce=_DEBOUNCE_SECONDS
+        )
 
     @property
     def workers(self) -> Sequence[Worker]:
         return [self.worker]
 
     def is_needed(self) -> bool:
-        """Say whether any image asks for copies, of whatever site."""
+        """Return True if any image in the cluster needs a replica set."""
         return bool(self._homes)
 
-    # -- news -------------------------------------------------------------
-    def image_changed(self, record: Record, bits: ImageInfo) -> None:
+    # -- change notifications ---------------------------------------------
+    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
         if record.sealed:
             return
         with self._lock:
-            if not _asks(bits) and bits.image not in self._decided:
-                self._homes.pop(bits.image, None)
-                self._refusals.forget(bits.image)
+            if (
+                not _needs_replica_set(image_info)
+                and image_info.image not in self._decided
+            ):
+                self._homes.pop(image_info.image, None)
+                self._exclusions.clear_image(image_info.image)
                 return
-            self._homes[bits.image] = bits.home
-            self._due.add(bits.image)
+            self._homes[image_info.image] = image_info.home
+            self._due.add(image_info.image)
         self.worker.wake()
 
     def record_changed(self, record: Record) -> None:
         if record.kind == 'placement':
-            found = decisions.replica_set_of(record)
+            stored_set = decisions.replica_set_of(record)
             with self._lock:
                 self._decided.pop(record.id, None)
-                if found is not None:
-                    self._decided[record.id] = not found.shortfall
+                if stored_set is not None:
+                    self._decided[record.id] = not stored_set.shortfall
             return
         facts = (
             decisions.zone_of(record),
@@ -130,37 +139,45 @@ class Decider(Holder):
         self._all_due = 0.0
         self.worker.wake()
 
-    def absence_changed(self, absent: Collection[str]) -> None:
-        """Other sites than before are silent for long."""
-        self.absent = absent
+    def set_dead_sites(self, dead_sites: Collection[str]) -> None:
+        """Replace the set of dead sites and schedule all images for
+        replanning.
+        """
+        self.dead_sites = dead_sites
         self._look_at_all()
 
-    def holding_changed(self, holding: ReplicaReport | None) -> None:
-        """Choose another site if an image does not fit at one."""
-        image = (holding or {}).get('image')
-        if holding and image in self._homes and self._refusals.told(holding):
-            self._look_again(holding['image'])
+    def holding_changed(self, report: ReplicaReport | None) -> None:
+        """Replan an image if a node reports that it has no space for it."""
+        image = (report or {}).get('image')
+        if (
+            report
+            and image in self._homes
+            and self._exclusions.record_report(report)
+        ):
+            self._replan(report['image'])
 
-    def give_up(self, image: str, site: str) -> None:
-        """Choose another site for an image that one does not bring."""
-        self._refusals.give_up(image, site)
-        self._look_again(image)
+    def exclude_site(self, image: str, site: str) -> None:
+        """Exclude a site that failed to replicate an image, and replan the
+        image.
+        """
+        self._exclusions.exclude_site(image, site)
+        self._replan(image)
 
-    def _look_again(self, image: str) -> None:
+    def _replan(self, image: str) -> None:
         with self._lock:
             self._due.add(image)
         self.worker.wake()
 
-    # -- the work ---------------------------------------------------------
+    # -- worker -----------------------------------------------------------
     def _run(self) -> float:
-        if self._coordinator.may_act:
-            self.once()
-        return _LOOK_SECONDS
+        if self._coordinator.can_act:
+            self.run_once()
+        return _CHECK_SECONDS
 
-    def _take(self) -> dict[str, str | None]:
-        """Return image -> home of those that are due."""
+    def _take_due(self) -> dict[str, str | None]:
+        """Dequeue the images that need planning; return image ID -> home site."""
         with self._lock:
-            # There may be room by now for what had none.
+            # Space may have become available for incomplete replica sets.
             due = self._due | {
                 image for image in self._homes if not self._decided.get(image)
             }
@@ -174,47 +191,57 @@ class Decider(Holder):
                 if image in self._homes
             }
 
-    def once(self) -> int:
-        """Decide what is due, and this site's to decide; return how many
-        decisions are new. May be repeated."""
-        due = self._take()
+    def run_once(self) -> int:
+        """Plan the pending images that this site coordinates. Idempotent.
+
+        :returns: the number of replica sets that were created or changed
+        """
+        due = self._take_due()
         if not due:
             return 0
         sites = self._coordinator.sites()
-        silent = self._coordinator.silent(sites)
-        self._ask_homes(due, sites.keys(), silent)
-        mine = [
+        unreachable = self._coordinator.unreachable_sites(sites)
+        self._probe_homes(due, sites.keys(), unreachable)
+        coordinated_keys = [
             f'image/{image}'
             for image, home in due.items()
-            if self._coordinator.sees_to(image, home, sites, silent)
+            if self._coordinator.coordinates(image, home, sites, unreachable)
         ]
-        wanted = []
-        for record in self._log.states(mine):
+        to_plan = []
+        for record in self._records.states(coordinated_keys):
             if not isinstance(record, Record) or record.sealed:
-                continue  # what it asks for is not known
-            bits = read_image_info(record)
-            if not _asks(bits):
-                self._write(bits.image, None)
-                self._plan_room(bits.image, ())
-            elif bits.ready and (bits.manifests or bits.files):
-                wanted.append(bits)
-        return self._plan(wanted, sites) if wanted else 0
+                continue  # its placement policy cannot be read
+            image_info = read_image_info(record)
+            if not _needs_replica_set(image_info):
+                self._write(image_info.image, None)
+                self._reserve_space(image_info.image, ())
+            elif image_info.ready and (
+                image_info.manifests or image_info.files
+            ):
+                to_plan.append(image_info)
+        return self._plan(to_plan, sites) if to_plan else 0
 
-    def _ask_homes(
+    def _probe_homes(
         self,
         due: Mapping[str, str | None],
         sites: Set[str],
-        silent: Collection[str],
+        unreachable: Collection[str],
     ) -> None:
-        """Find out whether those homes answer that have not decided, and for
-        which this site is the next: among many it exchanges with few."""
+        """Probe the home sites of unplanned images for which this site is the
+        fallback.
+
+        In a large cluster a site gossips with few peers, so it would not
+        otherwise notice that a home site is down.
+        """
         late = {
             home
             for image, home in due.items()
             if home
             and home in self._syncs
             and image not in self._decided
-            and self._coordinator.sees_to(image, None, sites - {home}, silent)
+            and self._coordinator.coordinates(
+                image, None, sites - {home}, unreachable
+            )
         }
         for home in late:
             if not self._syncs[home].is_partner:
@@ -223,53 +250,68 @@ class Decider(Holder):
     def _plan(
         self, images: Iterable[ImageInfo], sites: Mapping[str, Record]
     ) -> int:
-        """Plan some images; return how many decisions are new."""
-        planner = self._measured(sites)
-        # Most decisions stay. Who holds what is read of the others alone.
-        found = {bits.image: Planned(bits, self._log) for bits in images}
+        """Plan the images and return the number of changed replica sets."""
+        planner = self._get_planner(sites)
+        # Most replica sets do not change. Read replica reports only for the
+        # images whose set would change.
+        inputs = {
+            image_info.image: PlannerInput(image_info, self._records)
+            for image_info in images
+        }
         new = [
-            found[image.id].with_holdings(self._log, sites.values())
+            inputs[image.id].with_reports(self._records, sites.values())
             for image, plan in planner.plan_all(
-                its.as_decided(
+                planner_input.from_replica_set(
                     sites,
-                    self._refusals.of_image(name),
-                    self._stands_in(its, sites),
+                    self._exclusions.excluded_sites(name),
+                    self._is_fallback(planner_input, sites),
                 )
-                for name, its in found.items()
+                for name, planner_input in inputs.items()
             )
-            if _chosen(image, plan).replaces(found[image.id].before)
+            if _to_replica_set(image, plan).replaces(inputs[image.id].before)
         ]
         return sum(
-            self._follow(image, plan) for image, plan in planner.plan_all(new)
+            self._apply_plan(image, plan)
+            for image, plan in planner.plan_all(new)
         )
 
-    def _stands_in(self, its: Planned, sites: Collection[str]) -> bool:
-        """Say whether another site would decide if it answered this one. It
-        may answer others, and decide at the same time."""
-        return not self._coordinator.sees_to(
-            its.bits.image, its.bits.home, sites
+    def _is_fallback(
+        self, planner_input: PlannerInput, sites: Collection[str]
+    ) -> bool:
+        """Return True if this site coordinates the image only as a fallback.
+
+        The regular coordinator may still be reachable from other sites, and
+        may plan the same image concurrently.
+        """
+        return not self._coordinator.coordinates(
+            planner_input.image_info.image,
+            planner_input.image_info.home,
+            sites,
         )
 
-    def _follow(self, image: PlannerImage, plan: Plan) -> bool:
-        """Write what was planned, if it is another decision."""
-        if not self._write(image.id, _chosen(image, plan)):
+    def _apply_plan(self, image: PlannerImage, plan: Plan) -> bool:
+        """Store the plan as the image's replica set; return True if it
+        changed.
+        """
+        if not self._write(image.id, _to_replica_set(image, plan)):
             return False
         new = {*plan.sites} - image.complete_at - {*image.decided}
-        self._plan_room(image.id, plan.sites, new, plan.bytes_per_site)
+        self._reserve_space(image.id, plan.sites, new, plan.bytes_per_site)
         return True
 
-    def _plan_room(
+    def _reserve_space(
         self,
         image: str,
         sites: Collection[str],
         new: Collection[str] = (),
         size: int = 0,
     ) -> None:
-        """Note which room an image is to take.
+        """Record the space that an image will use at its assigned sites.
 
-        :param sites: all that should hold it; at others it takes none
-        :param new: those of them that are to get it by this decision
-        :param size: bytes that it takes at each
+        :param sites: the whole replica set; reservations at other sites are
+            released
+        :param new: the sites that this plan adds to the replica set
+        :param size: bytes to reserve at each new site
         """
         for site, (_, planned) in self._planned.items():
             if site in new:
@@ -277,114 +319,130 @@ class Decider(Holder):
             elif site not in sites:
                 planned.pop(image, None)
 
-    def _write(self, image: str, found: ReplicaSet | None) -> bool:
-        """Write a decision, if it is another one; None: none is needed."""
+    def _write(self, image: str, new_set: ReplicaSet | None) -> bool:
+        """Store an image's replica set and return True if it changed.
+
+        :param new_set: None clears the stored replica set
+        """
         is_new = False
 
         def change(present: Record | None) -> dict[str, Any] | None:
             nonlocal is_new
             before = decisions.replica_set_of(present)
             is_new = (
-                before is not None if found is None else found.replaces(before)
+                before is not None
+                if new_set is None
+                else new_set.replaces(before)
             )
             if not is_new:
                 return None
             return {
                 replica_set.FIELD: None
-                if found is None
-                else replica_set.to_document(found)
+                if new_set is None
+                else replica_set.to_document(new_set)
             }
 
         try:
-            self._log.update('placement', image, change)
+            self._records.update('placement', image, change)
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
-            INCIDENTS.failed(f'Decision on image {image}', error)
+            INCIDENTS.failed(f'Placement of image {image}', error)
             return False
         if is_new:
-            if found is not None:
+            if new_set is not None:
                 LOG.info(
-                    'Image %s is to be at %s: %s',
+                    'Image %s is assigned to %s: %s',
                     image,
-                    ', '.join(found.sites) or 'no site',
-                    found.reason,
+                    ', '.join(new_set.sites) or 'no site',
+                    new_set.reason,
                 )
-            self._coordinator.written()
+            self._coordinator.on_write()
         return is_new
 
-    # -- what is known ----------------------------------------------------
-    def _measured(self, sites: Mapping[str, Record]) -> Planner:
-        """Return the planner for the sites as they are.
+    # -- planner input ----------------------------------------------------
+    def _get_planner(self, sites: Mapping[str, Record]) -> Planner:
+        """Return a planner for the current sites and their free space.
 
-        How far they are from each other is worked out once for all images of
-        a minute: with hundreds of sites that takes as long as hundreds of
-        plans.
+        Distances between sites are cached for one minute. With hundreds of
+        sites, computing them costs as much as hundreds of plans.
         """
-        found = [self._standing(record) for record in sites.values()]
-        places = {(site.name, site.zone, site.draining) for site in found}
+        planner_sites = [
+            self._planner_site(record) for record in sites.values()
+        ]
+        topology = {
+            (site.name, site.zone, site.draining) for site in planner_sites
+        }
         last, now = self._planner, time.monotonic()
-        if last and last.places == places and now < last.ends:
-            return last.planner.with_free_space(found)
-        planner = Planner(found, self._distance(sites))
-        self._planner = _Measured(planner, places, now + _LOOK_SECONDS)
+        if last and last.topology == topology and now < last.expires_at:
+            return last.planner.with_free_space(planner_sites)
+        planner = Planner(planner_sites, self._distance(sites))
+        self._planner = _CachedPlanner(planner, topology, now + _CHECK_SECONDS)
         return planner
 
-    def _standing(self, record: Record) -> PlannerSite:
-        """Return a site as the planner has it. A site that has not reported
-        its free space is given no replicas."""
+    def _planner_site(self, record: Record) -> PlannerSite:
+        """Convert a site record to planner input.
+
+        A site that has not reported its free space is given no replicas.
+        """
         free = (resolved_values(record).get('site') or {}).get('free') or 0
-        told, planned = self._planned.get(record.id, (free, {}))
-        if told != free:
-            planned = {}  # it is among what the site has taken by now
+        last_free, planned = self._planned.get(record.id, (free, {}))
+        if last_free != free:
+            planned = {}  # the new report includes the reserved space
         self._planned[record.id] = free, planned
         return PlannerSite(
             record.id,
             decisions.zone_of(record) or record.id,
             0
-            if self._refusals.of_all(record.id)
+            if self._exclusions.is_site_excluded(record.id)
             else max(0, free - sum(planned.values())),
-            draining=membership.leaving(record) or record.id in self.absent,
+            draining=membership.leaving(record)
+            or record.id in self.dead_sites,
         )
 
     def _distance(
         self, sites: Mapping[str, Record]
     ) -> Callable[[str, str], float]:
-        """Return what tells the seconds of a round trip between two sites: by
-        their positions, or as long as one tells none, by way of this site."""
+        """Return a function that estimates the round-trip time between two
+        sites.
+
+        The estimate is in seconds and uses network coordinates. If either site
+        has not published coordinates, it is the sum of both round-trip times
+        from this site.
+        """
         positions = {
             site: distances.position(record) for site, record in sites.items()
         }
-        here = {
+        local_rtts = {
             site: sync.distance or _UNKNOWN_SECONDS
             for site, sync in self._syncs.items()
         }
-        here[self._coordinator.site] = 0.0
+        local_rtts[self._coordinator.site] = 0.0
 
-        def distance(one: str, other: str) -> float:
-            a, b = positions[one], positions[other]
+        def distance(first: str, second: str) -> float:
+            a, b = positions[first], positions[second]
             if a is not None and b is not None:
-                found = coordinates.distance(a, b)
+                rtt = coordinates.distance(a, b)
             else:
-                found = here.get(one, _UNKNOWN_SECONDS) + here.get(
-                    other, _UNKNOWN_SECONDS
+                rtt = local_rtts.get(first, _UNKNOWN_SECONDS) + local_rtts.get(
+                    second, _UNKNOWN_SECONDS
                 )
-            return max(_NEAR_SECONDS, found)
+            return max(_NEAR_SECONDS, rtt)
 
         return distance
 
 
-class _Measured(NamedTuple):
-    """A planner that knows how far sites are from each other.
+class _CachedPlanner(NamedTuple):
+    """A cached planner with its precomputed distances between sites.
 
-    :ivar places: the name of each, its zone, and whether it leaves
-    :ivar ends: until when that counts, by the monotonic clock
+    :ivar topology: (name, zone, is leaving) of each site
+    :ivar expires_at: monotonic time at which the cache entry expires
     """
 
     planner: Planner
-    places: set[tuple[str, str, bool]]
-    ends: float
+    topology: set[tuple[str, str, bool]]
+    expires_at: float
 
 
-def _chosen(image: PlannerImage, plan: Plan) -> ReplicaSet:
+def _to_replica_set(image: PlannerImage, plan: Plan) -> ReplicaSet:
     return ReplicaSet(
         plan.sites,
         plan.reason,

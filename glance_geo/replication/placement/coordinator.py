@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which site sees to an image for all: its home, or another one while that is
-silent."""
+"""Selects the one site that does the cluster-wide work for an image.
+
+The coordinator is the image's home site, or a fallback site while the home
+site is unreachable.
+"""
 
 import dataclasses
 from collections.abc import Callable, Collection, Mapping
@@ -14,51 +17,63 @@ from glance_geo.replication.sync.peer_sync import PeerSync
 
 @dataclasses.dataclass(frozen=True)
 class Coordinator:
-    """Tells the parts of one node what is theirs to do.
+    """Determines which cluster-wide image tasks this node is responsible for.
 
-    :ivar log: as ``site_work.led`` gives it
-    :ivar syncs: the exchange with each other site
-    :ivar is_leader: says whether this node does what its site does once
-    :ivar written: called when records changed here
+    :ivar site: name of the local site
+    :ivar records: the record store, wrapped so that only the site's leader
+        node can write
+    :ivar syncs: site name -> metadata synchronization with that site
+    :ivar is_leader: returns True if this node is its site's leader
+    :ivar on_write: called after this node has changed records
     """
 
     site: str
-    log: SiteRecords
+    records: SiteRecords
     syncs: Mapping[str, PeerSync]
     is_leader: Callable[[], bool]
-    written: Callable[[], None]
+    on_write: Callable[[], None]
 
     @property
-    def may_act(self) -> bool:
-        """Whether this node may see to anything now."""
-        return self.is_leader() and not self.log.stale_reason
+    def can_act(self) -> bool:
+        """Whether this node is its site's leader and its metadata is not
+        stale.
+        """
+        return self.is_leader() and not self.records.stale_reason
 
     def sites(self) -> dict[str, Record]:
-        """Return the records of the sites that take part, by name."""
+        """Return site name -> site record for all sites that are not retired."""
         return {
             record.id: record
-            for record in self.log.list('site')
+            for record in self.records.list('site')
             if not membership.retired(record)
         }
 
-    def silent(self, sites: Collection[str]) -> set[str]:
-        """Return those of some sites that do not answer this one."""
+    def unreachable_sites(self, sites: Collection[str]) -> set[str]:
+        """Return the subset of ``sites`` that this node currently cannot
+        reach.
+        """
         return {
             site
             for site, sync in self.syncs.items()
             if site in sites and sync.reachable is False
         }
 
-    def sees_to(
+    def coordinates(
         self,
         image: str,
         home: str | None,
         sites: Collection[str],
-        silent: Collection[str] = (),
+        unreachable: Collection[str] = (),
     ) -> bool:
-        """Say whether an image is this site's to see to; see
-        ``chosen.deciding``."""
+        """Return True if the local site coordinates the given image.
+
+        The rule is defined by ``replica_set.coordinator_site``.
+
+        :param home: the image's home site, or None if it has none
+        :param sites: names of all member sites
+        :param unreachable: sites to skip because they do not respond
+        """
         return (
-            replica_set.coordinator_site(image, home, sites, silent)
+            replica_set.coordinator_site(image, home, sites, unreachable)
             == self.site
         )

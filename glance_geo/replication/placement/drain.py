@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Handing on what a site has, before it leaves: when it is switched off,
-nothing may be lost.
+"""Drains a site, so that it can be switched off without losing data.
 
-Each copy here needs another site that promises to keep its own, as one that
-is evicted does (``eviction``); a site that leaves makes no such promise any
-more. Where no other site has an image, and none wants it, one of them becomes
-its home, and so pulls it. Nothing is removed here: a site that stays after all
-has what it had.
+For each local replica, another site must grant a lease: a durable commitment
+to keep its own replica, as in ``replicas.eviction``. A draining site grants no
+leases itself. If no other site stores or requires an image, one of them
+becomes the image's home site and therefore pulls it. A drain deletes nothing,
+so a site still has all its data if the drain is cancelled.
 """
 
 import contextlib
@@ -36,8 +35,12 @@ from glance_geo.core.replicas import read_reports
 from glance_geo.core.topology import NodeName
 from glance_geo.core.transfer.stats import RateMeter
 from glance_geo.replication.cluster import membership, retirement
-from glance_geo.replication.placement.drain_progress import HandingOn
-from glance_geo.replication.placement.handoff import Heirs, Stuck, Waits
+from glance_geo.replication.placement.drain_progress import DrainProgress
+from glance_geo.replication.placement.handoff import (
+    HandoffBlocked,
+    HandoffPending,
+    ImageHandoff,
+)
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.replicas.leases import Copy, Promises
 from glance_geo.replication.rpc.node_clients import NodeClients
@@ -49,92 +52,99 @@ from glance_geo.replication.sync.gossip import PeerSyncs
 LOG = logging.getLogger(__name__)
 
 CALL = '/v1/leave'
-"""By which a site asks another one to release it."""
+"""RPC path by which a site asks another site to retire it."""
 
-# Between looks at the images that are left, or as long as one took; longer
-# while nothing comes of it.
+# The delay between passes over the remaining images is at least this, or the
+# duration of the last pass. It backs off while there is no progress.
 _PAUSE_SECONDS = 1.0
 _IDLE_SECONDS, _IDLE_PART = 10.0, 10
-# All images are looked at again: users may go on to upload, and other sites to
-# come and go. At most a tenth of the time goes into that.
+# Rescan all images periodically, because users may still upload and other
+# sites may join or leave. Rescans use at most a tenth of the time.
 _ALL_SECONDS = 30.0
 _ALL_PART = 10
-# So many images are handed on together, and written at once.
-_TOGETHER, _AT_ONCE = 500, 8
-# How many of the nearest sites are asked whether they have all records, how
-# often, and how long after one another: they may be hearing of the last ones.
-_ASKED, _TRIES, _TRY_SECONDS = 4, 10, 0.5
-# How fast it goes is said as of the last minute.
+# Images per handoff batch, and the number of concurrent writers.
+_BATCH_SIZE, _CONCURRENCY = 500, 8
+# Number of nearest sites asked whether they have all local records, number of
+# attempts, and delay between them. The last records may be in transit.
+_SITES_QUERIED, _TRIES, _TRY_SECONDS = 4, 10, 0.5
+# Window over which the transfer rate is averaged.
 _RATE_SECONDS = 60.0
 _REJECTED = (
-    'other sites reject its record as invalid: correct or delete the image'
+    'other sites reject the image record as invalid: correct or delete the '
+    'image'
 )
 
 
-class Departure:
-    """Hands on what one site has, from when it is to leave.
+class DrainController:
+    """Copies this site's images to other sites before it is switched off.
 
-    :param syncs: the exchange with each peer
-    :param nodes: of sites that have several
-    :param written: called when records changed here
-    :param released: called when this site takes part no more
-    :ivar progress: None: the site stays
+    A background worker runs while the site is marked as draining, and reports
+    when all image data and metadata are safe elsewhere.
+
+    :param syncs: metadata synchronization with each peer site
+    :param nodes: clients for the individual nodes of multi-node sites
+    :param on_write: called after this object has changed records
+    :param on_retired: called after another site has retired this site
+    :ivar progress: state of the drain; None if no drain is running
     """
 
     def __init__(
         self,
         site: str,
-        log: SiteRecords,
+        records: SiteRecords,
         store: ChunkCounts,
         syncs: PeerSyncs,
         nodes: NodeClients,
         evictor: Evictor,
-        written: Callable[[], None],
-        released: Callable[[], None],
+        on_write: Callable[[], None],
+        on_retired: Callable[[], None],
     ):
         self._site = site
-        self._log = log
+        self._records = records
         self._store = store
         self._syncs = syncs
         self._nodes = nodes
-        self._written = written
-        self._released = released
-        self._heirs = Heirs(
-            site, log, store, syncs, written, evictor.shares.promised
+        self._on_write = on_write
+        self._on_retired = on_retired
+        self._handoff = ImageHandoff(
+            site, records, store, syncs, on_write, evictor.shares.promised
         )
-        self._promises = Promises()
+        self._leases = Promises()
         self._meter = RateMeter(_RATE_SECONDS)
         self._all_due = 0.0
-        self._in_vain = 0
-        # Counts who began or cancelled it: what was found before is old then.
+        self._idle_passes = 0
+        # Incremented when a drain is started or cancelled, which invalidates
+        # the result of a pass that is still running.
         self._asked = 0
-        self.progress: HandingOn | None = None
+        self.progress: DrainProgress | None = None
         self.worker = Worker('drain', self._run)
 
     def start(self) -> None:
-        """Go on with what was begun before a restart."""
+        """Start the worker, which resumes a drain interrupted by a restart."""
         self.worker.start()
 
-    # -- what an operator asks for ----------------------------------------
+    # -- operator commands ------------------------------------------------
     def begin(self) -> None:
-        """Hand on all there is, also after a restart, until ``cancel``.
+        """Mark the site as draining and start handing off its images.
 
-        :raises SiteRetired: this site has left
+        The drain survives agent restarts and continues until ``cancel``.
+
+        :raises SiteRetired: this site has already been retired
         """
-        since = membership.retired(self._log.get('site', self._site))
+        since = membership.retired(self._records.get('site', self._site))
         if since is not None:
             raise errors.SiteRetired(
-                membership.refusal(self._log, self._site, since)
+                membership.refusal(self._records, self._site, since)
             )
-        if membership.set_leaving(self._log, self._site, True):
-            self._written()
-        # Whoever asks wants to know how it is now.
+        if membership.set_leaving(self._records, self._site, True):
+            self._on_write()
+        # The caller expects current progress, not an earlier result.
         self._restart()
 
     def cancel(self) -> None:
-        """Stay. What was handed on is at both sites."""
-        if membership.set_leaving(self._log, self._site, False):
-            self._written()
+        """Cancel the drain. Images already handed off remain at both sites."""
+        if membership.set_leaving(self._records, self._site, False):
+            self._on_write()
         self._restart()
 
     def _restart(self) -> None:
@@ -145,160 +155,191 @@ class Departure:
         """
         self._asked += 1
         self.progress = None
-        self._promises.forget()
-        self._heirs.forget()
+        self._leases.forget()
+        self._handoff.clear_leases()
         self.worker.wake()
 
     def leave(self) -> str:
-        """Have another site release this one; return its name.
+        """Ask the nearest reachable site to retire this site from the cluster.
 
-        :raises PeerRefused: none does; the text says why
+        Other sites are tried in order of distance if it refuses.
+
+        :returns: the name of the site that accepted the request
+        :raises PeerRefused: no site accepted; the message lists the reasons
         """
-        own = self._log.vector()
+        local_vector = self._records.vector()
         causes = []
-        for sync in self._heirs.near():
+        for sync in self._handoff.nearest_targets():
             peer = sync.peer
             try:
-                with contextlib.suppress(errors.SiteRetired):  # it did before
-                    peer.ask(CALL, {'vector': own})
-                membership.learn(self._log, peer.standing())
-                self._released()
+                # already retired
+                with contextlib.suppress(errors.SiteRetired):
+                    peer.ask(CALL, {'vector': local_vector})
+                membership.learn(self._records, peer.standing())
+                self._on_retired()
                 return peer.site
             except errors.GeoError as error:
                 causes.append(str(error))
         raise errors.PeerRefused(
-            f'no other site releases site {self._site}: '
+            f'cannot retire site {self._site}, because no other site '
+            'accepted the request: '
             f'{"; ".join(causes) or "none can be reached"}'
         )
 
-    # -- the work ---------------------------------------------------------
+    # -- worker -----------------------------------------------------------
     def _run(self) -> float | None:
-        record = self._log.get('site', self._site)
+        record = self._records.get('site', self._site)
         if not membership.leaving(record):
             self.progress = None  # another node may have cancelled the drain
             return None
         if membership.retired(record):
             return None
         try:
-            pause = self.once()
+            pause = self.run_once()
         except errors.GeoError as error:
-            self.progress = HandingOn(error=str(error))
+            self.progress = DrainProgress(error=str(error))
             raise
         if self.progress is not None:
-            self._meter.update_total(self.progress.moved, time.monotonic())
+            self._meter.update_total(
+                self.progress.transferred_bytes, time.monotonic()
+            )
         return pause
 
-    def once(self) -> float:
-        """Hand on what can be now, and note how far it is. May be repeated.
+    def run_once(self) -> float:
+        """Run one handoff pass over the images and update ``progress``.
 
-        :returns: after how many seconds that is worth it
+        Safe to call repeatedly.
+
+        :returns: seconds to wait before the next pass
         """
-        began, asked, known = time.monotonic(), self._asked, self.progress
-        sites = list(self._log.sites())
-        if known and known.looked and known.left and began < self._all_due:
-            before = len(known.left), known.moved
-            self._hand_on(list(self._still_left(known)), known, sites)
-            if not known.left:
-                return 0.0  # once more, to be sure
-            is_new = (len(known.left), known.moved) != before
-            self._in_vain = 0 if is_new else self._in_vain + 1
+        began, generation, previous = (
+            time.monotonic(),
+            self._asked,
+            self.progress,
+        )
+        sites = list(self._records.sites())
+        if (
+            previous
+            and previous.scanned
+            and previous.remaining
+            and began < self._all_due
+        ):
+            before = len(previous.remaining), previous.transferred_bytes
+            self._hand_off(
+                list(self._remaining_images(previous)), previous, sites
+            )
+            if not previous.remaining:
+                return 0.0  # confirm with a full rescan
+            is_new = (
+                len(previous.remaining),
+                previous.transferred_bytes,
+            ) != before
+            self._idle_passes = 0 if is_new else self._idle_passes + 1
             took = time.monotonic() - began
             return backoff_delay(
-                1 + self._in_vain,
+                1 + self._idle_passes,
                 max(_PAUSE_SECONDS, took),
                 max(_IDLE_SECONDS, _IDLE_PART * took),
             )
-        images = list(self._all_here(sites))
-        found = HandingOn.of(images)
-        if known is None or known.error:
-            self.progress = found
-        self._hand_on(images, found, sites)
+        images = list(self._local_images(sites))
+        state = DrainProgress.for_images(images)
+        if previous is None or previous.error:
+            self.progress = state
+        self._hand_off(images, state, sites)
         if self.worker.stopping:
             return 0.0
-        if not found.left:
-            found.records_at = self._find_records()
-            found.safe = found.records_at is not None
-        found.looked = True
-        if found.safe and not (known and known.safe):
+        if not state.remaining:
+            state.metadata_synced_to = self._wait_for_synced_site()
+            state.safe = state.metadata_synced_to is not None
+        state.scanned = True
+        if state.safe and not (previous and previous.safe):
             LOG.info(
-                'Site %s may be switched off: other sites have all of its %d '
-                'images, and its records',
+                'Site %s can be switched off: other sites have all of its '
+                '%d images and its metadata',
                 self._site,
-                found.images,
+                state.images,
             )
-        if self._asked == asked:
-            self.progress = found
+        if self._asked == generation:
+            self.progress = state
         took = time.monotonic() - began
         self._all_due = time.monotonic() + max(_ALL_SECONDS, _ALL_PART * took)
-        if found.safe:
+        if state.safe:
             return _ALL_SECONDS
-        return _PAUSE_SECONDS if found.left else max(_PAUSE_SECONDS, took)
+        return _PAUSE_SECONDS if state.remaining else max(_PAUSE_SECONDS, took)
 
     @property
     def is_draining(self) -> bool:
         """Whether any node of this site has started a drain."""
-        return membership.leaving(self._log.get('site', self._site))
+        return membership.leaving(self._records.get('site', self._site))
 
     def status(self) -> dict[str, Any] | None:
-        """Return how far it is, for the node's status."""
-        found = self.progress
+        """Return the drain progress for the agent status, or None if not
+        draining.
+        """
+        state = self.progress
         return (
             None
-            if found is None
-            else found.status(self._meter.rate(time.monotonic()))
+            if state is None
+            else state.status(self._meter.rate(time.monotonic()))
         )
 
     # -- images -----------------------------------------------------------
-    def _all_here(self, sites: Iterable[Record]) -> Iterator[ImageInfo]:
-        """Yield the images of which something would go with this site."""
-        own = membership.nodes_at(
+    def _local_images(self, sites: Iterable[Record]) -> Iterator[ImageInfo]:
+        """Yield the images that have their home or any data at this site."""
+        local_nodes = membership.nodes_at(
             record for record in sites if record.id == self._site
         )
-        copies = self._store.replicas()
-        for record in self._log.list_strict('image'):
-            bits = read_image_info(record)
-            if not bits.deleted and (
-                bits.home == self._site
+        stored_replicas = self._store.replicas()
+        for record in self._records.list_strict('image'):
+            image_info = read_image_info(record)
+            if not image_info.deleted and (
+                image_info.home == self._site
                 or self._is_rejected(record)
-                or any(its.site == self._site for its in bits.site_local)
-                or not copies.isdisjoint(
-                    itertools.product(bits.names, bits.manifests)
+                or any(
+                    location.site == self._site
+                    for location in image_info.site_local
                 )
-                or any(holding['total'] for holding in self._held(bits, own))
+                or not stored_replicas.isdisjoint(
+                    itertools.product(image_info.names, image_info.manifests)
+                )
+                or any(
+                    report['total']
+                    for report in self._held(image_info, local_nodes)
+                )
             ):
-                yield bits
+                yield image_info
 
     def _is_rejected(self, record: Record | None) -> bool:
         """Return True if peers quarantine a record. Their version vectors
         pass such a record, although they lack its latest changes."""
         return (
             record is not None
-            and not self._log.replicates
+            and not self._records.replicates
             and bool(validation.invalid_fields(record))
         )
 
-    def _still_left(self, known: HandingOn) -> Iterator[ImageInfo]:
-        """Yield the images that are left as they are now."""
-        for image in [*known.left]:
-            record = self._log.get('image', image)
-            bits = None if record is None else read_image_info(record)
-            if bits is None or bits.deleted:
-                known.end(image)
+    def _remaining_images(self, state: DrainProgress) -> Iterator[ImageInfo]:
+        """Yield the current state of images that are not handed off yet."""
+        for image in [*state.remaining]:
+            record = self._records.get('image', image)
+            image_info = None if record is None else read_image_info(record)
+            if image_info is None or image_info.deleted:
+                state.mark_done(image)
             else:
-                yield bits
+                yield image_info
 
-    def _hand_on(
+    def _hand_off(
         self,
         images: Sequence[ImageInfo],
-        found: HandingOn,
+        state: DrainProgress,
         sites: Sequence[Record],
     ) -> None:
-        """Hand on some images, and note how far each is."""
+        """Hand off the images in batches and record the result in ``state``."""
         members = {*self._syncs.members()}
-        self._heirs.leaving = {
+        self._handoff.leaving = {
             record.id for record in sites if membership.leaving(record)
         }
-        staying = members - {self._site, *self._heirs.leaving}
+        staying = members - {self._site, *self._handoff.leaving}
         for sync in self._syncs.values():
             # A node that does not lead its site may never have called a peer.
             if sync.reachable is None:
@@ -306,121 +347,139 @@ class Departure:
         nodes = membership.nodes_at(
             record for record in sites if record.id in members
         )
-        for start in range(0, len(images), _TOGETHER):
+        for start in range(0, len(images), _BATCH_SIZE):
             if self.worker.stopping:
                 return
-            some = images[start : start + _TOGETHER]
-            self._hand_on_some(some, found, nodes, staying)
+            batch = images[start : start + _BATCH_SIZE]
+            self._hand_off_batch(batch, state, nodes, staying)
 
-    def _hand_on_some(
+    def _hand_off_batch(
         self,
         images: Iterable[ImageInfo],
-        found: HandingOn,
+        state: DrainProgress,
         nodes: Sequence[NodeName],
         staying: Set[str],
     ) -> None:
-        """Hand on some images together.
+        """Hand off one batch of images and request their leases together.
 
-        :param nodes: of the sites that take part
-        :param staying: the names of those that stay
+        :param nodes: the nodes of all member sites
+        :param staying: the member sites that are not draining
         """
-        copies: dict[str, list[Copy]] = {}
+        lease_requests: dict[str, list[Copy]] = {}
 
-        def hand_on(bits: ImageInfo) -> None:
+        def hand_off(image_info: ImageInfo) -> None:
             if self.worker.stopping:
                 return
-            if self._is_rejected(self._log.get('image', bits.image)):
-                found.stick(bits.image, _REJECTED)
+            if self._is_rejected(self._records.get('image', image_info.image)):
+                state.stick(image_info.image, _REJECTED)
                 return
-            held = self._held(bits, nodes)
+            reports = self._held(image_info, nodes)
             try:
-                copies[bits.image] = self._heirs.hand_on(bits, held, staying)
-            except Stuck as why:
-                found.stick(bits.image, str(why))
-            except (Waits, errors.GeoError) as why:
-                found.wait(
-                    bits.image, str(why), self._left(bits, held, staying)
+                lease_requests[image_info.image] = self._handoff.hand_off(
+                    image_info, reports, staying
+                )
+            except HandoffBlocked as reason:
+                state.stick(image_info.image, str(reason))
+            except (HandoffPending, errors.GeoError) as reason:
+                state.mark_pending(
+                    image_info.image,
+                    str(reason),
+                    self._remaining_bytes(image_info, reports, staying),
                 )
 
-        # What is written at once is made durable together.
-        with ThreadPoolExecutor(_AT_ONCE, 'departure') as pool:
-            for done in [pool.submit(hand_on, bits) for bits in images]:
+        # Concurrent writes share one flush to disk.
+        with ThreadPoolExecutor(_CONCURRENCY, 'departure') as pool:
+            for done in [
+                pool.submit(hand_off, image_info) for image_info in images
+            ]:
                 done.result()
-        refused = self._promises.ask(
-            [copy for each in copies.values() for copy in each],
+        refused = self._leases.ask(
+            [
+                request
+                for image_requests in lease_requests.values()
+                for request in image_requests
+            ],
             self._reached(),
         )
-        for image in copies:
+        for image in lease_requests:
             if image in refused:
-                found.wait(image, refused[image], 0)
+                state.mark_pending(image, refused[image], 0)
             else:
-                found.end(image)
+                state.mark_done(image)
 
     def _reached(self) -> dict[NodeName, PeerClient]:
-        """Return the nodes of the sites that answer and stay, the nearest
-        first."""
+        """Return the nodes of reachable, non-draining sites, nearest first."""
         return {
             node: peer
-            for sync in self._heirs.near()
+            for sync in self._handoff.nearest_targets()
             for node, peer in self._nodes.of(sync.peer).items()
         }
 
     def _held(
-        self, bits: ImageInfo, nodes: Iterable[NodeName]
+        self, image_info: ImageInfo, nodes: Iterable[NodeName]
     ) -> list[ReplicaReport]:
-        """Return what some nodes hold of an image; also of those that have
-        nothing, but say why."""
+        """Return the replica reports of the given nodes for an image.
+
+        A report without data is included if it describes a pull.
+        """
         return [
-            told.report
-            for told in read_reports(self._log, bits, nodes)
-            if told.report['total'] or told.report.get('pull')
+            timed.report
+            for timed in read_reports(self._records, image_info, nodes)
+            if timed.report['total'] or timed.report.get('pull')
         ]
 
-    def _left(
+    def _remaining_bytes(
         self,
-        bits: ImageInfo,
-        held: Iterable[ReplicaReport],
+        image_info: ImageInfo,
+        reports: Iterable[ReplicaReport],
         staying: Collection[str],
     ) -> int:
-        """Return how many bytes of an image no site has that stays."""
+        """Return the bytes that the most complete non-draining site lacks."""
         size, placement = (
-            bits.size or 0,
-            decisions.Placement(self._log, bits, include_prefetch=False),
+            image_info.size or 0,
+            decisions.Placement(
+                self._records, image_info, include_prefetch=False
+            ),
         )
         return size - max(
             (
                 progress.compute_progress(
-                    size, placement.at(holding['site']), bits.ready, holding
+                    size,
+                    placement.at(report['site']),
+                    image_info.ready,
+                    report,
                 ).present_bytes
-                for holding in held
-                if holding['site'] in staying and bits.matches_report(holding)
+                for report in reports
+                if report['site'] in staying
+                and image_info.matches_report(report)
             ),
             default=0,
         )
 
     # -- records ----------------------------------------------------------
-    def _find_records(self) -> str | None:
-        """Return a site that has all that was written here; wait a while for
-        one that is about to."""
+    def _wait_for_synced_site(self) -> str | None:
+        """Wait briefly for a site that has all local writes; return it or
+        None.
+        """
         for _ in range(_TRIES):
-            found = self._has_all()
-            if found is not None or self.worker.stopping:
-                return found
+            synced_site = self._find_synced_site()
+            if synced_site is not None or self.worker.stopping:
+                return synced_site
             self.worker.pause(_TRY_SECONDS)
         return None
 
-    def _has_all(self) -> str | None:
-        """Return a site that has all that was written here; None: none."""
-        mine = self._log.vector()
-        for sync in self._heirs.near()[:_ASKED]:
-            if self._log.replicates:
+    def _find_synced_site(self) -> str | None:
+        """Return a nearby site that has applied all local writes, or None."""
+        local_vector = self._records.vector()
+        for sync in self._handoff.nearest_targets()[:_SITES_QUERIED]:
+            if self._records.replicates:
                 return sync.peer.site
             try:
-                theirs = validation.parse_vector(
+                peer_vector = validation.parse_vector(
                     sync.peer.digest({}).get('vector')
                 )
             except errors.GeoError:
                 continue
-            if not retirement.lacking(self._site, mine, theirs):
+            if not retirement.lacking(self._site, local_vector, peer_vector):
                 return sync.peer.site
         return None

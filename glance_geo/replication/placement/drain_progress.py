@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How far a site is with handing on what it has, for who waits for it."""
+"""Tracks the progress of a site drain and summarizes it for operators."""
 
 import collections
 import dataclasses
@@ -9,120 +9,128 @@ from typing import Any
 
 from glance_geo.core.images.image_info import ImageInfo
 
-# How many images are told.
-_TOLD = 100
-# How many reasons one line names.
-_NAMED = 2
+# Maximum number of images listed in the status.
+_MAX_LISTED = 100
+# Maximum number of reasons in the one-line summary.
+_MAX_REASONS = 2
 
 
 @dataclasses.dataclass
-class HandingOn:
-    """What of a site's images has to be elsewhere before it leaves.
+class DrainProgress:
+    """Progress of copying a site's images elsewhere before it is switched off.
 
-    :ivar images: how many there are
-    :ivar size: their bytes
-    :ivar left: image -> bytes of it that no other site has, of those that
-        others do not keep yet
-    :ivar waits: image -> what it waits for
-    :ivar stuck: image -> why an operator has to see to it
-    :ivar records_at: a site that has all that was written here
-    :ivar looked: whether each image was looked at
-    :ivar safe: whether the site may be switched off
-    :ivar error: why nothing can be handed on
+    :ivar images: total number of images to hand off
+    :ivar size: total size of those images in bytes
+    :ivar remaining: image ID -> bytes that no other site has, for images that
+        are not safe yet
+    :ivar pending: image ID -> the event that its handoff is waiting for
+    :ivar stuck: image ID -> why its handoff needs an operator's action
+    :ivar metadata_synced_to: a site that has applied all local writes
+    :ivar scanned: whether every image has been checked
+    :ivar safe: whether the site can be switched off
+    :ivar error: the error that prevents the whole drain, if any
     """
 
     images: int = 0
     size: int = 0
-    left: dict[str, int] = dataclasses.field(default_factory=dict)
-    waits: dict[str, str] = dataclasses.field(default_factory=dict)
+    remaining: dict[str, int] = dataclasses.field(default_factory=dict)
+    pending: dict[str, str] = dataclasses.field(default_factory=dict)
     stuck: dict[str, str] = dataclasses.field(default_factory=dict)
-    records_at: str | None = None
-    looked: bool = False
+    metadata_synced_to: str | None = None
+    scanned: bool = False
     safe: bool = False
     error: str | None = None
 
     @classmethod
-    def of(cls, images: Iterable[ImageInfo]) -> 'HandingOn':
-        """Return that nothing of some images was handed on yet."""
-        left = {bits.image: bits.size or 0 for bits in images}
-        return cls(len(left), sum(left.values()), left)
+    def for_images(cls, images: Iterable[ImageInfo]) -> 'DrainProgress':
+        """Return the initial progress, with none of ``images`` handed off."""
+        remaining = {
+            image_info.image: image_info.size or 0 for image_info in images
+        }
+        return cls(len(remaining), sum(remaining.values()), remaining)
 
-    def end(self, image: str) -> None:
-        """Others keep an image, or it is gone."""
-        for what in (self.left, self.waits, self.stuck):
-            what.pop(image, None)
+    def mark_done(self, image: str) -> None:
+        """Mark an image as done: it is safe at another site, or was deleted."""
+        for mapping in (self.remaining, self.pending, self.stuck):
+            mapping.pop(image, None)
 
-    def wait(self, image: str, why: str, left: int) -> None:
-        """An image is not where it has to be yet.
+    def mark_pending(self, image: str, reason: str, remaining: int) -> None:
+        """Mark an image as still waiting to be handed off to another site.
 
-        :param left: bytes of it that no other site has
+        :param reason: what the handoff is waiting for, shown to operators
+        :param remaining: bytes of the image that no other site has yet
         """
-        self.left[image], self.waits[image] = left, why
+        self.remaining[image], self.pending[image] = remaining, reason
         self.stuck.pop(image, None)
 
-    def stick(self, image: str, why: str) -> None:
-        """An operator has to decide about an image."""
-        self.stuck[image] = why
-        self.waits.pop(image, None)
+    def stick(self, image: str, reason: str) -> None:
+        """Record that an image cannot be handed off until an operator acts."""
+        self.stuck[image] = reason
+        self.pending.pop(image, None)
 
     @property
-    def moved(self) -> int:
-        """How many bytes are at other sites."""
-        return self.size - sum([*self.left.values()])
+    def transferred_bytes(self) -> int:
+        """The number of bytes of image data that other sites already have."""
+        return self.size - sum([*self.remaining.values()])
 
     def obstacle(self) -> str | None:
-        """Return in one line why the site may not be switched off; None: it
-        may."""
+        """Return one line on why the site cannot be switched off, or None if
+        it can.
+        """
         if self.safe:
             return None
         if self.error:
             return self.error
-        if not self.looked:
-            return 'not every image was looked at yet'
-        # What nobody else will see to comes first.
-        why = [
+        if not self.scanned:
+            return 'not all images have been checked yet'
+        # List the reasons that need an operator's action first.
+        reasons = [
             f'{_count(count, "image")}: {cause}'
-            for found in (self.stuck, self.waits)
+            for by_image in (self.stuck, self.pending)
             for cause, count in collections.Counter(
-                [*found.values()]
+                [*by_image.values()]
             ).most_common()
         ]
-        if not why:
-            return 'no other site has all that was written here yet'
-        more = len(why) - _NAMED
-        return '; '.join(why[:_NAMED]) + (
+        if not reasons:
+            return (
+                'no other site has received all metadata written at this '
+                'site yet'
+            )
+        more = len(reasons) - _MAX_REASONS
+        return '; '.join(reasons[:_MAX_REASONS]) + (
             f'; and {_count(more, "other reason")}' if more > 0 else ''
         )
 
     def status(self, rate: int) -> dict[str, Any]:
-        """Return how far it is, for the node's status.
+        """Return the drain progress as a JSON-compatible dictionary.
 
-        :param rate: bytes a second that reach other sites; 0: none, or that is
-            not known
+        :param rate: bytes per second that reach other sites; 0 if idle or
+            unknown
         """
-        moved = self.moved
-        known = rate if rate and moved < self.size else None
+        transferred = self.transferred_bytes
+        active_rate = rate if rate and transferred < self.size else None
         return {
             'images': self.images,
-            'done': self.images - len(self.left),
+            'done': self.images - len(self.remaining),
             'bytes': self.size,
-            'bytes_done': moved,
-            'bytes_per_second': known,
-            'seconds_left': known and round((self.size - moved) / known),
-            'pending': _first(self.waits),
+            'bytes_done': transferred,
+            'bytes_per_second': active_rate,
+            'seconds_left': active_rate
+            and round((self.size - transferred) / active_rate),
+            'pending': _first(self.pending),
             'stuck': _first(self.stuck),
-            'waiting': len(self.waits),
-            'metadata_synced_to': self.records_at,
-            'scanned': self.looked,
+            'waiting': len(self.pending),
+            'metadata_synced_to': self.metadata_synced_to,
+            'scanned': self.scanned,
             'safe': self.safe,
             'blocked_reason': self.obstacle(),
             'error': self.error,
         }
 
 
-def _first(found: Mapping[str, str]) -> dict[str, str]:
-    return dict(itertools.islice([*found.items()], _TOLD))
+def _first(reasons: Mapping[str, str]) -> dict[str, str]:
+    return dict(itertools.islice([*reasons.items()], _MAX_LISTED))
 
 
-def _count(number: int, what: str) -> str:
-    return f'{number} {what}{"" if number == 1 else "s"}'
+def _count(number: int, noun: str) -> str:
+    return f'{number} {noun}{"" if number == 1 else "s"}'

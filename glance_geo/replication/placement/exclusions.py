@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites that get no copy of an image, or of none, whatever they say of their
-room: it does not fit there, or they did not bring what they should have.
+"""Temporarily excludes sites from placement, whatever free space they report.
 
-What a site tells of itself is believed only so far: one that takes more than
-it keeps costs an image one copy, for as long as it is waited for.
+A site is excluded for one image if the image did not fit there, and for all
+new images if it failed to replicate the images assigned to it. This limits the
+harm of false reports: a site that accepts more than it stores costs an image
+one replica, and only until the timeout.
 """
 
 import threading
@@ -13,75 +14,88 @@ from typing import NamedTuple
 from glance_geo.core.images.progress import State
 from glance_geo.core.images.replica_reports import ReplicaReport
 
-# For so long a site is not chosen again for what did not fit there. A disk may
-# be full for a moment only, so it is short at first, and doubles each time.
+# How long a site is excluded for an image that did not fit. A disk may be full
+# only briefly, so the period starts short and doubles each time.
 _UNFIT_SECONDS = 30.0
-_UNFIT_MOST_SECONDS = 3600.0
-# For so long a site that brought nothing is not chosen at all.
-_GIVEN_UP_SECONDS = 7 * 86_400.0
+_UNFIT_MAX_SECONDS = 3600.0
+# How long a site that replicated nothing is excluded for all images.
+_EXCLUDED_SECONDS = 7 * 86_400.0
 
 
-class _Refusal(NamedTuple):
-    """For how long a site does not get an image.
+class _Exclusion(NamedTuple):
+    """The period for which a site is excluded for one image.
 
-    :ivar ends: by the monotonic clock
-    :ivar seconds: how long it is in all
+    :ivar expires_at: monotonic time at which the exclusion ends
+    :ivar seconds: total duration of the exclusion
     """
 
-    ends: float = 0.0
+    expires_at: float = 0.0
     seconds: float = 0.0
 
 
-class Refusals:
-    """Remembers them for a while. Safe for several threads."""
+class ExclusionList:
+    """Expiring list of sites that placement must not choose. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        # Image -> site -> its last refusal, also if that has ended.
-        self._unfit: dict[str, dict[str, _Refusal]] = {}
-        # Site -> until when it gets nothing new.
-        self._given_up: dict[str, float] = {}
+        # Image ID -> site -> its latest exclusion, kept after it expires.
+        self._by_image: dict[str, dict[str, _Exclusion]] = {}
+        # Site -> monotonic time until which it is assigned no new images.
+        self._excluded_until: dict[str, float] = {}
 
-    def told(self, holding: ReplicaReport) -> bool:
-        """Take note if a node told that an image does not fit there; say
-        whether it did."""
-        pull = holding.get('pull') or {}
+    def record_report(self, report: ReplicaReport) -> bool:
+        """Exclude a site for an image if the report says that it does not fit.
+
+        The exclusion lasts 30 seconds and doubles with each recurrence, up to
+        one hour. Reports about optional background fills are ignored.
+
+        :returns: True if the report says that a required image does not fit
+        """
+        pull = report.get('pull') or {}
         if pull.get('state') != State.DOES_NOT_FIT or pull.get('fill'):
             return False
         with self._lock:
-            sites = self._unfit.setdefault(holding['image'], {})
+            sites = self._by_image.setdefault(report['image'], {})
             last, now = (
-                sites.get(holding['site'], _Refusal()),
+                sites.get(report['site'], _Exclusion()),
                 time.monotonic(),
             )
-            if last.ends <= now:
+            if last.expires_at <= now:
                 seconds = min(
-                    2 * last.seconds or _UNFIT_SECONDS, _UNFIT_MOST_SECONDS
+                    2 * last.seconds or _UNFIT_SECONDS, _UNFIT_MAX_SECONDS
                 )
-                sites[holding['site']] = _Refusal(now + seconds, seconds)
+                sites[report['site']] = _Exclusion(now + seconds, seconds)
         return True
 
-    def give_up(self, image: str, site: str) -> None:
-        """A site did not bring an image, and had all the time for it."""
-        ends = time.monotonic() + _GIVEN_UP_SECONDS
-        with self._lock:
-            sites = self._unfit.setdefault(image, {})
-            sites[site] = _Refusal(ends, _GIVEN_UP_SECONDS)
-            self._given_up[site] = ends
+    def exclude_site(self, image: str, site: str) -> None:
+        """Exclude a site for 7 days because it did not replicate an image in
+        time.
 
-    def forget(self, image: str) -> None:
-        """No sites are chosen for an image any more."""
+        The exclusion covers this image and all new assignments.
+        """
+        expires_at = time.monotonic() + _EXCLUDED_SECONDS
         with self._lock:
-            self._unfit.pop(image, None)
+            sites = self._by_image.setdefault(image, {})
+            sites[site] = _Exclusion(expires_at, _EXCLUDED_SECONDS)
+            self._excluded_until[site] = expires_at
 
-    def of_image(self, image: str) -> frozenset[str]:
-        """Return the sites that do not get an image."""
+    def clear_image(self, image: str) -> None:
+        """Discard the exclusions of an image that no longer needs placement."""
         with self._lock:
-            sites, now = self._unfit.get(image, {}), time.monotonic()
+            self._by_image.pop(image, None)
+
+    def excluded_sites(self, image: str) -> frozenset[str]:
+        """Return the sites that must not currently be chosen for an image."""
+        with self._lock:
+            sites, now = self._by_image.get(image, {}), time.monotonic()
             return frozenset(
-                site for site, its in sites.items() if its.ends > now
+                site
+                for site, exclusion in sites.items()
+                if exclusion.expires_at > now
             )
 
-    def of_all(self, site: str) -> bool:
-        """Say whether a site gets nothing new."""
-        return time.monotonic() < self._given_up.get(site, 0.0)
+    def is_site_excluded(self, site: str) -> bool:
+        """Return True if the site must not currently be assigned any new
+        image.
+        """
+        return time.monotonic() < self._excluded_until.get(site, 0.0)

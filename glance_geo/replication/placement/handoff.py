@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finding other sites for the images of one that leaves."""
+"""Finds other sites to take over the images of a draining site.
+
+If no other site has a complete replica of an image, a nearby site becomes the
+image's home site, which makes that site pull the image.
+"""
 
 import logging
 import math
@@ -38,61 +42,64 @@ from glance_geo.replication.sync.peer_sync import PeerSync
 
 LOG = logging.getLogger(__name__)
 
-# For so long a site is not asked again to take what did not fit there.
+# How long a site is skipped as a target for an image that did not fit.
 _FULL_SECONDS = 600.0
-# How many of the nearest sites share what has to go somewhere.
+# Number of nearest sites among which the images are distributed.
 _NEAREST = 4
 # Glance does not notice that the process of an upload or an import has died.
 # It uses the same period to break the lock of an import.
 _ABANDONED_UPLOAD_SECONDS = 3600
-_NOBODY = 'no other site can be reached'
+_NO_REACHABLE_SITE = 'no other site can be reached'
 
 
-class Stuck(Exception):
-    """An operator has to decide about an image."""
+class HandoffBlocked(Exception):
+    """An image cannot be moved off a draining site until an operator acts."""
 
 
-class Waits(Exception):
-    """An image is on its way to another site."""
+class HandoffPending(Exception):
+    """An image of a draining site is not safe elsewhere yet; retry later."""
 
 
-class Heirs:
-    """Other sites that keep what this one has.
+class ImageHandoff:
+    """Arranges for other sites to store the images of a draining site.
 
-    :param syncs: the exchange with each peer
-    :param written: called when records changed here
-    :param ask_shares: has all sites that keep shares of an image promise to
-        keep theirs; raises BitsUnavailable if one does not
-    :ivar leaving: the sites that are about to leave: nobody relies on them
+    :param syncs: site name -> metadata synchronization with that site
+    :param on_write: called after this object has changed records
+    :param request_shard_leases: asks every site that stores a shard of an
+        image to commit to keeping it; raises ImageDataUnavailable if one
+        refuses
+    :ivar leaving: sites that are draining too, and so cannot be targets
     """
 
     def __init__(
         self,
         site: str,
-        log: SiteRecords,
+        records: SiteRecords,
         store: ChunkCounts,
         syncs: Mapping[str, PeerSync],
-        written: Callable[[], None],
-        ask_shares: Callable[[ImageInfo, bytes, ReplicaSet], object],
+        on_write: Callable[[], None],
+        request_shard_leases: Callable[[ImageInfo, bytes, ReplicaSet], object],
     ):
         self._site = site
-        self._log = log
+        self._records = records
         self._store = store
         self._syncs = syncs
-        self._written = written
-        self._ask_shares = ask_shares
-        # (Image, manifest) -> by which decision all promised their shares.
-        self._promised: dict[tuple[str, bytes], ReplicaSet] = {}
+        self._on_write = on_write
+        self._request_shard_leases = request_shard_leases
+        # (Image ID, manifest) -> the replica set whose shards are all leased.
+        self._leased: dict[tuple[str, bytes], ReplicaSet] = {}
         self.leaving: Collection[str] = ()
-        # Image -> site -> until when it counts as full for that.
+        # Image ID -> site -> monotonic time until which it is treated as full.
         self._full: dict[str, dict[str, float]] = {}
 
-    def forget(self) -> None:
-        """Ask for all promises again, the next time."""
-        self._promised.clear()
+    def clear_leases(self) -> None:
+        """Discard cached shard leases, so that the next pass requests them
+        again.
+        """
+        self._leased.clear()
 
-    def near(self) -> list[PeerSync]:
-        """Return the sites that answer and stay, the nearest first."""
+    def nearest_targets(self) -> list[PeerSync]:
+        """Return the reachable sites that are not draining, nearest first."""
         leaving = self.leaving
         return sorted(
             (
@@ -103,196 +110,243 @@ class Heirs:
             key=lambda sync: (sync.distance or math.inf, sync.peer.site),
         )
 
-    def hand_on(
-        self, bits: ImageInfo, held: Sequence[ReplicaReport], members: Set[str]
+    def hand_off(
+        self,
+        image_info: ImageInfo,
+        reports: Sequence[ReplicaReport],
+        members: Set[str],
     ) -> list[Copy]:
-        """Return if an image can do without this site; else do what can be
-        done for that now. May be repeated.
+        """Check that an image is stored at other sites, or start moving it
+        there.
 
-        :param held: what the sites that take part hold of it
-        :param members: those that stay, without this one
-        :returns: what this site has whole of it: another node has to promise
-            to keep each
-        :raises Waits, Stuck: not yet; the text says why
+        Safe to call repeatedly.
+
+        :param reports: the replica reports of all member sites for the image
+        :param members: the other member sites that are not draining
+        :returns: one lease request per complete local replica. The image is
+            safe once another node has granted each lease.
+        :raises HandoffPending: the image is not safe yet; retry later
+        :raises HandoffBlocked: an operator must act; the message says how
         """
-        if not bits.ready:
-            self._give_home(bits)
+        if not image_info.ready:
+            self._transfer_home(image_info)
             return []
-        if bits.has_http_location:
+        if image_info.has_http_location:
             return []
-        found = spread(self._log, bits)
-        if found is not None:
-            self._check_shares(bits, found, held)
+        shard_set = spread(self._records, image_info)
+        if shard_set is not None:
+            self._check_shards(image_info, shard_set, reports)
             return []
         others = [
-            holding
-            for holding in held
-            if holding['site'] in members and bits.matches_report(holding)
+            report
+            for report in reports
+            if report['site'] in members and image_info.matches_report(report)
         ]
-        whole = [holding for holding in others if is_complete_replica(holding)]
-        copies = []
-        for manifest in bits.manifests:
-            if not self._is_whole_here(bits, manifest, held):
+        complete = [report for report in others if is_complete_replica(report)]
+        lease_requests = []
+        for manifest in image_info.manifests:
+            if not self._is_complete_locally(image_info, manifest, reports):
                 continue
             nodes = frozenset(
-                holding['node']
-                for holding in whole
-                if holding['manifest'] == manifest.hex()
+                report['node']
+                for report in complete
+                if report['manifest'] == manifest.hex()
             )
             if not nodes:
-                self._find_heir(bits, others, members)
-            copies.append(Copy(bits.image, manifest, nodes))
+                self._assign_target(image_info, others, members)
+            lease_requests.append(Copy(image_info.image, manifest, nodes))
         if (
-            whole
-            and bits.manifests
-            or any(own.site in members for own in bits.site_local)
+            complete
+            and image_info.manifests
+            or any(
+                location.site in members for location in image_info.site_local
+            )
         ):
-            return copies
-        if not (bits.locations or bits.files):
-            raise Stuck(
-                f'it is only in a store of site {self._site} that others can '
-                f'not read: copy it into one that all sites share'
+            return lease_requests
+        if not (image_info.locations or image_info.files):
+            raise HandoffBlocked(
+                'the image is only in a site-local store of site '
+                f'{self._site}, which other sites cannot read: copy it into '
+                'a store that all sites share'
             )
         if self._site not in (
-            having := {
-                holding['site']
-                for holding in held
-                if bits.matches_report(holding)
-                and is_complete_replica(holding)
+            complete_sites := {
+                report['site']
+                for report in reports
+                if image_info.matches_report(report)
+                and is_complete_replica(report)
             }
         ):
-            if having:
-                # That one is about to leave, and sees to it itself.
-                return copies
-            raise Stuck(
-                'only a part of it is here, and no other site has all of it'
+            if complete_sites:
+                # That site is draining too, and hands the image off itself.
+                return lease_requests
+            raise HandoffBlocked(
+                'the local replica is incomplete, and no other site has a '
+                'complete one'
             )
-        # A pin is kept where placement wants it, and promised to nobody.
-        # Nor does it stay where somebody wants it for some days alone.
-        wanted = Placement(
-            self._log, bits, include_prefetch=False
+        # IPFS pins have no leases, so they are only safe where the placement
+        # policy requires them. A temporary prefetch request is not enough.
+        required = Placement(
+            self._records, image_info, include_prefetch=False
         ).required_at(members)
-        if not wanted.intersection(holding['site'] for holding in whole):
-            self._find_heir(bits, others, members)
-        return copies
+        if not required.intersection(report['site'] for report in complete):
+            self._assign_target(image_info, others, members)
+        return lease_requests
 
-    def _check_shares(
-        self, bits: ImageInfo, found: ReplicaSet, held: Sequence[ReplicaReport]
+    def _check_shards(
+        self,
+        image_info: ImageInfo,
+        shard_set: ReplicaSet,
+        reports: Sequence[ReplicaReport],
     ) -> None:
-        """Return if other sites keep all of an image that is spread.
+        """Check that other sites store and have leased all shards of an image.
 
-        :raises Waits, BitsUnavailable: not yet
+        :raises HandoffPending: shards are not assigned or replicated yet
+        :raises ImageDataUnavailable: a site did not grant a lease
         """
-        if self._site in found.sites:
-            raise Waits('other sites are to be chosen for its parts')
-        have = {its['site'] for its in held if is_healthy(its)}
-        if coming := sorted({*found.sites} - have):
-            raise Waits(f'its parts are on their way to {", ".join(coming)}')
-        # What they told may be of the decision before, or about to go.
-        for manifest in bits.manifests:
-            if self._promised.get((bits.image, manifest)) != found:
-                self._ask_shares(bits, manifest, found)
-                self._promised[bits.image, manifest] = found
-
-    def _is_whole_here(
-        self, bits: ImageInfo, manifest: bytes, held: Iterable[ReplicaReport]
-    ) -> bool:
-        """Say whether a node of this site has all of an image's data."""
-        holder = self._store.find_image_id(bits.names, manifest)
-        if holder is not None:
-            here, total, _ = (
-                self._store.cached_count(holder, manifest)
-                or self._store.view([holder], manifest).chunk_counts()
+        if self._site in shard_set.sites:
+            raise HandoffPending(
+                'waiting for the shards to be assigned to other sites'
             )
-            if here == total > 0:
+        have = {report['site'] for report in reports if is_healthy(report)}
+        if receiving := sorted({*shard_set.sites} - have):
+            raise HandoffPending(
+                f'shards are being replicated to {", ".join(receiving)}'
+            )
+        # A report may describe the previous replica set, or data that is about
+        # to be evicted, so leases are needed as well.
+        for manifest in image_info.manifests:
+            if self._leased.get((image_info.image, manifest)) != shard_set:
+                self._request_shard_leases(image_info, manifest, shard_set)
+                self._leased[image_info.image, manifest] = shard_set
+
+    def _is_complete_locally(
+        self,
+        image_info: ImageInfo,
+        manifest: bytes,
+        reports: Iterable[ReplicaReport],
+    ) -> bool:
+        """Return True if any node of this site has a complete replica."""
+        stored_id = self._store.find_image_id(image_info.names, manifest)
+        if stored_id is not None:
+            present, total, _ = (
+                self._store.cached_count(stored_id, manifest)
+                or self._store.view([stored_id], manifest).chunk_counts()
+            )
+            if present == total > 0:
                 return True
         return any(
-            holding['site'] == self._site
-            and holding['manifest'] == manifest.hex()
-            and is_complete_replica(holding)
-            for holding in held
+            report['site'] == self._site
+            and report['manifest'] == manifest.hex()
+            and is_complete_replica(report)
+            for report in reports
         )
 
-    def _give_home(self, bits: ImageInfo) -> None:
-        """Let another site take the upload of an image without data."""
-        record = self._log.get('image', bits.image)
+    def _transfer_home(self, image_info: ImageInfo) -> None:
+        """Make another site the home of an image that has no data yet."""
+        record = self._records.get('image', image_info.image)
         values = {} if record is None else resolved_values(record)
         state = (values.get('data') or {}).get('status')
         if state == 'uploading':
-            raise Stuck(
-                'its data is staged here and has not been imported: import '
-                'the image or delete it'
+            raise HandoffBlocked(
+                'the image data is staged at this site and has not been '
+                'imported: import the image or delete it'
             )
         if state in UPLOADING_STATUSES:
             age = time.time() - (values.get('updated_at') or 0) / 1e6
             if age > _ABANDONED_UPLOAD_SECONDS:
-                raise Stuck(
-                    f'it has been {state} for over an hour: delete the image, '
-                    f'or drain again when its upload has finished'
+                raise HandoffBlocked(
+                    f'the image has been {state} for over an hour: delete '
+                    'the image, or drain again when its upload has finished'
                 )
-            raise Waits(f'its upload here is not over: it is {state}')
+            raise HandoffPending(
+                'the upload at this site has not finished: the image is '
+                f'{state}'
+            )
         if state != 'queued' or values.get('home') != self._site:
             return
-        heirs = self.near()
-        if not heirs:
-            raise Waits(_NOBODY)
-        home.hand_over(self._log, self._site, bits.image, heirs[0].peer.site)
-        self._written()
+        targets = self.nearest_targets()
+        if not targets:
+            raise HandoffPending(_NO_REACHABLE_SITE)
+        home.hand_over(
+            self._records, self._site, image_info.image, targets[0].peer.site
+        )
+        self._on_write()
 
-    def _find_heir(
+    def _assign_target(
         self,
-        bits: ImageInfo,
+        image_info: ImageInfo,
         others: Sequence[ReplicaReport],
         members: Set[str],
     ) -> NoReturn:
-        """Have another site want an image that only this one has.
+        """Make another site pull an image that only this site has. Always
+        raises.
 
-        :param others: what they hold of it
-        :raises Waits: one does, and has not all of it yet
-        :raises Stuck: there is none that may, or that has room
+        :param others: the replica reports of the other sites
+        :raises HandoffPending: a target site is replicating the image, or none
+            is reachable
+        :raises HandoffBlocked: no site is allowed to store it, or has space
         """
-        placement = Placement(self._log, bits, include_prefetch=False)
-        wanted = placement.required_at(members)
-        full = self._full_for(bits.image, others, wanted)
-        near = [sync.peer.site for sync in self.near()]
-        if coming := sorted((wanted - full).intersection(near)):
-            raise Waits(f'it is on its way to site {", ".join(coming)}')
-        may_go = {site for site in members if placement.at(site).allowed}
+        placement = Placement(
+            self._records, image_info, include_prefetch=False
+        )
+        required = placement.required_at(members)
+        full = self._full_sites(image_info.image, others, required)
+        near = [sync.peer.site for sync in self.nearest_targets()]
+        if receiving := sorted((required - full).intersection(near)):
+            raise HandoffPending(
+                f'being replicated to site {", ".join(receiving)}'
+            )
+        allowed = {site for site in members if placement.at(site).allowed}
         if not members:
-            raise Stuck('no other site takes part')
-        if not may_go:
-            raise Stuck(
+            raise HandoffBlocked(
+                'the cluster has no other site that can take over the image'
+            )
+        if not allowed:
+            raise HandoffBlocked(
                 f'{placement.at("").reason}: give it another geo_policy, or name '
                 f'another site in geo_sites'
             )
-        if full.issuperset(may_go):
-            raise Stuck(f'it does not fit at site {", ".join(sorted(full))}')
-        heirs = [site for site in near if site in may_go - full][:_NEAREST]
-        if not heirs:
-            raise Waits(_NOBODY)
-        # The nearest ones share what there is.
-        heir = heirs[zlib.crc32(bits.image.encode()) % len(heirs)]
-        self._log.update('image', bits.image, lambda present: {'home': heir})
-        LOG.info('Image %s: site %s is its home now', bits.image, heir)
-        self._written()
-        raise Waits(f'it is on its way to site {heir}')
+        if full.issuperset(allowed):
+            raise HandoffBlocked(
+                'not enough free space for the image at site '
+                f'{", ".join(sorted(full))}'
+            )
+        targets = [site for site in near if site in allowed - full][:_NEAREST]
+        if not targets:
+            raise HandoffPending(_NO_REACHABLE_SITE)
+        # Distribute the images among the nearest sites.
+        target = targets[zlib.crc32(image_info.image.encode()) % len(targets)]
+        self._records.update(
+            'image', image_info.image, lambda present: {'home': target}
+        )
+        LOG.info(
+            'Image %s: changed its home site to %s for the drain',
+            image_info.image,
+            target,
+        )
+        self._on_write()
+        raise HandoffPending(f'being replicated to site {target}')
 
-    def _full_for(
-        self, image: str, others: Sequence[ReplicaReport], wanted: Set[str]
+    def _full_sites(
+        self, image: str, others: Sequence[ReplicaReport], required: Set[str]
     ) -> set[str]:
-        """Return the sites where an image does not fit. One that does not
-        want it any more says nothing of it: what it said is remembered."""
+        """Return the sites that have no space for an image.
+
+        A site stops reporting on an image that it no longer requires, so its
+        last report is remembered for a while.
+        """
         now = time.monotonic()
-        said = {
-            holding['site']
-            for holding in others
-            if (holding.get('pull') or {}).get('state') == State.DOES_NOT_FIT
-            and not fill_mode(holding)  # others would go for what is wanted
+        reported_full = {
+            report['site']
+            for report in others
+            if (report.get('pull') or {}).get('state') == State.DOES_NOT_FIT
+            and not fill_mode(report)  # a required pull could evict
         }
         until = self._full.setdefault(image, {})
-        until.update(dict.fromkeys(said, now + _FULL_SECONDS))
-        return said | {
+        until.update(dict.fromkeys(reported_full, now + _FULL_SECONDS))
+        return reported_full | {
             site
-            for site, ends in until.items()
-            if ends > now and site not in wanted
+            for site, expires_at in until.items()
+            if expires_at > now and site not in required
         }

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Holds the number of good copies against what placement asks for.
+"""Monitors whether images have as many healthy replicas as required.
 
-A copy that was damaged comes again, and another site is chosen for one that
-is gone, without anybody asking: ``chunks`` and ``deciding`` do that. Here is
-found out what still lacks copies, since when, and why. Sites that are silent
-for long, and those that bring nothing, are given up.
+Repair is automatic and happens elsewhere: the chunk backend pulls a damaged
+replica again, and the placement controller replaces a lost site. This module
+determines which images are still under-replicated, since when, and why. It
+also has dead sites and sites that replicate nothing excluded from placement.
 
-The site that decides about an image watches it.
+Each image is monitored by the site that coordinates it.
 """
 
 import collections
@@ -26,63 +26,66 @@ from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.dead_sites import AbsentSites
 from glance_geo.replication.placement.coordinator import Coordinator
 from glance_geo.replication.placement.under_replication import (
-    Missing,
     Nodes,
-    missing,
+    UnderReplication,
+    find_under_replication,
 )
 from glance_geo.replication.replicas.watcher import Holder
 from glance_geo.replication.runtime.worker import Worker
 
 LOG = logging.getLogger(__name__)
 
-# Nobody waits for it: what is told in between is looked at together.
-_LOOK_SECONDS = 60.0
-# Looks take so long at a time, and at most a tenth of the time.
-_AT_ONCE_SECONDS = 0.5
+# Checks are not urgent, so reports are processed in batches.
+_CHECK_SECONDS = 60.0
+# Maximum duration of one check. Checks use at most a tenth of the time.
+_TIME_SLICE_SECONDS = 0.5
 _PART = 10
-# A site that says that it gets on has so many times as long for one image.
+# A site that reports progress gets this multiple of the timeout per image.
 _SLOWEST = 7
-# What lacks copies for less long may be on its way.
+# An image under-replicated for less time may simply be in transfer.
 _LONG_SECONDS = 3600
-# How much of a long list is told.
-_TOLD = 100
+# Maximum number of images listed in the status.
+_MAX_LISTED = 100
 
 
 def _now() -> int:
     return time.time_ns() // 1000
 
 
-class CopyKeeper(Holder):
-    """Watches the copies of the images that one site decides about. Safe for
-    several threads.
+class ReplicaHealthMonitor(Holder):
+    """Tracks under-replicated images among those that this site coordinates.
 
-    :param absent: which sites have been silent for long
-    :param absence_changed: told which those are, when they are others
-    :param give_up: told (image, site) where a site has brought nothing of all
-        that it lacks for as long as one may be silent
+    Thread-safe.
+
+    :param absent: detects dead sites, which have been unreachable for longer
+        than the configured timeout
+    :param on_dead_sites_changed: called with the new set of dead sites
+    :param exclude_site: called with (image ID, site) if the site has made no
+        progress on its missing replicas within the same timeout
     """
 
     def __init__(
         self,
         coordinator: Coordinator,
         absent: AbsentSites,
-        absence_changed: Callable[[Collection[str]], None],
-        give_up: Callable[[str, str], None],
+        on_dead_sites_changed: Callable[[Collection[str]], None],
+        exclude_site: Callable[[str, str], None],
     ):
         self._coordinator = coordinator
-        self._log = coordinator.log
+        self._records = coordinator.records
         self._absent = absent
-        self._absence_changed = absence_changed
-        self._give_up = give_up
-        # Image -> home, of all that several sites should have.
+        self._on_dead_sites_changed = on_dead_sites_changed
+        self._exclude_site = exclude_site
+        # Image ID -> home site, for images that need replicas at several
+        # sites.
         self._watched: dict[str, str | None] = {}
-        # What is looked at again comes last.
+        # Images to check, in order. An image that is requeued goes last.
         self._due = collections.OrderedDict[str, None]()
-        # All nodes, and the absent sites, as they were last.
+        # All nodes and the dead sites, as of the previous check.
         self._sites: tuple[frozenset[str], frozenset[str]] | None = None
-        self._missing: dict[str, Missing] = {}
-        # Site -> since when it lacks something, and brought nothing; since
-        # when it has not brought all of an image.
+        self._missing: dict[str, UnderReplication] = {}
+        # Site -> (time of its last progress, time when it last completed an
+        # image), for sites that are missing replicas.
         self._idle: dict[str, tuple[float, float]] = {}
         self.worker = Worker('replicas', self._run)
 
@@ -90,59 +93,63 @@ class CopyKeeper(Holder):
     def workers(self) -> Sequence[Worker]:
         return [self.worker]
 
-    # -- news -------------------------------------------------------------
-    def image_changed(self, record: Record, bits: ImageInfo) -> None:
-        properties = bits.properties
+    # -- change notifications ---------------------------------------------
+    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
+        properties = image_info.properties
         if (
             properties.get('geo_policy') in policy.MULTI_SITE_POLICIES
-            and not bits.deleted
+            and not image_info.deleted
         ):
-            self._watched[bits.image] = bits.home
-            self._due[bits.image] = None
+            self._watched[image_info.image] = image_info.home
+            self._due[image_info.image] = None
         else:
-            self._watched.pop(bits.image, None)
-            self._missing.pop(bits.image, None)
+            self._watched.pop(image_info.image, None)
+            self._missing.pop(image_info.image, None)
 
-    def holding_changed(self, holding: ReplicaReport | None) -> None:
-        image = (holding or {}).get('image')
+    def holding_changed(self, report: ReplicaReport | None) -> None:
+        image = (report or {}).get('image')
         if image in self._watched:
             self._due[str(image)] = None
 
-    # -- the work ---------------------------------------------------------
+    # -- worker -----------------------------------------------------------
     def _run(self) -> float:
-        if not self._coordinator.may_act:
+        if not self._coordinator.can_act:
             self._missing.clear()
             self._sites = None
-            return _LOOK_SECONDS
+            return _CHECK_SECONDS
         if not self._watched:
-            return _LOOK_SECONDS
+            return _CHECK_SECONDS
         began = time.monotonic()
-        self.once()
+        self.run_once()
         took = time.monotonic() - began
-        return max(_PART * took, 0.0 if self._due else _LOOK_SECONDS)
+        return max(_PART * took, 0.0 if self._due else _CHECK_SECONDS)
 
-    def once(self) -> None:
-        """Look at what is due, as far as time allows. May be repeated."""
+    def run_once(self) -> None:
+        """Check queued images for missing replicas, for at most half a second.
+
+        Also reports changes of the dead sites, and excludes stalled sites from
+        placement. Safe to call repeatedly.
+        """
         nodes = self._nodes()
-        absent = self._absent.look(nodes.keys())
-        # A node may leave, and its site stay.
+        dead_sites = self._absent.look(nodes.keys())
+        # Compare nodes too: a node can leave while its site remains.
         sites = (
             frozenset(itertools.chain.from_iterable(nodes.values())),
-            frozenset[str](absent),
+            frozenset[str](dead_sites),
         )
         if sites != self._sites:
             if sites[1] != (self._sites or ((), frozenset()))[1]:
-                self._absence_changed(sites[1])
+                self._on_dead_sites_changed(sites[1])
             self._sites = sites
             self._due.update(dict.fromkeys(self._watched))
-        silent = self._coordinator.silent(nodes)
-        ends = time.monotonic() + _AT_ONCE_SECONDS
-        while self._due and time.monotonic() < ends:
-            # First: what is told meanwhile is due again.
+        unreachable = self._coordinator.unreachable_sites(nodes)
+        deadline = time.monotonic() + _TIME_SLICE_SECONDS
+        while self._due and time.monotonic() < deadline:
+            # Dequeue first, so that a concurrent report requeues the image.
             image, _ = self._due.popitem(last=False)
-            found = self._look(image, nodes, silent, absent)
-            self._note(image, found)
-        self._judge(absent)
+            shortfall = self._look(image, nodes, unreachable, dead_sites)
+            self._record_result(image, shortfall)
+        self._exclude_stalled_sites(dead_sites)
 
     def _nodes(self) -> Nodes:
         return {
@@ -151,18 +158,18 @@ class CopyKeeper(Holder):
         }
 
     def _placed(self, image: str) -> ImageInfo | None:
-        """Return an image that should have copies now; None: it need not."""
+        """Return the image if it currently needs replicas, otherwise None."""
         try:
-            record = self._log.get('image', image)
+            record = self._records.get('image', image)
         except (errors.RecordCorrupt, errors.RecordTooNew):
-            return None  # said where it was found; it holds up no other
-        bits = None if record is None else read_image_info(record)
+            return None  # already logged; must not block other images
+        image_info = None if record is None else read_image_info(record)
         return (
-            bits
-            if bits is not None
+            image_info
+            if image_info is not None
             and image in self._watched
-            and bits.ready
-            and (bits.manifests or bits.files)
+            and image_info.ready
+            and (image_info.manifests or image_info.files)
             else None
         )
 
@@ -170,87 +177,119 @@ class CopyKeeper(Holder):
         self,
         image: str,
         nodes: Nodes,
-        silent: Collection[str],
-        absent: Mapping[str, float],
-    ) -> Missing | None:
-        """Return what an image lacks; None: nothing, or another site watches
-        it."""
-        home = self._watched.get(image)
-        if not self._coordinator.sees_to(image, home, nodes, silent):
-            return None
-        bits = self._placed(image)
-        if bits is None:
-            return None
-        return missing(self._log, bits, nodes, absent, _now())
+        unreachable: Collection[str],
+        dead_sites: Mapping[str, float],
+    ) -> UnderReplication | None:
+        """Return an image's missing replicas.
 
-    def _note(self, image: str, found: Missing | None) -> None:
+        :returns: None if there are none, or another site monitors the image
+        """
+        home = self._watched.get(image)
+        if not self._coordinator.coordinates(image, home, nodes, unreachable):
+            return None
+        image_info = self._placed(image)
+        if image_info is None:
+            return None
+        return find_under_replication(
+            self._records, image_info, nodes, dead_sites, _now()
+        )
+
+    def _record_result(
+        self, image: str, shortfall: UnderReplication | None
+    ) -> None:
         before = self._missing.get(image)
-        for site, here in before.sites.items() if before else ():
-            if found is None or site not in found.sites:
-                self._idle.pop(site, None)  # it has brought it
-            elif found.sites[site] > here and site in self._idle:
+        for site, present in before.sites.items() if before else ():
+            if shortfall is None or site not in shortfall.sites:
+                self._idle.pop(site, None)  # the site completed its replica
+            elif shortfall.sites[site] > present and site in self._idle:
                 self._idle[site] = time.monotonic(), self._idle[site][1]
-        if found is None:
+        if shortfall is None:
             self._missing.pop(image, None)
             return
         if before is not None:
-            found = dataclasses.replace(
-                found, since=min(before.since, found.since)
+            shortfall = dataclasses.replace(
+                shortfall, since=min(before.since, shortfall.since)
             )
-        self._missing[image] = found
+        self._missing[image] = shortfall
 
-    def _judge(self, absent: Mapping[str, float]) -> None:
-        """Give up the sites that bring nothing."""
-        now, lacks = time.monotonic(), dict[str, list[str]]()
-        own = self._coordinator.site
-        for image, its in dict(self._missing).items():
-            for site in its.sites:
-                # Where nobody has it, it is no fault of theirs.
-                if its.copies and site not in absent and site != own:
-                    lacks.setdefault(site, []).append(image)
-        self._idle = {site: self._idle.get(site, (now, now)) for site in lacks}
-        patience = self._absent.patience
-        for site, images in lacks.items():
+    def _exclude_stalled_sites(self, dead_sites: Mapping[str, float]) -> None:
+        """Exclude sites that have not replicated their images in time."""
+        now, missing_by_site = time.monotonic(), dict[str, list[str]]()
+        local_site = self._coordinator.site
+        for image, shortfall in dict(self._missing).items():
+            for site in shortfall.sites:
+                # A site is not at fault if no healthy source exists.
+                if (
+                    shortfall.healthy
+                    and site not in dead_sites
+                    and site != local_site
+                ):
+                    missing_by_site.setdefault(site, []).append(image)
+        self._idle = {
+            site: self._idle.get(site, (now, now)) for site in missing_by_site
+        }
+        timeout = self._absent.patience
+        for site, images in missing_by_site.items():
             idle, unfinished = (now - since for since in self._idle[site])
-            if not patience or (
-                idle < patience and unfinished < _SLOWEST * patience
+            if not timeout or (
+                idle < timeout and unfinished < _SLOWEST * timeout
             ):
                 continue
             LOG.warning(
-                'Site %s has brought none of %d images that it should have '
-                'for %s: others are chosen where that may be',
+                'Site %s has replicated none of its %d missing images in '
+                '%s: choosing other sites where the placement policy allows '
+                'it',
                 site,
                 len(images),
                 units.span(unfinished),
             )
             del self._idle[site]
             for image in images:
-                self._give_up(image, site)
+                self._exclude_site(image, site)
 
-    # -- telling ----------------------------------------------------------
-    def of(self, image: str) -> str | None:
-        """Say what any image lacks at this moment; None: nothing."""
-        bits = self._placed(image)
-        if bits is None:
+    # -- status -----------------------------------------------------------
+    def describe_missing(self, image: str) -> str | None:
+        """Return one line that describes an image's missing replicas.
+
+        Works for any image, also if another site coordinates it.
+
+        :returns: None if the image has all required replicas
+        """
+        image_info = self._placed(image)
+        if image_info is None:
             return None
-        found = missing(
-            self._log, bits, self._nodes(), self._absent.known(), _now()
+        shortfall = find_under_replication(
+            self._records,
+            image_info,
+            self._nodes(),
+            self._absent.known(),
+            _now(),
         )
-        return None if found is None else found.text()
+        return None if shortfall is None else shortfall.text()
 
     def status(self) -> dict[str, Any]:
-        """Return which images lack copies, those first that do for longest."""
-        found = dict(self._missing)
+        """Return counts of under-replicated images, and details of the oldest
+        100.
+
+        ``overdue`` counts images that have been under-replicated for over an
+        hour, and ``unavailable`` those among them with no healthy replica.
+        """
+        shortfalls = dict(self._missing)
         before = _now() - _LONG_SECONDS * 1_000_000
-        first = sorted(found, key=lambda image: (found[image].since, image))
+        oldest = sorted(
+            shortfalls, key=lambda image: (shortfalls[image].since, image)
+        )
         return {
-            'images': len(found),
-            'overdue': sum(its.since <= before for its in found.values()),
+            'images': len(shortfalls),
+            'overdue': sum(
+                shortfall.since <= before for shortfall in shortfalls.values()
+            ),
             'unavailable': sum(
-                not its.copies and its.since <= before
-                for its in found.values()
+                not shortfall.healthy and shortfall.since <= before
+                for shortfall in shortfalls.values()
             ),
             'oldest': {
-                image: found[image].as_fields() for image in first[:_TOLD]
+                image: shortfalls[image].as_fields()
+                for image in oldest[:_MAX_LISTED]
             },
         }

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ends the decisions which sites hold an image, and the requests for it, where
-there is no such image.
+"""Clears replica sets and prefetch requests that refer to no existing image.
 
-They go when the marker of their image says so. Of an image that never was
-there is no marker: somebody made it up.
+Normally the deletion marker of an image clears them. An image that never
+existed, such as one invented by a faulty peer, has no marker.
 """
 
 import logging
@@ -23,31 +22,35 @@ from glance_geo.replication.runtime.worker import Worker
 
 LOG = logging.getLogger(__name__)
 
-# Records come in any order: the image may follow.
+# Records arrive in any order, so the image record may still follow.
 _WAIT_SECONDS = 86_400.0
-_LOOK_SECONDS = 3600.0
+_CHECK_SECONDS = 3600.0
 
 
-def _ended(placement: Record | None) -> dict[str, Any] | None:
-    """Return the changes that end all that a placement's record asks for;
-    None: it asks for nothing."""
-    found: dict[str, Any] = {
+def _clearing_changes(placement: Record | None) -> dict[str, Any] | None:
+    """Return the changes that empty a placement record, or None if it is
+    empty.
+    """
+    changes: dict[str, Any] = {
         PREFETCHES.field(site): REMOVED
         for site in decisions.prefetch_requests(placement)
     }
     if decisions.replica_set_of(placement) is not None:
-        found[replica_set.FIELD] = None
-    return found or None
+        changes[replica_set.FIELD] = None
+    return changes or None
 
 
-class StrayDecisions(Holder):
-    """Ends them, each at one site."""
+class OrphanedPlacementCleaner(Holder):
+    """Clears placement records whose image has not appeared within a day.
+
+    Only the coordinating site clears each record.
+    """
 
     def __init__(self, coordinator: Coordinator):
         self._coordinator = coordinator
-        self._log = coordinator.log
-        # Image -> when it was not there first.
-        self._strays: dict[str, float] = {}
+        self._records = coordinator.records
+        # Image ID -> monotonic time at which its record was first missing.
+        self._orphans: dict[str, float] = {}
         self._due = 0.0
 
     @property
@@ -55,42 +58,49 @@ class StrayDecisions(Holder):
         return ()
 
     def record_changed(self, record: Record) -> None:
-        # The follower shows the image next, if there is one.
+        # If the image exists, the watcher calls image_changed next.
         if record.kind != 'placement':
             return
-        if not _ended(record):
-            self._strays.pop(record.id, None)
+        if not _clearing_changes(record):
+            self._orphans.pop(record.id, None)
         else:
-            self._strays.setdefault(record.id, time.monotonic())
+            self._orphans.setdefault(record.id, time.monotonic())
 
-    def image_changed(self, record: Record, bits: ImageInfo) -> None:
-        self._strays.pop(record.id, None)
+    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
+        self._orphans.pop(record.id, None)
 
     def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:
-        if not self._strays or time.monotonic() < self._due:
+        if not self._orphans or time.monotonic() < self._due:
             return ()
-        self._due = time.monotonic() + _LOOK_SECONDS
-        return [('Ending decisions on no image', self.end)]
+        self._due = time.monotonic() + _CHECK_SECONDS
+        return [('Clearing orphaned placement records', self.clear_orphans)]
 
-    def end(self) -> int:
-        """End those that are old enough, and this site's to end; return how
-        many were."""
+    def clear_orphans(self) -> int:
+        """Clear the day-old orphaned placement records that this site
+        coordinates.
+
+        :returns: the number of records cleared
+        """
         before = time.monotonic() - _WAIT_SECONDS
-        old = [image for image, at in self._strays.items() if at <= before]
-        if not old or not self._coordinator.may_act:
+        old = [image for image, at in self._orphans.items() if at <= before]
+        if not old or not self._coordinator.can_act:
             return 0
         done = 0
-        sites = membership.members(self._log, (self._coordinator.site,))
+        sites = membership.members(self._records, (self._coordinator.site,))
         for image in old:
-            if not self._coordinator.sees_to(image, None, sites):
+            if not self._coordinator.coordinates(image, None, sites):
                 continue
-            if any(self._log.states([f'image/{image}'])):
-                continue  # a marker, or what can't be read
+            if any(self._records.states([f'image/{image}'])):
+                continue  # a deletion marker, or an unreadable record
             try:
-                self._log.update('placement', image, _ended)
+                self._records.update('placement', image, _clearing_changes)
             except (errors.RecordCorrupt, errors.RecordTooNew):
-                continue  # said where it was found; it holds up no other
+                continue  # already logged; must not block other images
             done += 1
         if done:
-            LOG.info('%d decisions on images that are not there ended', done)
+            LOG.info(
+                'Cleared %d placement records that refer to nonexistent '
+                'images',
+                done,
+            )
         return done

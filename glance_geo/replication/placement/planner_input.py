@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the planner has to know of an image, by what the records say."""
+"""Builds the placement planner's description of an image from its records."""
 
 import dataclasses
 from collections.abc import Collection, Iterable
@@ -14,29 +14,39 @@ from glance_geo.core.records.record import Record
 from glance_geo.replication.cluster import membership
 
 
-class Planned:
-    """An image that is planned.
+class PlannerInput:
+    """Builds the input that the placement planner needs for one image.
 
-    :ivar before: what was decided; None: nothing
+    :ivar before: the currently stored replica set, or None
     """
 
-    def __init__(self, bits: ImageInfo, log: SiteRecords):
-        self.bits = bits
-        self.before = decisions.Placement(log, bits).selected_replicas
+    def __init__(self, image_info: ImageInfo, records: SiteRecords):
+        self.image_info = image_info
+        self.before = decisions.Placement(
+            records, image_info
+        ).selected_replicas
         self._image: PlannerImage | None = None
 
-    def as_decided(
+    def from_replica_set(
         self, sites: Collection[str], unfit: frozenset[str], stays: bool
     ) -> PlannerImage:
-        """Return it as if those sites had it that were chosen."""
-        bits = self.bits
-        # Its home has it, or will, and never gives it up.
-        home = bits.home if bits.home in sites else None
+        """Describe the image for the planner without reading replica reports.
+
+        The sites of the stored replica set are assumed to have the image.
+
+        :param sites: names of all member sites
+        :param unfit: sites that must not be chosen for this image
+        :param stays: keep the stored replica set where possible, because
+            another site may be planning concurrently
+        """
+        image_info = self.image_info
+        # The home site has or will have the image, and never evicts it.
+        home = image_info.home if image_info.home in sites else None
         self._image = PlannerImage(
-            bits.image,
-            bits.size or 0,
-            bits.home,
-            parse_rule(bits.properties),
+            image_info.image,
+            image_info.size or 0,
+            image_info.home,
+            parse_rule(image_info.properties),
             frozenset([home] if home else []),
             self.before.sites if self.before else (),
             unfit,
@@ -45,23 +55,27 @@ class Planned:
         )
         return self._image
 
-    def with_holdings(
-        self, log: SiteRecords, sites: Iterable[Record]
+    def with_reports(
+        self, records: SiteRecords, sites: Iterable[Record]
     ) -> PlannerImage:
-        """Return it as all nodes tell that it is."""
+        """Describe the image for the planner using all nodes' replica reports.
+
+        The reports give the sites with a complete replica and its stored size.
+        Call ``from_replica_set`` first.
+        """
         assert self._image is not None
-        whole = [
-            told.report
-            for told in replicas.read_reports(
-                log, self.bits, membership.nodes_at(sites)
+        complete = [
+            timed.report
+            for timed in replicas.read_reports(
+                records, self.image_info, membership.nodes_at(sites)
             )
-            if is_complete_replica(told.report)
+            if is_complete_replica(timed.report)
         ]
         return dataclasses.replace(
             self._image,
-            # Where nobody has all of it yet, its bytes count as they are.
-            size=max((its['stored'] for its in whole), default=0)
+            # Use the logical size until a complete replica exists.
+            size=max((report['stored'] for report in complete), default=0)
             or self._image.size,
             complete_at=self._image.complete_at
-            | {its['site'] for its in whole},
+            | {report['site'] for report in complete},
         )

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Follows the requests that sites have images before somebody asks for them.
+"""Orders and expires requests to download images to a site ahead of use.
 
-Placement says that a site wants such an image, so others pull and keep it.
-Here is which of them come first, and requests end: when their time is over, or
-the image is gone. One site ends those of an image for all, which is its home,
-or stands in for it.
+While a prefetch request exists, placement requires the image at that site, so
+the site pulls and keeps it. This module orders the pulls by deadline, and
+removes a request when it expires or its image is deleted. The site that
+coordinates an image removes its requests for all sites.
 """
 
 import logging
@@ -26,38 +26,43 @@ from glance_geo.replication.runtime.worker import Worker
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
 
-_GATHER_SECONDS = 0.5
-_LOOK_SECONDS = 60.0
-# Each ends with a write that goes to all sites.
-_AT_ONCE = 1000
+_DEBOUNCE_SECONDS = 0.5
+_CHECK_SECONDS = 60.0
+# Maximum images per run, because each write is replicated to all sites.
+_BATCH_SIZE = 1000
 _NOW = 0
 
 
-class Stager(Holder):
-    """Does it for one site. Safe for several threads."""
+class PrefetchScheduler(Holder):
+    """Tracks prefetch deadlines and removes expired prefetch requests.
+
+    Thread-safe.
+    """
 
     def __init__(self, coordinator: Coordinator):
         self._coordinator = coordinator
-        self._log = coordinator.log
+        self._records = coordinator.records
         self._lock = threading.Lock()
-        # Image -> when the first of its requests ends.
-        self._ends: dict[str, int] = {}
-        # Image -> when it should be here.
+        # Image ID -> time at which its earliest request expires.
+        self._expires_at: dict[str, int] = {}
+        # Image ID -> deadline by which it should be at this site.
         self._due: dict[str, int] = {}
         self._in_order: Mapping[str, int] | None = {}
-        self.worker = Worker('prefetch', self._run, debounce=_GATHER_SECONDS)
+        self.worker = Worker('prefetch', self._run, debounce=_DEBOUNCE_SECONDS)
 
     @property
     def workers(self) -> Sequence[Worker]:
         return [self.worker]
 
-    def is_staged(self, image: str) -> bool:
-        """Say whether anybody asked for an image at some site."""
-        return image in self._ends
+    def has_request(self, image: str) -> bool:
+        """Return True if the image has a prefetch request for any site."""
+        return image in self._expires_at
 
-    def first(self) -> Mapping[str, int]:
-        """Return the images that should be here at some time -> when, in
-        microseconds since 1970; the earliest first."""
+    def deadlines(self) -> Mapping[str, int]:
+        """Return image ID -> prefetch deadline at this site, earliest first.
+
+        Deadlines are in microseconds since the Unix epoch.
+        """
         with self._lock:
             if self._in_order is None:
                 self._in_order = dict(
@@ -65,91 +70,109 @@ class Stager(Holder):
                 )
             return self._in_order
 
-    # -- news -------------------------------------------------------------
+    # -- change notifications ---------------------------------------------
     def record_changed(self, record: Record) -> None:
         if record.kind != 'placement':
             return
-        found = decisions.prefetch_requests(record)
-        mine = found.get(self._coordinator.site)
-        due = None if mine is None else mine.by
+        requests = decisions.prefetch_requests(record)
+        local_request = requests.get(self._coordinator.site)
+        due = None if local_request is None else local_request.by
         with self._lock:
-            if found:
-                self._ends[record.id] = min(
-                    its.until for its in found.values()
+            if requests:
+                self._expires_at[record.id] = min(
+                    request.until for request in requests.values()
                 )
             else:
-                self._ends.pop(record.id, None)
+                self._expires_at.pop(record.id, None)
             if due != self._due.pop(record.id, None):
                 self._in_order = None
             if due is not None:
                 self._due[record.id] = due
 
-    def image_changed(self, record: Record, bits: ImageInfo) -> None:
-        if not (record.is_marker or bits.deleted):
+    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
+        if not (record.is_marker or image_info.deleted):
             return
         with self._lock:
-            if record.id not in self._ends:
+            if record.id not in self._expires_at:
                 return
-            self._ends[record.id] = _NOW
+            self._expires_at[record.id] = _NOW
         self.worker.wake()
 
-    # -- ending -----------------------------------------------------------
+    # -- expiry -----------------------------------------------------------
     def _run(self) -> float:
-        if self._coordinator.may_act:
-            self.once()
-        return _LOOK_SECONDS
+        if self._coordinator.can_act:
+            self.run_once()
+        return _CHECK_SECONDS
 
-    def once(self) -> int:
-        """End what is over, and this site's to end; return of how many images
-        that was. May be repeated."""
+    def run_once(self) -> int:
+        """Remove prefetch requests that expired or whose image was deleted.
+
+        Handles only the images that this site coordinates. Idempotent.
+
+        :returns: the number of images whose requests were removed
+        """
         now = time.time_ns() // 1000
         with self._lock:
-            over = [image for image, ends in self._ends.items() if ends <= now]
-        if not over:
+            expired = [
+                image
+                for image, expires_at in self._expires_at.items()
+                if expires_at <= now
+            ]
+        if not expired:
             return 0
         sites = self._coordinator.sites()
-        silent = self._coordinator.silent(sites)
-        known = {
+        unreachable = self._coordinator.unreachable_sites(sites)
+        image_states = {
             record.id: (read_image_info(record), record.is_marker)
-            for record in self._log.states([f'image/{each}' for each in over])
+            for record in self._records.states(
+                [f'image/{image_id}' for image_id in expired]
+            )
             if isinstance(record, Record)
         }
         ended = 0
-        for image in over:
-            # Of one that Glance has purged from its SQL nothing is left.
-            bits, is_gone = known.get(image, (None, False))
-            home = None if bits is None else bits.home
-            if self._coordinator.sees_to(image, home, sites, silent):
-                is_gone = is_gone or bits is not None and bits.deleted
-                ended += self._end(image, now, is_gone)
-            if ended == _AT_ONCE:
+        for image in expired:
+            # An image that Glance purged from its SQL database has no record.
+            image_info, is_deleted = image_states.get(image, (None, False))
+            home = None if image_info is None else image_info.home
+            if self._coordinator.coordinates(image, home, sites, unreachable):
+                is_deleted = (
+                    is_deleted or image_info is not None and image_info.deleted
+                )
+                ended += self._expire(image, now, is_deleted)
+            if ended == _BATCH_SIZE:
                 break
         if ended:
-            self._coordinator.written()
+            self._coordinator.on_write()
         return ended
 
-    def _end(self, image: str, now: int, is_gone: bool) -> bool:
-        """End those requests for an image that are over, or all."""
-        over: list[str] = []
+    def _expire(self, image: str, now: int, is_deleted: bool) -> bool:
+        """Remove an image's expired requests, or all of them if it is deleted."""
+        expired: list[str] = []
 
         def change(present: Record | None) -> dict[str, Any] | None:
-            over[:] = sorted(
+            expired[:] = sorted(
                 site
-                for site, its in decisions.prefetch_requests(present).items()
-                if is_gone or its.until <= now
+                for site, request in decisions.prefetch_requests(
+                    present
+                ).items()
+                if is_deleted or request.until <= now
             )
-            return {PREFETCHES.field(site): REMOVED for site in over} or None
+            return {
+                PREFETCHES.field(site): REMOVED for site in expired
+            } or None
 
         try:
-            self._log.update('placement', image, change)
+            self._records.update('placement', image, change)
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
-            INCIDENTS.failed(f'Staging of image {image}', error)
-            return False
-        if over and not is_gone:
-            LOG.info(
-                'Image %s was staged at %s: the time for that is over, and it '
-                'goes when room is needed',
-                image,
-                ', '.join(over),
+            INCIDENTS.failed(
+                f'Expiry of the prefetch requests of image {image}', error
             )
-        return bool(over)
+            return False
+        if expired and not is_deleted:
+            LOG.info(
+                'Image %s: the prefetch request for %s has expired, so the '
+                'replica can be evicted when space is needed',
+                image,
+                ', '.join(expired),
+            )
+        return bool(expired)

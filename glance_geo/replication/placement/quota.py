@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Gives images the copies that they were refused, once their project may have
-so many.
+"""Approves placements that exceeded a project's replica quota earlier.
 
-glance-api refuses them, and looks at an image again when somebody changes it.
-But there is room when another image goes, or when the operator says so.
+glance-api marks an image as over quota, and checks again only when the image
+changes. Quota also becomes available when another image is deleted or the
+operator raises the limit, so the agent checks periodically.
 """
 
 import logging
@@ -29,85 +29,96 @@ from glance_geo.replication.runtime.worker import Worker
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
 
-_LOOK_SECONDS = 60.0
+_CHECK_SECONDS = 60.0
 
 
-class Allower(Holder):
-    """Looks at the images whose home is this site, or which it was left to by
-    one that takes part no more. Safe for several threads.
+class QuotaController(Holder):
+    """Enables replication of over-quota images once their project has quota.
 
-    :ivar allowances: how much projects may ask of other sites
+    Handles the images whose home is this site, and those that it coordinates
+    for a retired site. Thread-safe.
+
+    :ivar quotas: the bytes of replicas that each project may store at other
+        sites
     """
 
     def __init__(self, coordinator: Coordinator):
-        self.allowances = ReplicaQuotas()
+        self.quotas = ReplicaQuotas()
         self._coordinator = coordinator
-        self._log = coordinator.log
+        self._records = coordinator.records
         self._lock = threading.Lock()
-        # Image -> its project, and what it asks for.
+        # Image ID -> (project, requested replicas), for approved images.
         self._asked: dict[str, tuple[str, ReplicaDemand]] = {}
-        # The same of those that get nothing, and their home.
+        # Image ID -> (project, requested replicas, home), if over quota.
         self._refused: dict[str, tuple[str, ReplicaDemand, str | None]] = {}
-        self.worker = Worker('quotas', self._run, initial_delay=_LOOK_SECONDS)
+        self.worker = Worker('quotas', self._run, initial_delay=_CHECK_SECONDS)
 
     @property
     def workers(self) -> Sequence[Worker]:
         return [self.worker]
 
-    def image_changed(self, record: Record, bits: ImageInfo) -> None:
-        asked = (
+    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
+        demand = (
             None
-            if bits.deleted
-            or not (bits.quota_denial or self.allowances.is_enabled)
-            else quota.replica_demand(bits.properties, bits.home, bits.size)
+            if image_info.deleted
+            or not (image_info.quota_denial or self.quotas.is_enabled)
+            else quota.replica_demand(
+                image_info.properties, image_info.home, image_info.size
+            )
         )
         with self._lock:
-            self._asked.pop(bits.image, None)
-            self._refused.pop(bits.image, None)
-            if asked is None or bits.owner is None:
+            self._asked.pop(image_info.image, None)
+            self._refused.pop(image_info.image, None)
+            if demand is None or image_info.owner is None:
                 return
-            if bits.quota_denial:
-                self._refused[bits.image] = bits.owner, asked, bits.home
+            if image_info.quota_denial:
+                self._refused[image_info.image] = (
+                    image_info.owner,
+                    demand,
+                    image_info.home,
+                )
             else:
-                self._asked[bits.image] = bits.owner, asked
+                self._asked[image_info.image] = image_info.owner, demand
 
-    # -- the work ---------------------------------------------------------
+    # -- worker -----------------------------------------------------------
     def _run(self) -> float:
-        if self._coordinator.may_act:
-            self.once()
-        return _LOOK_SECONDS
+        if self._coordinator.can_act:
+            self.run_once()
+        return _CHECK_SECONDS
 
-    def once(self) -> int:
-        """Look at what was refused; return how many images get their copies
-        now. May be repeated."""
+    def run_once(self) -> int:
+        """Approve the over-quota images that now fit their project's quota.
+
+        :returns: the number of images approved
+        """
         with self._lock:
-            refused, asked = dict(self._refused), dict(self._asked)
+            refused, approved = dict(self._refused), dict(self._asked)
         if not refused:
             return 0
-        sites = decisions.member_zones(self._log.list('site'))
-        counted = DemandCounter(sites)
+        sites = decisions.member_zones(self._records.list('site'))
+        counter = DemandCounter(sites)
         used = {owner: 0 for owner, _, _ in refused.values()}
-        for owner, each in asked.values():
+        for owner, demand in approved.values():
             if owner in used:
-                used[owner] += counted.bytes(each)
+                used[owner] += counter.bytes(demand)
         done = 0
-        # The smallest first: so most of them get theirs.
-        for more, image, owner in sorted(
-            (counted.bytes(each), image, owner)
-            for image, (owner, each, home) in refused.items()
-            if self._coordinator.sees_to(image, home, sites)
+        # Smallest first, which approves as many images as possible.
+        for extra_bytes, image, owner in sorted(
+            (counter.bytes(demand), image, owner)
+            for image, (owner, demand, home) in refused.items()
+            if self._coordinator.coordinates(image, home, sites)
         ):
-            limit = self.allowances.for_project(owner)
-            if limit and used[owner] + more > limit:
+            limit = self.quotas.for_project(owner)
+            if limit and used[owner] + extra_bytes > limit:
                 continue
-            used[owner] += more
+            used[owner] += extra_bytes
             done += self._allow(image)
         if done:
-            self._coordinator.written()
+            self._coordinator.on_write()
         return done
 
     def _allow(self, image: str) -> bool:
-        """Have an image's placement followed; say whether it was not."""
+        """Clear an image's over-quota mark; return True if it was set."""
         was_refused = False
 
         def change(present: Record | None) -> dict[str, Any] | None:
@@ -120,13 +131,14 @@ class Allower(Holder):
             return {quota.FIELD: REMOVED} if was_refused else None
 
         try:
-            self._log.update('image', image, change)
+            self._records.update('image', image, change)
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
-            INCIDENTS.failed(f'Copies of image {image}', error)
+            INCIDENTS.failed(f'Replica quota check of image {image}', error)
             return False
         if was_refused:
             LOG.info(
-                'Image %s gets its copies now: its project may have them',
+                "Image %s is now within its project's replica quota and "
+                'will be replicated',
                 image,
             )
         return was_refused

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which copies an image lacks, by what all sites told: only what a node says
-that it has whole is a copy, and only while its site is there."""
+"""Computes which replicas an image lacks, from the reports of all sites.
+
+A replica counts only if its node reports it as healthy and its site is not
+dead.
+"""
 
 import dataclasses
 from collections.abc import Collection, Iterable, Mapping
@@ -19,165 +22,176 @@ from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
 from glance_geo.core.topology import NodeName
 
-# Sites that a line names.
-_NAMED = 5
+# Maximum number of sites named in one reason.
+_MAX_NAMED_SITES = 5
 
 Nodes = Mapping[str, Collection[NodeName]]
-"""Site -> its nodes, of the sites that take part."""
+"""Member site name -> names of its nodes."""
 
 
 @dataclasses.dataclass(frozen=True)
-class Missing:
-    """What an image lacks.
+class UnderReplication:
+    """Describes an image that has fewer healthy replicas than required.
 
-    :ivar copies: how many good ones there are
-    :ivar wanted: how many there should be
-    :ivar since: when the first of them was missing, in microseconds since
-        1970, as far as is known
-    :ivar why: in few words
-    :ivar sites: of those that should have a copy, and could, and have no good
-        one: site -> how many chunks are there
+    :ivar healthy: number of healthy replicas
+    :ivar required: number of replicas that the placement policy requires
+    :ivar since: earliest known time at which a replica was missing, in
+        microseconds since the Unix epoch
+    :ivar reason: short explanation for operators
+    :ivar sites: site -> number of chunks present, for required sites that have
+        space but no healthy replica
     """
 
-    copies: int
-    wanted: int
+    healthy: int
+    required: int
     since: int
-    why: str
+    reason: str
     sites: Mapping[str, int]
 
     def text(self) -> str:
-        """Return all of it in a line."""
+        """Return the replica counts, start time and reason as one line."""
         return (
-            f'{self.copies} of {self.wanted} copies are good, since '
-            f'{units.moment(self.since)}: {self.why}'
+            f'{self.healthy} of {self.required} replicas are healthy, since '
+            f'{units.moment(self.since)}: {self.reason}'
         )
 
     def as_fields(self) -> dict[str, Any]:
-        """Return what programs get."""
+        """Return the replica counts, start time and reason for JSON output."""
         return {
-            'healthy_replicas': self.copies,
-            'required_replicas': self.wanted,
+            'healthy_replicas': self.healthy,
+            'required_replicas': self.required,
             'since': units.moment(self.since),
-            'reason': self.why,
+            'reason': self.reason,
         }
 
 
-def missing(
-    log: RecordReader,
-    bits: ImageInfo,
+def find_under_replication(
+    records: RecordReader,
+    image_info: ImageInfo,
     nodes: Nodes,
-    absent: Mapping[str, float],
+    dead_sites: Mapping[str, float],
     now: int,
-) -> Missing | None:
-    """Return which copies an image lacks; None: none.
+) -> UnderReplication | None:
+    """Compare an image's healthy replicas with its placement policy.
 
-    :param absent: site -> for how many seconds it has been silent, of those
-        whose copies do not count for that
-    :param now: the time, in microseconds since 1970
+    :param nodes: member site -> its nodes
+    :param dead_sites: site -> seconds for which it has been unreachable, for
+        sites whose replicas no longer count
+    :param now: current time in microseconds since the Unix epoch
+    :returns: the shortfall, or None if the image has enough replicas
     """
-    # Who is to have it for some days alone stands in for none of the others.
-    placement = Placement(log, bits, include_prefetch=False)
-    wanted = placement.required_at(nodes.keys())
-    told = _told(log, bits, nodes, wanted)
-    good = _good(told, absent)
+    # A temporary prefetched replica does not replace a required one.
+    placement = Placement(records, image_info, include_prefetch=False)
+    required = placement.required_at(nodes.keys())
+    reports = _best_reports(records, image_info, nodes, required)
+    healthy = _healthy_sites(reports, dead_sites)
     chosen = placement.selected_replicas
-    count = len(wanted)
-    if bits.needs_replica_set and not (chosen and chosen.chunk_replicas):
+    count = len(required)
+    if image_info.needs_replica_set and not (chosen and chosen.chunk_replicas):
         count = (
-            policy.parse_replica_count(bits.properties.get('geo_replicas'))
+            policy.parse_replica_count(
+                image_info.properties.get('geo_replicas')
+            )
             or count
         )
-        if len(good) < count:
-            # One that is elsewhere is as good, until there are enough.
-            others = _told(log, bits, nodes, nodes.keys() - wanted)
-            good |= {
+        if len(healthy) < count:
+            # Until there are enough, a replica at any allowed site counts.
+            others = _best_reports(
+                records, image_info, nodes, nodes.keys() - required
+            )
+            healthy |= {
                 site
-                for site in _good(others, absent)
+                for site in _healthy_sites(others, dead_sites)
                 if placement.at(site).allowed
             }
-    if len(good) >= count:
+    if len(healthy) >= count:
         return None
-    lacking = sorted(wanted - good)
-    why = [
-        f'{site}: {_why(told.get(site), absent.get(site))}'
-        for site in lacking[:_NAMED]
+    lacking = sorted(required - healthy)
+    reasons = [
+        f'{site}: {_reason(reports.get(site), dead_sites.get(site))}'
+        for site in lacking[:_MAX_NAMED_SITES]
     ]
-    if len(lacking) > _NAMED:
-        why.append(f'and {len(lacking) - _NAMED} more sites')
-    if chosen is None and not why:
-        why.append('no site was chosen yet')
-    elif chosen is not None and (chosen.shortfall or not why):
-        why.append(chosen.reason)
-    return Missing(
-        len(good),
+    if len(lacking) > _MAX_NAMED_SITES:
+        reasons.append(f'and {len(lacking) - _MAX_NAMED_SITES} more sites')
+    if chosen is None and not reasons:
+        reasons.append('no site has been chosen yet')
+    elif chosen is not None and (chosen.shortfall or not reasons):
+        reasons.append(chosen.reason)
+    return UnderReplication(
+        len(healthy),
         count,
         min(
             (
-                _since(told.get(site), absent.get(site), now)
+                _since(reports.get(site), dead_sites.get(site), now)
                 for site in lacking
             ),
             default=now,
         ),
-        '; '.join(why),
+        '; '.join(reasons),
         {
-            site: told[site].report['here'] if site in told else 0
+            site: reports[site].report['here'] if site in reports else 0
             for site in lacking
-            if _pull(told.get(site)).get('state') != State.DOES_NOT_FIT
+            if _pull(reports.get(site)).get('state') != State.DOES_NOT_FIT
         },
     )
 
 
-def _told(
-    log: RecordReader, bits: ImageInfo, nodes: Nodes, sites: Iterable[str]
+def _best_reports(
+    records: RecordReader,
+    image_info: ImageInfo,
+    nodes: Nodes,
+    sites: Iterable[str],
 ) -> dict[str, replicas.TimedReport]:
-    """Return what sites told of an image: of several nodes, what that one did
-    which has most."""
-    found: dict[str, replicas.TimedReport] = {}
-    for told in replicas.read_reports(
-        log, bits, [node for site in sites for node in nodes[site]]
+    """Return site -> the report of its node with the most complete replica."""
+    best: dict[str, replicas.TimedReport] = {}
+    for timed in replicas.read_reports(
+        records, image_info, [node for site in sites for node in nodes[site]]
     ):
-        site = told.report['site']
-        if site not in found or _rank(found[site].report) < _rank(told.report):
-            found[site] = told
-    return found
+        site = timed.report['site']
+        if site not in best or _rank(best[site].report) < _rank(timed.report):
+            best[site] = timed
+    return best
 
 
-def _rank(holding: ReplicaReport) -> tuple[bool, int]:
-    return is_healthy(holding), holding['here']
+def _rank(report: ReplicaReport) -> tuple[bool, int]:
+    return is_healthy(report), report['here']
 
 
-def _good(
-    told: Mapping[str, replicas.TimedReport], absent: Collection[str]
+def _healthy_sites(
+    reports: Mapping[str, replicas.TimedReport], dead_sites: Collection[str]
 ) -> set[str]:
     return {
         site
-        for site, its in told.items()
-        if is_healthy(its.report) and site not in absent
+        for site, timed in reports.items()
+        if is_healthy(timed.report) and site not in dead_sites
     }
 
 
-def _pull(told: replicas.TimedReport | None) -> Mapping[str, Any]:
-    """Return what a node told of how an image comes to it."""
-    return (told and told.report.get('pull')) or {}
+def _pull(timed: replicas.TimedReport | None) -> Mapping[str, Any]:
+    """Return the pull state in a report, or an empty mapping."""
+    return (timed and timed.report.get('pull')) or {}
 
 
-def _why(told: replicas.TimedReport | None, absent: float | None) -> str:
-    """Return why a site has no good copy, in few words."""
-    if absent is not None:
-        return 'silent for long'
-    pull = _pull(told)
+def _reason(
+    timed: replicas.TimedReport | None, dead_seconds: float | None
+) -> str:
+    """Return a short reason why a site has no healthy replica."""
+    if dead_seconds is not None:
+        return 'site is dead'
+    pull = _pull(timed)
     state = str(pull.get('state') or 'waiting')
     error = pull.get('error')
     return shorten(f'{state} ({error})' if error else state)
 
 
 def _since(
-    told: replicas.TimedReport | None, absent: float | None, now: int
+    timed: replicas.TimedReport | None, dead_seconds: float | None, now: int
 ) -> int:
-    """Return since when a site has no good copy, in microseconds since
-    1970."""
-    if absent is not None:
-        return now - int(absent * 1_000_000)
-    since = _pull(told).get('since') or now
-    # Its clock may say anything.
+    """Return since when a site has lacked a healthy replica (Unix
+    microseconds).
+    """
+    if dead_seconds is not None:
+        return now - int(dead_seconds * 1_000_000)
+    since = _pull(timed).get('since') or now
+    # The reporting node's clock may be wrong.
     return int(since) if 0 < since < now else now

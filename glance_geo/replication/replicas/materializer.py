@@ -72,7 +72,7 @@ class Materializer(Holder):
         self, coordinator: Coordinator, wants: Callable[[ImageInfo], bool]
     ):
         self._site = coordinator.site
-        self._log = coordinator.log
+        self._log = coordinator.records
         self._leads = coordinator.is_leader
         self._wants = wants
         self.stores: Collection[str] = ()

@@ -13,13 +13,13 @@ from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication import status
 from glance_geo.replication.cluster.peer_directory import Contacts
 from glance_geo.replication.monitoring.events import Events
-from glance_geo.replication.placement.controller import Decider
+from glance_geo.replication.placement.controller import PlacementController
 from glance_geo.replication.placement.coordinator import Coordinator
-from glance_geo.replication.placement.drain import Departure
-from glance_geo.replication.placement.health import CopyKeeper
-from glance_geo.replication.placement.orphans import StrayDecisions
-from glance_geo.replication.placement.prefetch import Stager
-from glance_geo.replication.placement.quota import Allower
+from glance_geo.replication.placement.drain import DrainController
+from glance_geo.replication.placement.health import ReplicaHealthMonitor
+from glance_geo.replication.placement.orphans import OrphanedPlacementCleaner
+from glance_geo.replication.placement.prefetch import PrefetchScheduler
+from glance_geo.replication.placement.quota import QuotaController
 from glance_geo.replication.replicas import site_local_stores
 from glance_geo.replication.replicas.chunk_backend import (
     ChunkHolder,
@@ -106,20 +106,20 @@ class Storage:
             contacts.presence.is_leader,
             exchange.written,
         )
-        self.decider = Decider(coordinator)
+        self.decider = PlacementController(coordinator)
         exchange.distances.is_planned = self.decider.is_needed
-        self.copies = CopyKeeper(
+        self.copies = ReplicaHealthMonitor(
             coordinator,
             exchange.absent,
-            self.decider.absence_changed,
-            self.decider.give_up,
+            self.decider.set_dead_sites,
+            self.decider.exclude_site,
         )
-        self.allower = Allower(coordinator)
-        self.stager = Stager(coordinator)
+        self.allower = QuotaController(coordinator)
+        self.stager = PrefetchScheduler(coordinator)
         self.materializer = Materializer(coordinator, self.chunks.puller.wants)
         contacts.standing.free = lambda: store.capacity().free_for_replicas
-        self.chunks.puller.queue.priority_keys = self.stager.first
-        self.chunks.puller.is_staged = self.stager.is_staged
+        self.chunks.puller.queue.priority_keys = self.stager.deadlines
+        self.chunks.puller.is_staged = self.stager.has_request
         self.events = Events(exchange.syncs, lambda: self.follower.has_begun)
         self.follower: ImageFollower = ImageFollower(
             log,
@@ -134,7 +134,7 @@ class Storage:
                 self.allower,
                 self.stager,
                 self.copies,
-                StrayDecisions(coordinator),
+                OrphanedPlacementCleaner(coordinator),
                 self.events,
             ],
             Gatherer(log, node),
@@ -142,12 +142,12 @@ class Storage:
         self.underway = Underway(
             site, log, self.chunks, swarm, traffic.tracker
         )
-        self.underway.first = self.stager.first
+        self.underway.first = self.stager.deadlines
         self.watching = Watching(
             site, log, self.underway, exchange.syncs, contacts.nodes
         )
-        self.watching.missing = self.copies.of
-        self.departure = Departure(
+        self.watching.missing = self.copies.describe_missing
+        self.departure = DrainController(
             site,
             log,
             store,

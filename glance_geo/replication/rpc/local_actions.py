@@ -8,7 +8,7 @@ from glance_geo.core import errors, progress_context
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.replication.cluster.liveness import Reach
 from glance_geo.replication.cluster.site_keys import SiteKeys
-from glance_geo.replication.placement.drain import Departure
+from glance_geo.replication.placement.drain import DrainController
 from glance_geo.replication.replicas.chunk_backend import ChunkHolder
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.replicas.ipfs_backend import Swarm
@@ -30,7 +30,7 @@ class Actions:
         chunks: ChunkHolder,
         evictor: Evictor,
         swarm: Swarm,
-        departure: Departure,
+        departure: DrainController,
         reach: Reach,
     ):
         self._site = site
