@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from glance_geo.replication.agent import Agent
     from glance_geo.replication.pki.certificates import Certificate
     from glance_geo.replication.pki.credentials import Credentials
-    from glance_geo.replication.replicas.chunk_backend import HoldingRules
+    from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
     from glance_geo.replication.rpc.limits import Limits
     from glance_geo.replication.rpc.peer_client import PeerClient
 
@@ -211,7 +211,7 @@ def assemble(conf: cfg.ConfigOpts, shows: Credentials) -> Agent:
     )
     made.transfers.traffic.set_limits(*transfers)
     made.contacts.standing.zone = group.zone
-    made.chunks.filler.usual = group.geo_fill
+    made.chunks.filler.default_mode = group.geo_fill
     made.storage.allower.quotas = placement_options.allowances(conf)
     made.exchange.absent.patience = group.site_dead_after_hours * 3600
     made.storage.passer.stall_timeout = group.read_stall_timeout
@@ -233,7 +233,7 @@ def reload(conf: cfg.ConfigOpts, made: Agent) -> None:
     except cfg.Error as error:
         raise errors.ConfigurationInvalid(str(error)) from error
     made.transfers.traffic.set_limits(*transfer_options.transfer_rates(conf))
-    made.chunks.filler.usual = conf[options.GROUP].geo_fill
+    made.chunks.filler.default_mode = conf[options.GROUP].geo_fill
 
 
 def _nodes(conf: cfg.ConfigOpts) -> SiteNodes | None:
@@ -266,17 +266,17 @@ def _host() -> str:
     return f'{socket.gethostname()} {machine}'.strip()
 
 
-def _holding_rules(conf: cfg.ConfigOpts) -> HoldingRules:
-    from glance_geo.replication.replicas.chunk_backend import HoldingRules
+def _holding_rules(conf: cfg.ConfigOpts) -> ReplicaSettings:
+    from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
 
     group, name = conf[options.GROUP], store_options.geo_store(conf)
     if name is None:
-        return HoldingRules(
+        return ReplicaSettings(
             group.gc_interval,
             group.geo_trash_days,
-            glance_folders=glance_folders(conf),
+            glance_directories=glance_folders(conf),
         )
-    return HoldingRules(
+    return ReplicaSettings(
         group.gc_interval,
         group.geo_trash_days,
         conf[name].geo_dedup_scope == 'site',

@@ -12,7 +12,7 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.operations.ipfs import StoreNode
-from glance_geo.replication.replicas.ipfs_backend import Probe, Swarm
+from glance_geo.replication.replicas.ipfs_backend import IPFSBackend, Probe
 from glance_geo.replication.replicas.pins import PinHolder
 from glance_geo.replication.replicas.publisher import Publisher
 
@@ -57,7 +57,7 @@ def stores(conf: cfg.ConfigOpts) -> list[StoreNode]:
 
 def assemble(
     conf: cfg.ConfigOpts, log: SiteRecords, chunks: LocalChunks
-) -> Swarm:
+) -> IPFSBackend:
     """Return the part of a node's agent that works with IPFS.
 
     :raises ConfigurationInvalid: naming the option
@@ -66,9 +66,9 @@ def assemble(
     files, geo = store_options.ipfs_store(conf), store_options.geo_store(conf)
     pinner = None if files is None else _pinner(conf, log, files, probes)
     if geo is None or not conf[geo].geo_ipfs_api:
-        return Swarm(pinner, probes=probes)
+        return IPFSBackend(pinner, probes=probes)
     publications, provider = _for_chunks(conf, log, chunks, geo, probes)
-    return Swarm(
+    return IPFSBackend(
         pinner, publications, provider, conf[geo].geo_ipfs_prefer, probes
     )
 

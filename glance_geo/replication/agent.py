@@ -27,8 +27,11 @@ from glance_geo.replication.replicas import (
     shards,
     site_local_stores,
 )
-from glance_geo.replication.replicas.chunk_backend import ARRIVED, HoldingRules
-from glance_geo.replication.replicas.ipfs_backend import Swarm
+from glance_geo.replication.replicas.chunk_backend import (
+    ARRIVED,
+    ReplicaSettings,
+)
+from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.replication.replicas.service import Storage
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.listeners import (
@@ -70,8 +73,8 @@ class Agent:
         store: LocalChunks,
         peers: Sequence[PeerClient],
         intervals: Intervals,
-        rules: HoldingRules,
-        swarm: Swarm | None = None,
+        rules: ReplicaSettings,
+        swarm: IPFSBackend | None = None,
         free: site_local_stores.Free = site_local_stores.no_stores,
         location_keys: site_keys.Keys = site_keys.no_keys,
         address: Callable[[], Address | None] = lambda: None,
@@ -84,7 +87,7 @@ class Agent:
         self._store = store
         self._intervals = intervals
         self._began = time.monotonic()
-        swarm = swarm or Swarm()
+        swarm = swarm or IPFSBackend()
         self.contacts = Contacts(
             site,
             node,
@@ -143,7 +146,7 @@ class Agent:
             self._log,
             self._store,
             self._hinted,
-            storage.evictor.promise,
+            storage.evictor.grant_lease,
             self.contacts.admission,
             exchange.asked,
             exchange.joins,
@@ -153,9 +156,9 @@ class Agent:
                 ),
                 drain.CALL: exchange.leaves,
                 leases.CALL: functools.partial(
-                    leases.answer, storage.evictor.promise_all
+                    leases.handle_request, storage.evictor.grant_leases
                 ),
-                shards.CALL: storage.evictor.promise_share,
+                shards.CALL: storage.evictor.grant_shard_lease,
                 remote_progress.CALL: storage.watching.answer,
             },
             exchange.digests,
@@ -191,7 +194,7 @@ class Agent:
             {
                 '/invite': self.exchange.invitations.offer,
                 '/holdings': storage.watching.everywhere,
-                ARRIVED: self.chunks.arrived,
+                ARRIVED: self.chunks.handle_imported,
                 claim_verification.CALL: functools.partial(
                     claim_verification.answer, self.syncs.ask
                 ),
@@ -335,14 +338,14 @@ class Agent:
 
     def _reached(self) -> None:
         """A site answers that did not: it may have what others have not."""
-        self.chunks.hurry()
-        self.storage.swarm.hurry()
+        self.chunks.retry_now()
+        self.storage.swarm.retry_now()
 
     def _nodes_changed(self) -> None:
         """Another node of this site leads, came or went."""
         self.exchange.nodes_changed()
         # What one that stopped was to fetch first.
-        self.chunks.hurry()
+        self.chunks.retry_now()
 
     def _hinted(self, site: str, news: Context | None) -> None:
         """A site has something new; or another node of this one has brought

@@ -28,7 +28,7 @@ class Helper(Site):
         return self.agent.storage
 
     def collect(self):
-        self.agent.chunks.upkeep.collect()
+        self.agent.chunks.maintenance.collect()
 
 
 class Sites(Cloud):

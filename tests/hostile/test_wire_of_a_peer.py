@@ -21,7 +21,7 @@ from glance_geo.core.records import codec
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.operations import images
 from glance_geo.replication.cluster import membership
-from glance_geo.replication.replicas.leases import Copy, Promises
+from glance_geo.replication.replicas.leases import LeaseRequest, LeaseRequester
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.peer_server import BODY_MAXIMA
 from tests.hostile import members, mutations, ordinary
@@ -126,10 +126,11 @@ def test_p7_no_answer_of_a_member_does_harm(met, share, rng):
             lambda: read(paris, manifest),
             by_name,
             lambda: sync.peer.keep(IMAGE, manifest),
-            lambda: Promises().ask(
-                [Copy(IMAGE, manifest, frozenset('n'))], {'n': sync.peer}
+            lambda: LeaseRequester().acquire(
+                [LeaseRequest(IMAGE, manifest, frozenset('n'))],
+                {'n': sync.peer},
             ),
-            lambda: paris.agent.storage.evictor.shares.promised(
+            lambda: paris.agent.storage.evictor.shards.promised(
                 read_image_info(paris.records.get('image', IMAGE)),
                 manifest,
                 ReplicaSet(('nantes',), 'so it is', 1, 0, 1),

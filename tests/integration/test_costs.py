@@ -21,8 +21,8 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
 from glance_geo.replication.replicas import release, reporter
 from glance_geo.replication.replicas.chunk_backend import (
-    ChunkHolder,
-    HoldingRules,
+    ChunkBackend,
+    ReplicaSettings,
 )
 from glance_geo.replication.replicas.watcher import ImageFollower
 from glance_geo.replication.sync import anti_entropy, tombstone_gc
@@ -68,7 +68,7 @@ class Node:
             self.store,
             [],
             Intervals(),
-            HoldingRules(trash_days=trash_days),
+            ReplicaSettings(trash_days=trash_days),
         )
 
     def create(
@@ -161,7 +161,7 @@ def everything_often(node, manifest):
     yield 'lease', lambda: store.lease([(id, manifest)], 'rennes')
     yield (
         'promise',
-        lambda: agent.storage.evictor.promise('rennes', id, manifest),
+        lambda: agent.storage.evictor.grant_lease('rennes', id, manifest),
     )
     yield (
         'set aside',
@@ -180,7 +180,10 @@ def everything_often(node, manifest):
     yield 'follow', node.agent.storage.follower.once
     yield (
         'report',
-        lambda: (kept.held.touched(id, manifest), kept.held.report_touched()),
+        lambda: (
+            kept.held.mark_changed(id, manifest),
+            kept.held.report_touched(),
+        ),
     )
     yield 'delete', lambda: node.delete(4)
     yield 'follow on', node.agent.storage.follower.once
@@ -243,7 +246,7 @@ def test_a_collection_with_nothing_to_do_reads_all_of_no_table(
     for found in statements.values():
         found.clear()
     node.agent.chunks.collector.collect(always=False)
-    node.agent.chunks.upkeep.compact()
+    node.agent.chunks.maintenance.compact()
     bad = {
         table
         for path, found in statements.items()
@@ -332,14 +335,14 @@ def test_with_nothing_to_do_more_images_cost_no_more(
 
 def chunk_holder(node):
     """Return what an agent that starts anew has."""
-    return ChunkHolder(
+    return ChunkBackend(
         'paris',
         'paris/paris',
         node.records,
         node.store,
         node.agent.transfers.fetcher,
         node.agent.storage.evictor,
-        HoldingRules(),
+        ReplicaSettings(),
         node.agent.storage.swarm,
     )
 
@@ -633,7 +636,7 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
     assert all(here < total for here, _ in told[: total // 2])
     assert len(counted) <= 6, 'counting does not grow with the reports'
     counted.clear()
-    kept.collector.compare()
+    kept.collector.recheck_replicas()
     assert not counted, 'it is known to be whole'
     node.store.damaged.quarantine(
         *next(
@@ -645,7 +648,7 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
         ),
         'a test',
     )
-    kept.collector.compare()
+    kept.collector.recheck_replicas()
     given()
     assert (
         counted

@@ -225,7 +225,7 @@ def test_a_site_may_stay_after_all(sites):
 
 def test_p8_many_images_are_promised_together(sites, monkeypatch):
     paris, rennes, nantes = sites
-    monkeypatch.setattr(leases, 'MOST', 7)
+    monkeypatch.setattr(leases, 'MAX_BATCH_SIZE', 7)
     images = {
         str(uuid.UUID(int=number, version=4)): uploads.create(
             paris.records,

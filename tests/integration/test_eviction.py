@@ -162,7 +162,7 @@ def test_p8_a_part_promises_nothing(sites):
     read(nantes, manifest, start=0, length=4096)
     assert not whole(nantes, manifest)
     with pytest.raises(errors.PeerRefused, match='whole'):
-        nantes.agent.storage.evictor.promise('rennes', IMAGE, manifest)
+        nantes.agent.storage.evictor.grant_lease('rennes', IMAGE, manifest)
 
 
 def test_collections_at_once_evict_no_more_than_one_would(sites):
@@ -177,7 +177,7 @@ def test_collections_at_once_evict_no_more_than_one_would(sites):
         thread.start()
     for thread in threads:
         thread.join()
-    assert rennes.agent.storage.evictor.done.replicas == 1
+    assert rennes.agent.storage.evictor.stats.replicas == 1
 
 
 def test_make_room_takes_the_least_recently_read_and_no_more(sites):
@@ -189,7 +189,7 @@ def test_make_room_takes_the_least_recently_read_and_no_more(sites):
     rennes.store.limit = 1 << 20
     rennes.agent.chunks.collector.collect()
     assert not rennes.store.replicas()
-    assert rennes.agent.storage.evictor.done.replicas == 1
+    assert rennes.agent.storage.evictor.stats.replicas == 1
     assert rennes.agent.status()['evicted']['bytes'] > 1_000_000
     # What is dead is no reason to evict: compaction frees it.
     assert not rennes.store.used_bytes() > rennes.store.limit

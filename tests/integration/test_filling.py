@@ -25,7 +25,7 @@ SIZE = 6_000_000
 def _impatient(monkeypatch):
     monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
     monkeypatch.setattr(fill, '_QUIET_SECONDS', 0.3)
-    monkeypatch.setattr(fill, '_LOOK_SECONDS', 0.05)
+    monkeypatch.setattr(fill, '_CHECK_SECONDS', 0.05)
     # Or a reader that goes would leave nothing.
     monkeypatch.setattr(schedule, '_READ_AHEAD_MIN', 8)
 
@@ -120,7 +120,7 @@ def test_an_image_goes_before_what_is_usual_at_a_site(sites):
     _, rennes, nantes = sites
     manifest = known(sites)
     wait(lambda: nantes.records.get('image', IMAGE))
-    rennes.agent.chunks.filler.usual = 'always'
+    rennes.agent.chunks.filler.default_mode = 'always'
     read_part(rennes, manifest)
     found = decided(nantes)
     read_part(nantes, manifest)
@@ -202,7 +202,7 @@ def test_p8_no_copy_goes_for_what_nobody_waits_for(sites, rng):
     assert rennes.agent.status()['pulls']['does not fit'] == 0
     rennes.agent.chunks.collector.collect()
     assert rennes.store.find_image_id([SMALL], other)
-    assert rennes.agent.storage.evictor.done.replicas == 0
+    assert rennes.agent.storage.evictor.stats.replicas == 0
     rennes.store.limit = 20_000_000
-    rennes.agent.chunks.hurry()
+    rennes.agent.chunks.retry_now()
     wait(lambda: whole(rennes, manifest))

@@ -30,7 +30,7 @@ sites = agents.sites
 def _impatient(monkeypatch):
     monkeypatch.setattr(maintenance, '_TIGHT_SECONDS', 0.1)
     monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
-    monkeypatch.setattr(capacity, '_LOOK_SECONDS', 0.1)
+    monkeypatch.setattr(capacity, '_CHECK_SECONDS', 0.1)
 
 
 def is_whole(site, image, manifest):
@@ -75,7 +75,7 @@ def test_p8_room_is_made_for_what_fits_once_copies_went_and_no_more(
     big = create(paris, BIG, rng.randbytes(7 * MB), geo_policy='everywhere')
     wait(lambda: is_whole(rennes, BIG, big))
     assert is_whole(rennes, OTHER, copies[OTHER])
-    assert rennes.agent.storage.evictor.done.replicas == 1
+    assert rennes.agent.storage.evictor.stats.replicas == 1
 
 
 def test_p8_a_replica_that_was_just_read_makes_room_for_an_upload(
@@ -88,9 +88,9 @@ def test_p8_a_replica_that_was_just_read_makes_room_for_an_upload(
     manifest = create(paris, SMALL, rng.randbytes(3 * MB))
     wait(lambda: rennes.records.get('image', SMALL))
     rennes.agent.transfers.fetcher.pull(SMALL, manifest)
-    rennes.agent.chunks.collector.note_spare(SMALL)
+    rennes.agent.chunks.collector.update_evictable(SMALL)
     rennes.store.limit = 3 * MB
-    assert rennes.agent.chunks.upkeep.make_room()
+    assert rennes.agent.chunks.maintenance.make_room()
     create(rennes, OTHER, rng.randbytes(2 * MB))
 
 
@@ -162,7 +162,7 @@ def test_p8_the_end_of_the_disk_is_a_limit(sites, rng, monkeypatch):
     )
     copy = create(paris, SMALL, rng.randbytes(6 * MB))
     fetch(rennes, SMALL, copy)
-    rennes.store.request_space = rennes.agent.chunks.upkeep.make_room
+    rennes.store.request_space = rennes.agent.chunks.maintenance.make_room
     kept = create(rennes, OTHER, rng.randbytes(8 * MB))
     assert is_whole(rennes, OTHER, kept)
     assert not rennes.store.find_image_id([SMALL], copy), 'it made room'

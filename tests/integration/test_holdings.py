@@ -145,7 +145,7 @@ def test_p8_no_promise_is_given_on_rows(sites, part):
             'the rows say nothing'
         )
     with pytest.raises(errors.PeerRefused, match='whole'):
-        paris.agent.storage.evictor.promise('rennes', IMAGE, manifest)
+        paris.agent.storage.evictor.grant_lease('rennes', IMAGE, manifest)
     assert not paris.store.refs.leases()
 
 
@@ -162,7 +162,7 @@ def test_p8_a_promise_that_takes_long_is_given_later(sites, monkeypatch):
         lambda *arguments: read_on.wait(20) and reads_well(*arguments),
     )
     with pytest.raises(errors.PeerRefused, match='ask again'):
-        evictor.promise('rennes', IMAGE, manifest)
+        evictor.grant_lease('rennes', IMAGE, manifest)
     read_on.set()
     wait(
         lambda: (
@@ -170,7 +170,7 @@ def test_p8_a_promise_that_takes_long_is_given_later(sites, monkeypatch):
             and all(each.done() for each in verifier._position.values())
         )
     )
-    evictor.promise('rennes', IMAGE, manifest)
+    evictor.grant_lease('rennes', IMAGE, manifest)
     assert paris.store.refs.leases()
 
 

@@ -127,7 +127,7 @@ def test_p2_what_a_disk_damaged_is_found_and_comes_again(start):
             assert site.store.scrub(1 << 30).damaged == 1
             assert not whole(site, manifest)
             # As ``Scrubber`` has it done.
-            site.agent.chunks.upkeep.worker.wake()
+            site.agent.chunks.maintenance.worker.wake()
             wait(lambda s=site: whole(s, manifest))
     wait(lambda: not paris.agent.status()['store']['damaged'])
 

@@ -32,7 +32,10 @@ from glance_geo.replication.replicas import (
     reporter,
     watcher,
 )
-from glance_geo.replication.replicas.chunk_counts import Budget, HeldCounts
+from glance_geo.replication.replicas.chunk_counts import (
+    ChunkCountCache,
+    EventRateLimiter,
+)
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait
 from tests.support.commands import answer
@@ -198,7 +201,7 @@ def test_p9_many_failures_are_few_writes_and_all_are_told_in_the_end(
     # That one is whole is told at once, and not what was to be told before.
     tells.tell({**MINIMAL, 'image': 'i199', 'here': 40})
     assert written()['i199']['here'] == 40
-    tells._budget = Budget(200, 3600)
+    tells._budget = EventRateLimiter(200, 3600)
     tells.tell_on()
     assert len(written()) == 200 and written()['i199']['here'] == 40
     assert not tells._untold
@@ -258,7 +261,7 @@ def test_p9_progress_does_not_fall_back_while_all_is_looked_for():
             return self.here, 100, self.here
 
     store = Store()
-    held = HeldCounts(store)
+    held = ChunkCountCache(store)
     held.count([IMAGE], b'm')
     held.came(IMAGE, b'm', 20, 20)
     store.here = 30
@@ -290,7 +293,7 @@ def test_an_image_is_known_to_be_whole_when_its_last_chunk_came():
             return self.here, 100, self.here
 
     store = Store()
-    held = HeldCounts(store)
+    held = ChunkCountCache(store)
     assert held.of([IMAGE], b'm')[0] == 30
     held.came(IMAGE, b'm', 69, 69)
     assert held.of([IMAGE], b'm')[0] == 99
@@ -301,7 +304,7 @@ def test_an_image_is_known_to_be_whole_when_its_last_chunk_came():
 
 
 def test_a_budget_is_spent_and_comes_back():
-    budget = Budget(3, 3600)
+    budget = EventRateLimiter(3, 3600)
     assert [
         budget.take(2),
         budget.take(2),
@@ -310,7 +313,7 @@ def test_a_budget_is_spent_and_comes_back():
         budget.take(),
     ] == [True, False, True, True, False]
     assert not budget.allows()
-    budget = Budget(1, 0.01)
+    budget = EventRateLimiter(1, 0.01)
     budget.take()
     wait(budget.allows)
 

@@ -89,7 +89,7 @@ def test_p3_a_node_reads_what_another_one_of_its_site_holds(make):
     # Placement wants an image at its home, at each node.
     wait(lambda: whole(b, manifest), 60)
     wait(lambda: b.agent.status()['pulls']['pulling'] == 0, 60)
-    assert not b.agent.chunks.held.damaged
+    assert not b.agent.chunks.inventory.damaged
 
 
 def test_p5_an_image_comes_to_a_site_once(make, monkeypatch):
@@ -318,7 +318,7 @@ def test_p5_the_rest_of_what_two_nodes_read_in_part_comes_to_one(
 ):
     monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
     monkeypatch.setattr(fill, '_QUIET_SECONDS', 0.3)
-    monkeypatch.setattr(fill, '_LOOK_SECONDS', 0.1)
+    monkeypatch.setattr(fill, '_CHECK_SECONDS', 0.1)
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
     beside(a), beside(b), knows_nodes(rennes, 'paris', 2)
     manifest = rennes.create(DATA, geo_fill='always')

@@ -41,14 +41,14 @@ def spread(sites):
 
 
 def is_good_at(site):
-    (its,) = site.agent.chunks.held.holdings(IMAGE)
+    (its,) = site.agent.chunks.inventory.current_reports(IMAGE)
     return is_healthy(its)
 
 
 def give_up(site):
-    freed = site.agent.storage.evictor.shares.give_up(IMAGE)
+    freed = site.agent.storage.evictor.shards.give_up(IMAGE)
     # Somebody counts it while all is there still.
-    site.agent.chunks.held.verify(IMAGE)
+    site.agent.chunks.inventory.verify(IMAGE)
     site.agent.chunks.collector.collect(always=False)
     return freed
 
@@ -65,12 +65,12 @@ def test_p8_no_site_has_to_have_all_of_it(spread):
     for site in sites:
         assert 0.5 < held(site, manifest) < 0.8
     assert not give_up(sites[0])
-    (told,) = sites[0].agent.chunks.held.holdings(IMAGE)
+    (told,) = sites[0].agent.chunks.inventory.current_reports(IMAGE)
     assert told['here'] < told['total'] and is_healthy(told)
     assert sites[0].store.cached_count(IMAGE, manifest) is None
     # It is so for good, and nobody takes it for damage.
-    sites[0].agent.chunks.collector.compare()
-    assert not sites[0].agent.chunks.held.damaged
+    sites[0].agent.chunks.collector.recheck_replicas()
+    assert not sites[0].agent.chunks.inventory.damaged
     for site in sites:
         assert read(site, manifest) == DATA
 
@@ -94,7 +94,7 @@ def test_all_of_it_comes_where_it_is_staged_and_goes_after(spread):
     wait(lambda: whole(nantes, manifest), 60)
     prefetch.cancel(paris.records, [IMAGE])
     paris.agent.exchange.written()
-    wait(lambda: IMAGE in nantes.agent.storage.evictor.spread, 60)
+    wait(lambda: IMAGE in nantes.agent.storage.evictor.sharded, 60)
     assert give_up(nantes) > 1_000_000
 
 
@@ -114,7 +114,7 @@ def test_p8_nothing_is_given_up_that_another_site_does_not_promise(spread):
     nantes.serving.stop()
     nantes.serving = None
     with pytest.raises(errors.ImageDataUnavailable, match='site nantes'):
-        paris.agent.storage.evictor.shares.give_up(IMAGE)
+        paris.agent.storage.evictor.shards.give_up(IMAGE)
     nantes.serve(nantes.port)
     # Of what its disk has lost it tells with the next look at it.
     share = decisions.decide(nantes.records, bits_of(nantes), 'nantes').shard
@@ -126,7 +126,7 @@ def test_p8_nothing_is_given_up_that_another_site_does_not_promise(spread):
     with nantes.store.index.transaction() as connection:
         connection.execute('DELETE FROM chunks WHERE name = ?', (lost,))
     with pytest.raises(errors.ImageDataUnavailable, match='has not read all'):
-        paris.agent.storage.evictor.shares.give_up(IMAGE)
+        paris.agent.storage.evictor.shards.give_up(IMAGE)
     assert whole(paris, manifest)
 
 

@@ -16,7 +16,7 @@ from glance_geo.replication.agent import Agent
 from glance_geo.replication.cluster import admission
 from glance_geo.replication.pki import identity
 from glance_geo.replication.pki.credentials import Credentials
-from glance_geo.replication.replicas.chunk_backend import HoldingRules
+from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
 from glance_geo.replication.rpc.listeners import serve_peers
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync.gossip import Intervals
@@ -101,7 +101,7 @@ class Site:
             self.store,
             [self.client(peer.name, peer.port) for peer in peers],
             _INTERVALS,
-            HoldingRules(gc_interval=3600, trash_days=self.trash_days),
+            ReplicaSettings(gc_interval=3600, trash_days=self.trash_days),
             address=self.address,
             connect=(
                 (lambda site, at: self.client(site, at.port))

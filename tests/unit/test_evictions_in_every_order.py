@@ -105,7 +105,7 @@ class Link:
         if not self._near.detect_rollback:
             step()
         try:
-            self._far.evictor.promise(self._near.site, image, manifest)
+            self._far.evictor.grant_lease(self._near.site, image, manifest)
         except errors.PeerRefused:
             self._near.detect_rollback.append(False)
             step()  # the answer is under way
@@ -145,7 +145,7 @@ class World:
         return tuple(
             (
                 node.store.has,
-                len(node.evictor.shares._leaving),
+                len(node.evictor.shards._leaving),
                 len(node.evictor._verifier._read),
                 *node.heard,
             )
@@ -228,7 +228,7 @@ def test_a_promise_of_who_gives_its_own_copy_up_would_be_found(log):
             """It does not remember."""
 
     def forget(node):
-        node.evictor.shares._leaving = Forgetful()
+        node.evictor.shards._leaving = Forgetful()
 
     two = ('rennes', 'nantes')
     with pytest.raises(AssertionError):

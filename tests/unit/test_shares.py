@@ -76,7 +76,7 @@ def test_p8_a_site_leaves_only_when_others_promise_all_parts():
         for site in ('rennes', 'nantes')
     ]
     heirs = ImageHandoff(
-        'paris', paris.log, None, {}, None, paris.evictor.shares.promised
+        'paris', paris.log, None, {}, None, paris.evictor.shards.promised
     )
     members = {'rennes', 'nantes'}
     with pytest.raises(errors.ImageDataUnavailable, match='site rennes'):

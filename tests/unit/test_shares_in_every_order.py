@@ -118,14 +118,14 @@ class Node:
     def free(self):
         """Give up what is not in the site's share, and have it collected."""
         with contextlib.suppress(errors.ImageDataUnavailable):
-            self.evictor.shares.give_up(IMAGE)
+            self.evictor.shards.give_up(IMAGE)
         step()
-        given_up = dict(self.evictor.shares.given_up)
+        given_up = dict(self.evictor.shards.given_up)
         step()
         for share in given_up.values():
             self.store.chunks = set(filter(share.has, self.store.chunks))
         step()
-        self.evictor.shares.freed(given_up)
+        self.evictor.shards.freed(given_up)
 
     def hear(self):
         """Hear of the later decision, and fetch what that has here."""
@@ -155,7 +155,9 @@ class Link:
         assert path == shards.CALL
         step()
         try:
-            answer = self._far.evictor.promise_share(self._near.site, asked)
+            answer = self._far.evictor.grant_shard_lease(
+                self._near.site, asked
+            )
         except errors.PeerRefused:
             self._near.detect_rollback.append(False)
             step()  # the answer is under way
@@ -187,8 +189,8 @@ class World:
             (
                 frozenset(node.store.chunks),
                 node.log.detect_rollback,
-                len(node.evictor.shares._leaving),
-                frozenset(node.evictor.shares.given_up.items()),
+                len(node.evictor.shards._leaving),
+                frozenset(node.evictor.shards.given_up.items()),
                 len(node.evictor._verifier._read),
                 *node.heard,
             )

@@ -8,7 +8,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.replication.monitoring.metrics import StatusCollector
-from glance_geo.replication.replicas.ipfs_backend import Swarm
+from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.store.chunks.null_store import NullChunkStore
 from glance_geo.store.ipfs import kubo_config
 
@@ -27,9 +27,9 @@ def until(condition):
 
 def test_whom_to_ask_first():
     peers, swarm = [Provider('a'), Provider('b')], Provider('the swarm')
-    assert Swarm().with_peers(peers) == peers
-    assert Swarm(chunks=swarm).with_peers(peers) == [*peers, swarm]
-    assert Swarm(chunks=swarm, prefer=True).with_peers(peers) == [
+    assert IPFSBackend().with_peers(peers) == peers
+    assert IPFSBackend(chunks=swarm).with_peers(peers) == [*peers, swarm]
+    assert IPFSBackend(chunks=swarm, prefer=True).with_peers(peers) == [
         swarm,
         *peers,
     ]
@@ -50,7 +50,7 @@ def test_p9_a_node_that_is_down_is_told_and_measured():
     def odd():
         raise KeyError('RepoSize')
 
-    swarm = Swarm(probes={'swarm': down, 'odd': odd, 'geo': up})
+    swarm = IPFSBackend(probes={'swarm': down, 'odd': odd, 'geo': up})
     swarm.start()
     try:
         until(lambda: len(swarm.status()['nodes']) == 3)

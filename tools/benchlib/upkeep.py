@@ -30,7 +30,7 @@ from glance_geo.db.backends.sqlite.backend import SQLiteEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
 from glance_geo.replication.cluster.admission import Admission
-from glance_geo.replication.replicas.chunk_backend import HoldingRules
+from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.rpc.peer_server import PEER_ENVIRON, PeerServer
@@ -62,7 +62,7 @@ class Node:
             self.store,
             [],
             Intervals(),
-            HoldingRules(),
+            ReplicaSettings(),
         )
 
     def close(self):
@@ -243,7 +243,7 @@ def _report(node, chunks, found):
         agent.transfers.fetcher.on_stored(
             id, manifest, 128, 128 * 12_000, 'site rennes'
         )
-        agent.chunks.held.report_touched()
+        agent.chunks.inventory.report_touched()
 
     report()
     found['report'] = _timed(lambda: [report() for _ in range(5)])[0] / 5

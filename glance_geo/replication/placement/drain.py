@@ -42,7 +42,7 @@ from glance_geo.replication.placement.handoff import (
     ImageHandoff,
 )
 from glance_geo.replication.replicas.eviction import Evictor
-from glance_geo.replication.replicas.leases import Copy, Promises
+from glance_geo.replication.replicas.leases import LeaseRequest, LeaseRequester
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.work_queue import backoff_delay
@@ -107,9 +107,9 @@ class DrainController:
         self._on_write = on_write
         self._on_retired = on_retired
         self._handoff = ImageHandoff(
-            site, records, store, syncs, on_write, evictor.shares.promised
+            site, records, store, syncs, on_write, evictor.shards.promised
         )
-        self._leases = Promises()
+        self._leases = LeaseRequester()
         self._meter = RateMeter(_RATE_SECONDS)
         self._all_due = 0.0
         self._idle_passes = 0
@@ -155,7 +155,7 @@ class DrainController:
         """
         self._asked += 1
         self.progress = None
-        self._leases.forget()
+        self._leases.clear()
         self._handoff.clear_leases()
         self.worker.wake()
 
@@ -365,7 +365,7 @@ class DrainController:
         :param nodes: the nodes of all member sites
         :param staying: the member sites that are not draining
         """
-        lease_requests: dict[str, list[Copy]] = {}
+        lease_requests: dict[str, list[LeaseRequest]] = {}
 
         def hand_off(image_info: ImageInfo) -> None:
             if self.worker.stopping:
@@ -393,7 +393,7 @@ class DrainController:
                 pool.submit(hand_off, image_info) for image_info in images
             ]:
                 done.result()
-        refused = self._leases.ask(
+        refused = self._leases.acquire(
             [
                 request
                 for image_requests in lease_requests.values()

@@ -35,7 +35,7 @@ from glance_geo.core.records.resolution import (
     UPLOADING_STATUSES,
     resolved_values,
 )
-from glance_geo.replication.replicas.leases import Copy
+from glance_geo.replication.replicas.leases import LeaseRequest
 from glance_geo.replication.replicas.shards import spread
 from glance_geo.replication.sync import home
 from glance_geo.replication.sync.peer_sync import PeerSync
@@ -115,7 +115,7 @@ class ImageHandoff:
         image_info: ImageInfo,
         reports: Sequence[ReplicaReport],
         members: Set[str],
-    ) -> list[Copy]:
+    ) -> list[LeaseRequest]:
         """Check that an image is stored at other sites, or start moving it
         there.
 
@@ -154,7 +154,9 @@ class ImageHandoff:
             )
             if not nodes:
                 self._assign_target(image_info, others, members)
-            lease_requests.append(Copy(image_info.image, manifest, nodes))
+            lease_requests.append(
+                LeaseRequest(image_info.image, manifest, nodes)
+            )
         if (
             complete
             and image_info.manifests

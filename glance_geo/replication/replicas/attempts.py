@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a node fares with the images that placement wants there: what its status
-shows, and its holdings tell other sites."""
+"""Tracks the state of a node's unfinished image downloads.
+
+The state appears in the agent status and in the replica reports that other
+sites receive.
+"""
 
 import dataclasses
 import threading
@@ -12,22 +15,25 @@ from glance_geo.core.images.progress import State
 from glance_geo.core.images.replica_reports import shorten
 
 NextTry = Callable[[str], tuple[float, float] | None]
-"""Returns in how many seconds an image is tried again, and the pause between
-its tries; None: it does not wait for that."""
+"""Returns (seconds until an image's next retry, backoff delay in seconds), or
+None if no retry is scheduled.
+"""
 
 
-# A cause may name hundreds of sites, and be that of 100,000 images.
+# Limits memory use: an error may name hundreds of sites and affect 100,000
+# images.
 _ERROR_MAXIMUM = 300
 
 
 @dataclasses.dataclass(slots=True)
-class Attempt:
-    """How it goes with one image.
+class PullAttempt:
+    """The state of one unfinished image download.
 
-    :ivar since: when its state began, in microseconds since 1970
-    :ivar error: why it failed last, as the log has it, if that is not long
-    :ivar brief: the same in few words
-    :ivar fill: see ``core.images.replica_reports``
+    :ivar since: when the current state began, in microseconds since the Unix
+        epoch
+    :ivar error: the last error message, truncated to 300 characters
+    :ivar brief: a short form of the error, for replica reports
+    :ivar fill: the ``geo_fill`` mode if this is an optional background fill
     """
 
     state: State
@@ -41,82 +47,98 @@ def _now() -> int:
     return time.time_ns() // 1000
 
 
-class Attempts:
-    """What was begun, and is not done. Safe for several threads.
+class PullAttempts:
+    """Tracks the image downloads that have started but not finished.
 
-    :param next_try: of the queue that tries
+    Thread-safe.
+
+    :param next_try: looks up an image's next retry in the download queue
     """
 
     def __init__(self, next_try: NextTry):
         self._next_try = next_try
         self._lock = threading.Lock()
-        self._open: dict[str, Attempt] = {}
+        self._open: dict[str, PullAttempt] = {}
 
     def begin(
         self, image: str, state: State = State.PULLING, fill: str | None = None
     ) -> None:
-        """An image is tried, or its turn is to come. What failed before counts
-        as failing until something comes of it."""
-        with self._lock:
-            found = self._open.setdefault(image, Attempt(state, _now()))
-            found.fill = fill
+        """Record that the download of an image has started or is queued.
 
-    def came(self, image: str) -> None:
-        """Something came of an image."""
+        A download that failed before stays in its failed state until data
+        arrives.
+
+        :param state: initial state, if the image is not tracked yet
+        :param fill: the ``geo_fill`` mode if this is a background fill
+        """
         with self._lock:
-            found = self._open.get(image)
-            if found is not None and found.state is not State.PULLING:
-                found.state, found.since = State.PULLING, _now()
+            attempt = self._open.setdefault(image, PullAttempt(state, _now()))
+            attempt.fill = fill
+
+    def record_progress(self, image: str) -> None:
+        """Set a tracked image's state to pulling, because data for it arrived."""
+        with self._lock:
+            attempt = self._open.get(image)
+            if attempt is not None and attempt.state is not State.PULLING:
+                attempt.state, attempt.since = State.PULLING, _now()
 
     def fail(self, image: str, state: State, error: Exception) -> None:
-        """An image did not come, and will be tried again."""
+        """Record the error and new state of a download that will be retried."""
         with self._lock:
-            found = self._open.setdefault(image, Attempt(state, _now()))
-            if found.state is not state:
-                found.state, found.since = state, _now()
+            attempt = self._open.setdefault(image, PullAttempt(state, _now()))
+            if attempt.state is not state:
+                attempt.state, attempt.since = state, _now()
             text = str(error) or type(error).__name__
-            found.error = shorten(text, _ERROR_MAXIMUM)
-            found.brief = shorten(getattr(error, 'plain', None) or text)
+            attempt.error = shorten(text, _ERROR_MAXIMUM)
+            attempt.brief = shorten(getattr(error, 'plain', None) or text)
 
     def has_failed(self, image: str) -> bool:
+        """Return True if the image's download is in the failed state."""
         with self._lock:
-            found = self._open.get(image)
-            return found is not None and found.state is State.FAILED
+            attempt = self._open.get(image)
+            return attempt is not None and attempt.state is State.FAILED
 
-    def is_being_tried(self, image: str) -> bool:
-        """Say whether it is not known yet when an image that failed is tried
-        again: it is being tried."""
+    def is_retrying(self, image: str) -> bool:
+        """Return True if a failed download is being retried at this moment.
+
+        Its next retry time is unknown until the attempt ends.
+        """
         return self.has_failed(image) and self._next_try(image) is None
 
     def end(self, image: str) -> None:
-        """An image is whole, or not wanted any more."""
+        """Stop tracking an image that is complete or no longer required."""
         with self._lock:
             self._open.pop(image, None)
 
-    def states(self) -> dict[str, Attempt]:
-        """Return image -> how it goes."""
+    def states(self) -> dict[str, PullAttempt]:
+        """Return a snapshot of image ID -> state of its unfinished download."""
         with self._lock:
             return {
-                image: dataclasses.replace(found)
-                for image, found in self._open.items()
+                image: dataclasses.replace(attempt)
+                for image, attempt in self._open.items()
             }
 
-    def pull(self, image: str) -> Mapping[str, Any] | None:
-        """Return what a holding says of it; None if nothing was begun."""
+    def report_fields(self, image: str) -> Mapping[str, Any] | None:
+        """Return the ``pull`` field of an image's replica report.
+
+        The field holds the download state, last error and next retry time.
+
+        :returns: None if the image has no unfinished download
+        """
         with self._lock:
-            found = self._open.get(image)
-            if found is None:
+            attempt = self._open.get(image)
+            if attempt is None:
                 return None
-            told: dict[str, Any] = {
-                'state': str(found.state),
-                'since': found.since,
+            fields: dict[str, Any] = {
+                'state': str(attempt.state),
+                'since': attempt.since,
             }
-            if found.brief is not None:
-                told['error'] = found.brief
-            if found.fill is not None:
-                told['fill'] = found.fill
-        again = self._next_try(image)
-        if again is not None:
-            told['next'] = _now() + int(again[0] * 1_000_000)
-            told['pause'] = max(1, round(again[1]))
-        return told
+            if attempt.brief is not None:
+                fields['error'] = attempt.brief
+            if attempt.fill is not None:
+                fields['fill'] = attempt.fill
+        retry = self._next_try(image)
+        if retry is not None:
+            fields['next'] = _now() + int(retry[0] * 1_000_000)
+            fields['pause'] = max(1, round(retry[1]))
+        return fields

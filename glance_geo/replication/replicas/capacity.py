@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether an image fits that placement wants here, looked at before it comes.
+"""Checks that an image fits into the chunk store before it is downloaded.
 
-What can't fit is not begun: it would fill the store, drive out other copies,
-and leave uploads without room.
+A download that cannot fit is not started. It would fill the store, evict other
+replicas and leave no space for uploads.
 """
 
 import time
@@ -17,145 +17,179 @@ from glance_geo.core.placement.capacity import Capacity, stored_size
 from glance_geo.core.replicas import read_reports
 from glance_geo.replication.cluster import membership
 
-# Which copies could go is known as of the last collection, and what is dead
-# takes a look at all packs.
-_LOOK_SECONDS = 20.0
-_MANY = 1 << 62
+# Interval between estimates of reclaimable space. The evictable bytes change
+# only with garbage collection, and counting dead bytes scans all packs.
+_CHECK_SECONDS = 20.0
+_INFINITE_BYTES = 1 << 62
 
 
-class Fitting:
-    """Looks whether images fit, and remembers those that do not.
+class CapacityChecker:
+    """Checks whether images fit into the chunk store; tracks those that do
+    not.
 
-    :ivar lacking: image -> bytes of room that it needs
+    :ivar space_needed: image ID -> bytes needed, for images that do not fit
     """
 
-    def __init__(self, log: RecordReader, store: LocalChunks):
-        self._log = log
+    def __init__(self, records: RecordReader, store: LocalChunks):
+        self._records = records
         self._store = store
-        self.lacking: dict[str, int] = {}
+        self.space_needed: dict[str, int] = {}
         self._due = 0.0
 
     def check(
-        self, bits: ImageInfo, manifest: bytes, part: float = 1.0
+        self, image_info: ImageInfo, manifest: bytes, fraction: float = 1.0
     ) -> None:
-        """Return if there is room for what is missing of an image.
+        """Raise an error unless the store has space for an image's missing
+        chunks.
 
-        Before its manifest is here, that is not known: chunks of other images
-        may be its too. Then only what fits in no case is refused.
+        Until the manifest is stored locally, the missing size is unknown,
+        because other images may share chunks. In that case an image is
+        rejected only if it could never fit.
 
-        :param part: how much of it is to come, from 0 to 1
-        :raises DoesNotFit: with the figures
+        :param fraction: share of the image to download, from 0 to 1
+        :raises InsufficientSpace: the message gives the needed and free space
         """
-        room = self._store.capacity()
-        if not room.limit:
-            return  # it takes nothing at all, and says why itself
-        need, found, stored = self._needed(bits, manifest)
-        need = int(part * need)
-        if not found.size:
-            # Nobody's word makes it larger than it is.
-            whole = int(part * min(bits.size or 0, stored or bits.size or 0))
+        capacity = self._store.capacity()
+        if not capacity.limit:
+            return  # the store accepts no data and raises its own error
+        need, coverage, stored = self._needed(image_info, manifest)
+        need = int(fraction * need)
+        if not coverage.size:
+            # Never trust a reported size above the image's own size.
+            full_size = int(
+                fraction
+                * min(image_info.size or 0, stored or image_info.size or 0)
+            )
             if (
-                room.free_for_replicas <= 0
-                or whole > room.limit - room.reserve
+                capacity.free_for_replicas <= 0
+                or full_size > capacity.limit - capacity.reserve
             ):
-                need = max(1, whole)
-        if need <= room.free_for_replicas:
-            self.lacking.pop(bits.image, None)
+                need = max(1, full_size)
+        if need <= capacity.free_for_replicas:
+            self.space_needed.pop(image_info.image, None)
             return
-        self.lacking[bits.image] = need
-        raise errors.InsufficientSpace(_text(need, room))
+        self.space_needed[image_info.image] = need
+        raise errors.InsufficientSpace(_describe_shortage(need, capacity))
 
     def _needed(
-        self, bits: ImageInfo, manifest: bytes
+        self, image_info: ImageInfo, manifest: bytes
     ) -> tuple[int, Coverage, int | None]:
-        """Return how many bytes what is missing of an image takes, as far as
-        is known; what is here; and what all takes elsewhere."""
-        found = self._store.view(bits.names, manifest).coverage()
-        stored = self._stored_elsewhere(bits, manifest)
-        return stored_size(found.missing, found.data, stored), found, stored
+        """Estimate the space that an image's missing chunks need.
+
+        :returns: (bytes needed, local coverage, stored size at another node or
+            None)
+        """
+        coverage = self._store.view(image_info.names, manifest).coverage()
+        stored = self._stored_elsewhere(image_info, manifest)
+        return (
+            stored_size(coverage.missing, coverage.data, stored),
+            coverage,
+            stored,
+        )
 
     def check_free(
-        self, bits: ImageInfo | None = None, manifest: bytes = b''
+        self, image_info: ImageInfo | None = None, manifest: bytes = b''
     ) -> None:
-        """Return if no other copy has to make room: for what is missing of an
-        image, or for what is here by now.
+        """Raise an error if a download would force other replicas to be
+        evicted.
 
-        :raises DoesNotFit: with the figures
+        :param image_info: the image whose missing chunks must fit; None checks
+            only the data that is already stored
+        :raises InsufficientSpace: the message gives the store's usage
         """
-        need = 0 if bits is None else self._needed(bits, manifest)[0]
-        room = self._store.capacity()
-        if need > room.free:
+        need = (
+            0 if image_info is None else self._needed(image_info, manifest)[0]
+        )
+        capacity = self._store.capacity()
+        if need > capacity.free:
             raise errors.InsufficientSpace(
-                f'other copies would have to make room for it: {_taken(room)}'
+                'not enough free space without evicting other replicas: '
+                f'{_describe_usage(capacity)}'
             )
 
     def _stored_elsewhere(
-        self, bits: ImageInfo, manifest: bytes
+        self, image_info: ImageInfo, manifest: bytes
     ) -> int | None:
-        """Return the stored bytes of an image where it is whole; None if
-        nobody tells."""
+        """Return the stored bytes of a reported complete replica, or None."""
         sites = sorted(
-            self._log.list('site'), key=lambda record: record.id != bits.home
+            self._records.list('site'),
+            key=lambda record: record.id != image_info.home,
         )
         return next(
             (
-                int(told.report['stored'])
-                for told in read_reports(
-                    self._log, bits, membership.nodes_at(sites)
+                int(timed.report['stored'])
+                for timed in read_reports(
+                    self._records, image_info, membership.nodes_at(sites)
                 )
-                if told.report['manifest'] == manifest.hex()
-                and is_complete_replica(told.report)
+                if timed.report['manifest'] == manifest.hex()
+                and is_complete_replica(timed.report)
             ),
             None,
         )
 
     def find_fitting(self) -> list[str]:
-        """Return the images that fit by now, and have room made for the one
-        that needs least, if that can be."""
-        if not self.lacking:
+        """Return the IDs of previously rejected images that now fit.
+
+        Also asks the store to free space for the smallest image that would fit
+        after eviction.
+        """
+        if not self.space_needed:
             self._store.awaited = 0
             return []
-        free, lacking = (
+        free, needed = (
             self._store.capacity().free_for_replicas,
-            dict(self.lacking),
+            dict(self.space_needed),
         )
         if time.monotonic() >= self._due:
-            self._due = time.monotonic() + _LOOK_SECONDS
-            could = self._could_free()
+            self._due = time.monotonic() + _CHECK_SECONDS
+            reclaimable = self._reclaimable_bytes()
             self._store.awaited = min(
-                (need for need in lacking.values() if free < need <= could),
+                (
+                    need
+                    for need in needed.values()
+                    if free < need <= reclaimable
+                ),
                 default=0,
             )
-        return [image for image, need in lacking.items() if need <= free]
+        return [image for image, need in needed.items() if need <= free]
 
-    def _could_free(self) -> int:
-        """Return the room for copies if all went that may go."""
-        room = self._store.capacity()
+    def _reclaimable_bytes(self) -> int:
+        """Return the bytes available for replicas after all possible
+        evictions.
+        """
+        capacity = self._store.capacity()
         return int(
-            room.limit
-            - room.reserve
+            capacity.limit
+            - capacity.reserve
             - self._store.live_bytes()
             + self._store.statistics().get('evictable_bytes', 0)
         )
 
     def may_fit(self, image: str) -> bool:
-        """Say whether an image that does not fit will, once room is made."""
-        return self.lacking.get(image, _MANY) <= self._could_free()
+        """Return True if a rejected image would fit after evicting other
+        replicas.
+        """
+        return (
+            self.space_needed.get(image, _INFINITE_BYTES)
+            <= self._reclaimable_bytes()
+        )
 
-    def forget(self, image: str) -> None:
-        """An image is not wanted any more, or whole."""
-        self.lacking.pop(image, None)
+    def discard(self, image: str) -> None:
+        """Stop tracking an image that is complete or no longer required."""
+        self.space_needed.pop(image, None)
 
 
-def _text(need: int, room: Capacity) -> str:
+def _describe_shortage(need: int, capacity: Capacity) -> str:
     return (
-        f'it takes {units.size(need)} more, and there is room for '
-        f'{units.size(max(0, room.free_for_replicas))} of copies: {_taken(room)}'
+        f'the image needs {units.size(need)} more, but only '
+        f'{units.size(max(0, capacity.copies))} is free for replicas: '
+        f'{_describe_usage(capacity)}'
     )
 
 
-def _taken(room: Capacity) -> str:
+def _describe_usage(capacity: Capacity) -> str:
     return (
-        f'the store takes {units.size(room.used)} of {units.size(room.limit)}, '
-        f'of which {units.size(room.reserve)} are kept for uploads'
+        f'the chunk store uses {units.size(capacity.used)} of '
+        f'{units.size(capacity.most)}, of which {units.size(capacity.reserve)} is '
+        'reserved for uploads'
     )

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Holds images in the chunk store of one node.
+"""Manages the image replicas in one node's chunk store.
 
-For each image that changed: release the bits that metadata no longer lists,
-pull those that placement wants here, and report what is held.
+For each changed image, the backend releases data that the metadata no longer
+lists, pulls data that the placement policy requires, and reports the state of
+the local replica.
 """
 
 import dataclasses
@@ -17,13 +18,13 @@ from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
-from glance_geo.replication.replicas.capacity import Fitting
-from glance_geo.replication.replicas.chunk_counts import HeldCounts
+from glance_geo.replication.replicas.capacity import CapacityChecker
+from glance_geo.replication.replicas.chunk_counts import ChunkCountCache
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.replicas.fill import Filler
-from glance_geo.replication.replicas.gc import Collector
-from glance_geo.replication.replicas.inventory import HeldImages
-from glance_geo.replication.replicas.ipfs_backend import Swarm
+from glance_geo.replication.replicas.gc import ChunkGarbageCollector
+from glance_geo.replication.replicas.inventory import ReplicaInventory
+from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.replication.replicas.maintenance import StoreUpkeep
 from glance_geo.replication.replicas.puller import Puller
 from glance_geo.replication.replicas.release import Releaser
@@ -35,111 +36,115 @@ from glance_geo.replication.transfer.image_fetcher import ImageFetcher
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
 ARRIVED = '/arrived'
-"""The local call that tells of images which came without the agent."""
+"""Local RPC path that announces images stored without the agent's help."""
 
 
 @dataclasses.dataclass(frozen=True)
-class HoldingRules:
-    """What the operator wants of the upkeep of what a node holds.
+class ReplicaSettings:
+    """Operator settings for storing and maintaining a node's replicas.
 
-    :ivar gc_interval: seconds between collections
-    :ivar trash_days: days for which bits of some deleted images stay
-    :ivar site_wide: whether all projects share chunks
-    :ivar compact_rate: bytes a second that a compaction copies; 0: no limit
-    :ivar glance_folders: see ``NodeFiles``
-    :ivar scrub_rate: bytes a second that are read to find damage; 0: none
+    :ivar gc_interval: seconds between garbage collections
+    :ivar trash_days: days for which the data of an image in the trash is kept
+    :ivar site_wide: whether chunks are deduplicated across all projects
+    :ivar compact_rate: bytes per second that compaction copies; 0 is unlimited
+    :ivar glance_directories: Glance's staging and cache directories, from
+        which files of deleted images are removed
+    :ivar scrub_rate: bytes per second read to detect damage; 0 disables
+        scrubbing
     """
 
     gc_interval: float = 600.0
     trash_days: float = 7.0
     site_wide: bool = False
     compact_rate: float = 0.0
-    glance_folders: tuple[str, ...] = ()
+    glance_directories: tuple[str, ...] = ()
     scrub_rate: float = 0.0
 
 
-class ChunkHolder(Holder):
-    """Keeps the chunks that the node holds in line with metadata.
+class ChunkBackend(Holder):
+    """Keeps a node's chunk store consistent with image metadata and placement.
 
-    :param check_holders: raises BitsUnavailable if nobody can be asked for
-        an image's manifest, without asking
-    :ivar puller: brings what placement wants here
-    :ivar filler: brings the rest of what was read here
-    :ivar held: reports what is here
-    :ivar collector: frees what is not needed
-    :ivar upkeep: says when that is done
-    :ivar scrubber: reads all of it, for what is damaged
+    :param check_sources: raises ImageDataUnavailable if no node that has the
+        image is reachable; must not use the network
+    :ivar puller: downloads the images that placement requires
+    :ivar filler: downloads the rest of partially read images
+    :ivar inventory: reports the local replicas to other sites
+    :ivar collector: frees the space of unneeded data
+    :ivar maintenance: schedules garbage collection and compaction
+    :ivar scrubber: reads all stored data to detect damage
     """
 
     def __init__(
         self,
         site: str,
         node: str,
-        log: SiteRecords,
+        records: SiteRecords,
         store: LocalChunks,
         fetcher: ImageFetcher,
         evictor: Evictor,
-        rules: HoldingRules,
-        swarm: Swarm,
-        check_holders: Callable[[ImageInfo, bytes], None] = (
-            lambda bits, manifest: None
+        settings: ReplicaSettings,
+        ipfs: IPFSBackend,
+        check_sources: Callable[[ImageInfo, bytes], None] = (
+            lambda image_info, manifest: None
         ),
     ):
         self._store = store
         self._fetcher = fetcher
-        self._site_wide = rules.site_wide
-        self._counts = HeldCounts(store)
-        self._has_agreed = False
-        fetcher.on_stored = self._came
-        fitting = Fitting(log, store)
+        self._site_wide = settings.site_wide
+        self._counts = ChunkCountCache(store)
+        self._is_checked = False
+        fetcher.on_stored = self._on_chunks_stored
+        capacity = CapacityChecker(records, store)
         self.puller = Puller(
             site,
             node,
-            log,
+            records,
             fetcher,
             self._counts,
-            fitting,
-            check_holders,
-            touched=lambda *image: self.held.touched(*image),
-            # A collection finds out what could go.
-            lacks_room=lambda: self.upkeep.worker.wake(),
+            capacity,
+            check_sources,
+            touched=lambda *image: self.inventory.mark_changed(*image),
+            # Garbage collection determines what can be evicted.
+            lacks_room=lambda: self.maintenance.worker.wake(),
         )
         self.filler = Filler(
             site,
-            log,
+            records,
             fetcher,
             self._counts,
-            fitting,
-            touched=lambda *image: self.held.touched(*image),
+            capacity,
+            touched=lambda *image: self.inventory.mark_changed(*image),
         )
-        self.held = HeldImages(
+        self.inventory = ReplicaInventory(
             site,
             node,
-            log,
+            records,
             store,
             self._counts,
             [self.puller.attempts, self.filler.attempts],
-            changed=swarm.held,
+            changed=ipfs.replica_changed,
         )
-        self.puller.has_share = self.held.has_share
+        self.puller.has_share = self.inventory.has_complete_shard
         self._evictor = evictor
-        evictor.evicted = self.held.evicted
-        self._releaser = Releaser(log, store, self.held, rules.trash_days)
-        self.collector = Collector(
+        evictor.on_evicted = self.inventory.report_evicted
+        self._releaser = Releaser(
+            records, store, self.inventory, settings.trash_days
+        )
+        self.collector = ChunkGarbageCollector(
             store,
             fetcher,
             evictor,
             self.puller.fitting,
-            self.held,
+            self.inventory,
             self._releaser,
-            released=swarm.tidy_soon,
-            incomplete=self._incomplete,
+            released=ipfs.reconcile_soon,
+            incomplete=self._on_incomplete,
         )
-        self.upkeep = StoreUpkeep(
-            store, self.collector, rules.gc_interval, rules.compact_rate
+        self.maintenance = StoreUpkeep(
+            store, self.collector, settings.gc_interval, settings.compact_rate
         )
         self.scrubber = Scrubber(
-            store, rules.scrub_rate, self.upkeep.worker.wake
+            store, settings.scrub_rate, self.maintenance.worker.wake
         )
 
     @property
@@ -147,16 +152,18 @@ class ChunkHolder(Holder):
         return [
             *self.puller.queue.workers,
             *self.filler.queue.workers,
-            self.upkeep.worker,
+            self.maintenance.worker,
             *self.scrubber.workers,
         ]
 
-    def hurry(self) -> None:
-        """Try soon again what failed: somebody answers that did not, say."""
+    def retry_now(self) -> None:
+        """Retry failed downloads soon, for example after a peer has
+        reconnected.
+        """
         self.puller.queue.retry_now()
         self.filler.queue.retry_now()
 
-    def _came(
+    def _on_chunks_stored(
         self,
         image: str,
         manifest: bytes,
@@ -164,72 +171,91 @@ class ChunkHolder(Holder):
         stored: int,
         source: str | None,
     ) -> None:
-        """The fetcher stored some chunks of an image."""
-        self._counts.came(image, manifest, chunks, stored)
+        """Update counts and download states after the fetcher stored chunks."""
+        self._counts.add_received(image, manifest, chunks, stored)
         if source is not None:
-            self.held.came_from(manifest, source)
+            self.inventory.record_source(manifest, source)
         self.puller.came(manifest)
-        self.filler.came(manifest)
-        self.held.touched(image, manifest)
+        self.filler.record_progress(manifest)
+        self.inventory.mark_changed(image, manifest)
 
-    def arrived(self, asked: dict[str, Any]) -> dict[str, Any]:
-        """Tell soon what is here of images that somebody else brought, as from
-        a bundle, and fetch them no more. May be repeated."""
-        for image, manifest in asked['images']:
-            self.held.touched(image, manifest)
+    def handle_imported(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Handle a notice that images were stored without the agent's help.
+
+        A bundle import sends this notice. The replicas are reported soon, and
+        their pending pulls are re-evaluated. Idempotent.
+
+        :param request: its ``images`` key lists (image ID, manifest) pairs
+        """
+        for image, manifest in request['images']:
+            self.inventory.mark_changed(image, manifest)
             self.puller.queue.retry_now(image)
         return {}
 
-    def evict(self, asked: dict[str, Any]) -> dict[str, Any]:
-        """Give up the copy ``of`` an image, and free its room soon; see
-        ``Evictor.evict_image``."""
-        stored = self._evictor.evict_image(asked['of'])
-        self.upkeep.worker.wake()
+    def evict(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Evict the local replica of an image and schedule garbage collection.
+
+        :param request: its ``of`` key is the image ID
+        :returns: ``{'stored': bytes that the replica used}``
+        :raises ReplicaRequired: the replica must be kept; the message says why
+        """
+        stored = self._evictor.evict_image(request['of'])
+        self.maintenance.worker.wake()
         return {'stored': stored}
 
-    # -- following --------------------------------------------------------
-    def holding_changed(self, holding: ReplicaReport | None) -> None:
-        self.puller.holding_changed(holding)
+    # -- change notifications ---------------------------------------------
+    def holding_changed(self, report: ReplicaReport | None) -> None:
+        self.puller.holding_changed(report)
 
-    def image_changed(self, record: Record, bits: ImageInfo) -> None:
+    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
         try:
-            self._follow(bits)
+            self._reconcile(image_info)
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
-            # Another record under an id of the image's locations.
-            INCIDENTS.failed(f'Image {record.id}', error)
-            self._releaser.postpone(bits.names)
+            # Another record that the image's locations refer to is unreadable.
+            INCIDENTS.failed(f'Replica update of image {record.id}', error)
+            self._releaser.postpone(image_info.names)
 
-    def _follow(self, bits: ImageInfo) -> None:
-        for name in bits.names:
+    def _reconcile(self, image_info: ImageInfo) -> None:
+        for name in image_info.names:
             self._releaser.release(name)
-        if not bits.deleted:
-            for name in bits.names:
-                self._store.share(name, chunk_project(bits, self._site_wide))
-        if not self.puller.wants(bits):
-            self.puller.dismiss(bits.image)
-        self._evictor.note_spread(bits)
-        self.filler.image_changed(bits.image)
-        for manifest in bits.manifests:
-            if not self.held.report(bits, manifest) and self.puller.wants(
-                bits
-            ):
-                self.puller.want(bits, manifest)
-        for name in bits.names:
-            self.collector.note_spare(name)
+        if not image_info.deleted:
+            for name in image_info.names:
+                self._store.share(
+                    name, chunk_project(image_info, self._site_wide)
+                )
+        if not self.puller.wants(image_info):
+            self.puller.dismiss(image_info.image)
+        self._evictor.track_shard(image_info)
+        self.filler.image_changed(image_info.image)
+        for manifest in image_info.manifests:
+            if not self.inventory.report(
+                image_info, manifest
+            ) and self.puller.wants(image_info):
+                self.puller.want(image_info, manifest)
+        for name in image_info.names:
+            self.collector.update_evictable(name)
 
-    def _incomplete(self, bits: ImageInfo, manifest: bytes) -> None:
-        """Some of what was here is not any more."""
-        if self.puller.wants(bits):
-            self.puller.want(bits, manifest, is_news=False)
+    def _on_incomplete(self, image_info: ImageInfo, manifest: bytes) -> None:
+        """Pull a replica again that lost chunks, if placement requires it."""
+        if self.puller.wants(image_info):
+            self.puller.want(image_info, manifest, is_news=False)
 
     def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:
-        if not self._has_agreed:
-            self._has_agreed = True
-            return [('First look at the chunk store', self.collector.agree)]
+        if not self._is_checked:
+            self._is_checked = True
+            return [
+                (
+                    'Initial consistency check of the chunk store',
+                    self.collector.check_consistency,
+                )
+            ]
         return [
-            ('Closing packs', self._fetcher.close_idle_sessions),
-            ('Telling what is held', self.held.report_touched),
-            ('Looking for room', self.upkeep.make_room_soon),
-            ('Looking for what fits', self.puller.try_what_fits),
-            ('Looking for what was read in part', self.filler.look),
+            ('Closing idle packs', self._fetcher.close_idle_sessions),
+            ('Reporting local replicas', self.inventory.report_touched),
+            ('Checking for disk pressure', self.maintenance.make_room_soon),
+            ('Retrying pulls that lacked space', self.puller.try_what_fits),
+            (
+                'Scheduling fills of partially read images',
+                self.filler.schedule_fills,
+            ),
         ]

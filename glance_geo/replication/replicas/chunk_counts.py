@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How much of each image is here: counted once, then kept as chunks come.
+"""Caches how many chunks of each image are stored on this node.
 
-Looking for every chunk of a manifest takes seconds where there are millions,
-and what is asked is asked every few seconds of a transfer.
+Looking up every chunk of a manifest takes seconds for millions of chunks, and
+the count is needed every few seconds during a transfer. So the chunks are
+counted once, and the count is incremented as more arrive.
 """
 
 import dataclasses
@@ -13,19 +14,22 @@ from collections.abc import Collection
 from glance_geo.core.images.manifest import Coverage
 from glance_geo.core.interfaces.chunks import ChunkCounts
 
-Held = tuple[int, int, int]
-"""(chunks here, chunks in all, stored bytes here)"""
+ChunkTally = tuple[int, int, int]
+"""(chunks present, total chunks, stored bytes present)"""
 
-# Looking takes at most this share of the time.
-_SHARE = 0.05
-# A transfer that pauses is counted after so many seconds at the earliest.
+# Maximum fraction of the time spent on recounting.
+_TIME_FRACTION = 0.05
+# Minimum seconds before a paused transfer is recounted.
 _PAUSE_SECONDS = 5.0
-_REMEMBERED = 1000
+_CACHE_SIZE = 1000
 
 
-class Budget:
-    """How often something may be done: so many times at once, and then once
-    in so many seconds."""
+class EventRateLimiter:
+    """A non-blocking token bucket that limits how often an event may happen.
+
+    :param burst: maximum number of tokens; the bucket starts full
+    :param seconds: time to refill one token
+    """
 
     def __init__(self, burst: int, seconds: float):
         self._burst = burst
@@ -33,158 +37,187 @@ class Budget:
         self._left = float(burst)
         self._at = time.monotonic()
 
-    def allows(self, kept: int = 0) -> bool:
-        """Say whether it may be done now.
+    def has_token(self, reserve: int = 0) -> bool:
+        """Return True if a token is available, without consuming it.
 
-        :param kept: for how many times more there must be enough left
+        :param reserve: number of further tokens that must remain
         """
         now = time.monotonic()
         self._left = min(
             self._burst, self._left + (now - self._at) / self._seconds
         )
         self._at = now
-        return self._left >= 1 + kept
+        return self._left >= 1 + reserve
 
-    def take(self, kept: int = 0) -> bool:
-        """Say whether it may be done now; then it counts as done."""
-        if not self.allows(kept):
+    def take(self, reserve: int = 0) -> bool:
+        """Consume one token if available, and return whether that succeeded.
+
+        :param reserve: number of further tokens that must remain
+        """
+        if not self.has_token(reserve):
             return False
         self._left -= 1
         return True
 
 
 @dataclasses.dataclass
-class _Counted:
-    """What was found when all of a manifest was looked for.
+class _CountEntry:
+    """The last full count of a manifest's chunks, and the arrivals since.
 
-    :ivar found: None while that is not known
-    :ivar covered: the same in bytes of the image, if it is not whole
-    :ivar came: chunks that came since, as far as they were told of
-    :ivar stored: their stored bytes
-    :ivar before: what had come, and its stored bytes, when a look began that
-        has not ended: it is not in ``found`` yet
-    :ivar asked: ``came`` when it was asked last
-    :ivar ended: when that was done, by the monotonic clock
-    :ivar again: when it may be done again
+    :ivar counts: result of the full count; None until the first one ends
+    :ivar covered: the same result in bytes of the image, if it is incomplete
+    :ivar received: chunks known to have arrived since the count
+    :ivar stored: stored bytes of those chunks
+    :ivar before: (chunks, stored bytes) that arrived before a running recount
+        began, and are not in ``counts`` yet
+    :ivar received_at_query: value of ``received`` at the last query
+    :ivar ended: monotonic time at which the full count ended
+    :ivar recount_at: earliest monotonic time for the next full count
     """
 
-    found: Held | None
+    counts: ChunkTally | None
     damage: int
     covered: Coverage = Coverage()
     ended: float = 0.0
-    again: float = 0.0
-    came: int = 0
+    recount_at: float = 0.0
+    received: int = 0
     stored: int = 0
     before: tuple[int, int] = 0, 0
-    asked: int = 0
+    received_at_query: int = 0
 
     @property
-    def more(self) -> int:
-        """How many chunks came that are not in ``found``."""
-        return self.came + self.before[0]
+    def uncounted(self) -> int:
+        """The number of received chunks that ``counts`` does not include."""
+        return self.received + self.before[0]
 
 
-class HeldCounts:
-    """Counts of what the chunk store holds. Safe for several threads."""
+class ChunkCountCache:
+    """Caches how many chunks of each image are stored locally. Thread-safe."""
 
     def __init__(self, store: ChunkCounts):
         self._store = store
         self._lock = threading.Lock()
-        self._counted: dict[tuple[str, bytes], _Counted] = {}
+        self._counted: dict[tuple[str, bytes], _CountEntry] = {}
 
-    def came(
+    def add_received(
         self, image: str, manifest: bytes, chunks: int, stored: int
     ) -> None:
-        """Some of an image's chunks came that were not here."""
-        with self._lock:
-            known = self._counted.get((image, manifest))
-            if known is not None:
-                known.came += chunks
-                known.stored += stored
+        """Add newly stored chunks to an image's cached count, if there is one.
 
-    def of(self, images: Collection[str], manifest: bytes) -> Held:
-        """Return how much of a manifest is here, as some ids keep it.
-
-        While chunks come, what was counted and what came since, which may be
-        less than there is. That all is here is said only once every chunk
-        was looked for.
+        :param chunks: number of new chunks
+        :param stored: bytes that they use on disk
         """
-        holder = self._store.find_image_id(images, manifest)
-        if holder is None:
-            return 0, 0, 0
-        whole = self._store.cached_count(holder, manifest)
-        if whole is None:
-            return self._kept(holder, manifest) or self.count(images, manifest)
         with self._lock:
-            self._counted.pop((holder, manifest), None)
-        return whole
+            entry = self._counted.get((image, manifest))
+            if entry is not None:
+                entry.received += chunks
+                entry.stored += stored
 
-    def is_here(self, images: Collection[str], manifest: bytes) -> bool:
-        """Say whether something of a manifest is kept here."""
+    def get_counts(
+        self, images: Collection[str], manifest: bytes
+    ) -> ChunkTally:
+        """Return (chunks present, total chunks, stored bytes) of a manifest.
+
+        During a transfer the result is a cached lower bound. A replica is
+        reported as complete only after every chunk has been looked up.
+
+        :param images: the image IDs under which the manifest may be stored
+        """
+        stored_id = self._store.find_image_id(images, manifest)
+        if stored_id is None:
+            return 0, 0, 0
+        complete_counts = self._store.cached_count(stored_id, manifest)
+        if complete_counts is None:
+            return self._cached(stored_id, manifest) or self.count(
+                images, manifest
+            )
+        with self._lock:
+            self._counted.pop((stored_id, manifest), None)
+        return complete_counts
+
+    def has_replica(self, images: Collection[str], manifest: bytes) -> bool:
+        """Return True if the store has even a partial replica of a manifest.
+
+        :param images: the image IDs under which the manifest may be stored
+        """
         return self._store.find_image_id(images, manifest) is not None
 
-    def is_whole(self, images: Collection[str], manifest: bytes) -> bool:
-        """Say whether all chunks of a manifest are here."""
-        here, total, _ = self.of(images, manifest)
-        return total > 0 and here == total
+    def is_complete(self, images: Collection[str], manifest: bytes) -> bool:
+        """Return True if all chunks of a manifest are stored on this node.
 
-    def _kept(self, holder: str, manifest: bytes) -> Held | None:
-        """Return what is known without looking; None if it is time to look."""
+        :param images: the image IDs under which the manifest may be stored
+        """
+        present, total, _ = self.get_counts(images, manifest)
+        return total > 0 and present == total
+
+    def _cached(self, stored_id: str, manifest: bytes) -> ChunkTally | None:
+        """Return the cached count, or None if a full count is due."""
         damage = self._store.damage_count()
         with self._lock:
-            known = self._counted.get((holder, manifest))
+            entry = self._counted.get((stored_id, manifest))
             if (
-                known is None
-                or known.found is None
+                entry is None
+                or entry.counts is None
                 or damage < 0
-                or known.damage != damage
+                or entry.damage != damage
             ):
                 return None
-            here, total, stored = known.found
+            present, total, stored = entry.counts
             now = time.monotonic()
             pauses = (
-                known.came == known.asked
-                and now >= known.ended + _PAUSE_SECONDS
+                entry.received == entry.received_at_query
+                and now >= entry.ended + _PAUSE_SECONDS
             )
-            # No more can have come than was told: then it is whole, and a look
-            # for that is the last one.
-            if total and known.came and here + known.came >= total:
+            # Enough chunks have arrived for the replica to be complete, so do
+            # a final count.
+            if total and entry.received and present + entry.received >= total:
                 return None
-            if known.came and now >= known.again and (not total or pauses):
+            if (
+                entry.received
+                and now >= entry.recount_at
+                and (not total or pauses)
+            ):
                 return None
-            known.asked = known.came
+            entry.received_at_query = entry.received
             return (
-                min(here + known.more, max(here, total - 1)),
+                min(present + entry.uncounted, max(present, total - 1)),
                 total,
-                stored + known.stored + known.before[1],
+                stored + entry.stored + entry.before[1],
             )
 
-    def data(self, images: Collection[str], manifest: bytes) -> int:
-        """Return how many bytes of an image are here that is not whole.
+    def present_bytes(self, images: Collection[str], manifest: bytes) -> int:
+        """Estimate how many bytes of an incomplete image are stored locally.
 
-        While chunks come, they count as if all had one size.
+        Chunks that arrived since the last full count are assumed to have equal
+        size. Returns 0 if the manifest has not been counted.
         """
-        holder = self._store.find_image_id(images, manifest) or ''
+        stored_id = self._store.find_image_id(images, manifest) or ''
         with self._lock:
-            known = self._counted.get((holder, manifest))
-            if known is None or known.found is None:
+            entry = self._counted.get((stored_id, manifest))
+            if entry is None or entry.counts is None:
                 return 0
-            here, total, _ = known.found
-            away = known.covered.size - known.covered.present
-            left = max(0, total - here)
-            return known.covered.present + away * min(known.more, left) // max(
-                1, left
-            )
+            present, total, _ = entry.counts
+            missing_bytes = entry.covered.size - entry.covered.present
+            left = max(0, total - present)
+            return entry.covered.present + missing_bytes * min(
+                entry.uncounted, left
+            ) // max(1, left)
 
     def is_exact(self, images: Collection[str], manifest: bytes) -> bool:
-        """Say whether nothing came since all of a manifest was looked for."""
-        holder = self._store.find_image_id(images, manifest) or ''
+        """Return True if no chunk has arrived since the manifest's last full
+        count.
+        """
+        stored_id = self._store.find_image_id(images, manifest) or ''
         with self._lock:
-            known = self._counted.get((holder, manifest))
-            return known is None or not known.came
+            entry = self._counted.get((stored_id, manifest))
+            return entry is None or not entry.received
 
-    def count(self, images: Collection[str], manifest: bytes) -> Held:
-        """Return how much of a manifest is here, by looking for all of it."""
+    def count(self, images: Collection[str], manifest: bytes) -> ChunkTally:
+        """Look up every chunk of a manifest in the store and cache the result.
+
+        :param images: the image IDs under which the manifest may be stored
+        :returns: (chunks present, total chunks, stored bytes present)
+        """
         key = (
             self._store.find_image_id(images, manifest) or min(images),
             manifest,
@@ -193,33 +226,37 @@ class HeldCounts:
         began = time.monotonic()
         with self._lock:
             before = self._counted.pop(key, None)
-            # Before it is looked for: what comes meanwhile counts as new.
-            known = self._counted[key] = (
-                _Counted(None, damage)
+            # Reset before counting, so that concurrent arrivals count as new.
+            entry = self._counted[key] = (
+                _CountEntry(None, damage)
                 if before is None
-                else _Counted(
-                    before.found,
+                else _CountEntry(
+                    before.counts,
                     damage,
                     before.covered,
-                    before=(before.more, before.stored + before.before[1]),
+                    before=(
+                        before.uncounted,
+                        before.stored + before.before[1],
+                    ),
                 )
             )
-            while len(self._counted) > _REMEMBERED:
+            while len(self._counted) > _CACHE_SIZE:
                 del self._counted[next(iter(self._counted))]
-        found = here, total, _ = self._store.count(images, manifest)
+        counts = present, total, _ = self._store.count(images, manifest)
         covered = (
             Coverage()
-            if total and here == total
+            if total and present == total
             else self._store.view(images, manifest).coverage()
         )
         ended = time.monotonic()
         with self._lock:
-            # Another look may have begun since: until that ends, this counts.
-            latest = self._counted.get(key, known)
-            for each in (known, latest):
-                if each is known or each.found is None:
-                    each.found, each.covered = found, covered
-                    each.before = 0, 0
-            known.ended = ended
-            known.again = ended + (ended - began) / _SHARE
-        return found
+            # If another count has started since, use this result until it
+            # ends.
+            latest = self._counted.get(key, entry)
+            for target in (entry, latest):
+                if target is entry or target.counts is None:
+                    target.counts, target.covered = counts, covered
+                    target.before = 0, 0
+            entry.ended = ended
+            entry.recount_at = ended + (ended - began) / _TIME_FRACTION
+        return counts

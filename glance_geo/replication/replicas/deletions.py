@@ -42,7 +42,9 @@ def _completion(record: Record | None) -> dict[str, Any] | None:
 
 
 class InterruptedDeletions(Holder):
-    """Completes each interrupted deletion that the follower sees."""
+    """Finishes deleting images whose status is deleted but that are still
+    listed.
+    """
 
     def __init__(self, records: RecordWriter):
         self._records = records
@@ -51,7 +53,7 @@ class InterruptedDeletions(Holder):
     def workers(self) -> Sequence[Worker]:
         return ()
 
-    def image_changed(self, record: Record, bits: ImageInfo) -> None:
+    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
         if _completion(record) is not None:
             # Only Glance writes to its own SQL database, and a retired site
             # does not write at all.

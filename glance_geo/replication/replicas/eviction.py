@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Eviction: copies that placement does not want here make room (P8).
+"""Evicts replicas that placement does not require, without losing an image.
 
-A copy goes only under *keep-leases*: nodes of as many other sites as should
-have the image, and that hold it whole, promise durably to keep theirs until
-others promise the same. A node that is giving a copy up makes no such promise
-for it. So of several that try at once, as many keep theirs as are needed. Cut
-off, nothing is evicted.
+A replica is evicted only under leases. Nodes with a complete replica, at as
+many other sites as the image requires, each commit durably to keep their
+replica until they obtain leases themselves. A node that is evicting a replica
+grants no lease for it. So if several nodes evict concurrently, enough of them
+keep the image. A disconnected node evicts nothing.
 """
 
 import contextlib
@@ -45,16 +45,18 @@ from glance_geo.replication.rpc.peer_client import PeerClient
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
 
-# Where several sites should have an image, a copy beside theirs goes before
-# those of images that come when they are read, unless it was read of late.
+# A surplus replica of a multi-site image is evicted before replicas of
+# on-demand images, unless it was read within this period.
 _IN_USE_SECONDS = 86_400
 
 
 @dataclasses.dataclass
-class Evicted:
-    """What evictions did so far.
+class EvictionStats:
+    """Eviction totals since the agent started.
 
-    :ivar blocked: why the last copy that should have gone did not
+    :ivar replicas: number of replicas evicted
+    :ivar bytes: stored bytes of those replicas
+    :ivar blocked: why the latest eviction failed; None if it succeeded
     """
 
     replicas: int = 0
@@ -62,263 +64,299 @@ class Evicted:
     blocked: str | None = None
 
 
-def _work(image: str) -> str:
+def _task_name(image: str) -> str:
     return f'Eviction of image {image}'
 
 
 class Evictor:
-    """Evicts one node's copies, and answers those who evict theirs.
+    """Evicts a node's replicas, and grants leases to nodes that evict theirs.
 
-    :param order: returns the peers to ask for a promise, best first
-    :ivar shares: of images that are spread
-    :ivar evicted: told the image of each copy
-    :ivar kept: image -> why its copy stayed when room was made last
-    :ivar spread: images of which this site keeps a share
+    A lease is a durable commitment to keep a replica, so that another node can
+    safely delete its own.
+
+    :param order: returns the peers to ask for a lease on (image ID, manifest),
+        best first
+    :ivar shards: does the same for images that are sharded across sites
+    :ivar on_evicted: called with the image ID of each evicted replica
+    :ivar retained: image ID -> why the last run could not evict its replica
+    :ivar sharded: IDs of the images of which this site stores a shard
     """
 
     def __init__(
         self,
         site: str,
-        log: RecordReader,
+        records: RecordReader,
         store: LocalChunks,
         order: Callable[[str, bytes], Sequence[PeerClient]],
     ):
         self._site = site
-        self._log = log
+        self._records = records
         self._store = store
         self._order = order
         self._lock = threading.Lock()
-        self._making_room = threading.Lock()
+        self._eviction_lock = threading.Lock()
         self._verifier = Verifier(store)
-        self.shares = Shares(
-            site, log, store, order, self._lock, self._verifier
+        self.shards = Shares(
+            site, records, store, order, self._lock, self._verifier
         )
-        self.done = Evicted()
-        self.kept: dict[str, str] = {}
-        self.spread: set[str] = set()
-        self.evicted: Callable[[str], None] = lambda image: None
+        self.stats = EvictionStats()
+        self.retained: dict[str, str] = {}
+        self.sharded: set[str] = set()
+        self.on_evicted: Callable[[str], None] = lambda image: None
 
     def stop(self) -> None:
         """Stop the thread that verifies replicas for lease requests."""
         self._verifier.stop()
 
-    def note_spread(self, bits: ImageInfo) -> None:
-        """Note whether this site keeps a share of an image: what it has of the
-        rest goes first when there is no room."""
+    def track_shard(self, image_info: ImageInfo) -> None:
+        """Record whether placement assigns a shard of an image to this site.
+
+        Chunks outside the shard are evicted first under disk pressure.
+        """
         if (
-            bits.ready
-            and bits.properties.get('geo_policy') == policy.SPREAD
-            and decisions.decide(self._log, bits, self._site).shard
+            image_info.ready
+            and image_info.properties.get('geo_policy') == policy.SPREAD
+            and decisions.decide(self._records, image_info, self._site).shard
         ):
-            self.spread.add(bits.image)
+            self.sharded.add(image_info.image)
         else:
-            self.spread.discard(bits.image)
+            self.sharded.discard(image_info.image)
 
     def evictable(
         self, images: Iterable[str] | None = None
     ) -> list[StoredReplica]:
-        """Return the copies that could go, in the order in which they should:
-        those that are too many first, then the least recently read.
+        """Return the local replicas that may be evicted, in eviction order.
 
-        :param images: among which to look; None: all
+        Surplus replicas of multi-site images come first, then the least
+        recently read.
+
+        :param images: image IDs to consider; None considers all
         """
         before = time.time() - _IN_USE_SECONDS
-        found = [
+        ranked = [
             (
-                copy.used >= before
-                or bits.properties.get('geo_policy')
+                replica.used >= before
+                or image_info.properties.get('geo_policy')
                 not in policy.MULTI_SITE_POLICIES,
-                copy.used,
-                copy,
+                replica.used,
+                replica,
             )
-            for each in ([None] if images is None else images)
-            for copy in self._store.cached_replicas(each)
-            if (bits := self._spare(copy)) is not None
+            for image_id in ([None] if images is None else images)
+            for replica in self._store.cached_replicas(image_id)
+            if (image_info := self._evictable_image(replica)) is not None
         ]
-        return [copy for *_, copy in sorted(found, key=lambda its: its[:2])]
+        return [
+            replica
+            for *_, replica in sorted(ranked, key=lambda entry: entry[:2])
+        ]
 
-    def _spare(
-        self, copy: StoredReplica, wanted: bool = False
+    def _evictable_image(
+        self, replica: StoredReplica, required: bool = False
     ) -> ImageInfo | None:
-        """Return the image of a copy that may go; None: it may not.
+        """Return the image of a replica if it may be evicted, otherwise None.
 
-        :param wanted: whether placement wants it here
+        :param required: select replicas that placement requires, instead of
+            those that it does not
         """
-        # What metadata does not know stays: it may come by a sync. So does
-        # what it can't tell.
+        # Keep data without a known image, whose record may still arrive, and
+        # data whose record is unreadable.
         try:
-            bits = find_by_manifest(
-                self._log.images_of(copy.image), copy.manifest
+            image_info = find_by_manifest(
+                self._records.images_of(replica.image), replica.manifest
             )
         except (errors.RecordCorrupt, errors.RecordTooNew):
             return None
         if (
-            bits is None
-            or bits.home == self._site
-            or decisions.decide(self._log, bits, self._site).required
-            is not wanted
+            image_info is None
+            or image_info.home == self._site
+            or decisions.decide(self._records, image_info, self._site).required
+            is not required
         ):
             return None
-        return bits
+        return image_info
 
     def _parts(self, images: Collection[str]) -> list[StoredReplica]:
-        """Return what came of images that are wanted and do not fit."""
+        """Return the partial replicas of required images that do not fit."""
         return [
-            copy
+            replica
             for image in list(images)
-            for copy in self._store.cached_replicas(image)
-            if self._spare(copy, True) is not None
+            for replica in self._store.cached_replicas(image)
+            if self._evictable_image(replica, True) is not None
         ]
 
-    def make_room(
+    def free_space(
         self, images: Iterable[str] | None = None, unfit: Collection[str] = ()
     ) -> None:
-        """Evict until there is room for what is to come, as far as may be.
+        """Evict replicas until the disk pressure ends or no more can be
+        evicted.
 
-        :param images: whose copies may go; None: all that could
-        :param unfit: images that can't become whole here for want of room:
-            what came of them goes first when the store is full
+        :param images: IDs of the images that may be evicted; None allows all
+        :param unfit: IDs of images that cannot be completed for lack of space.
+            Their partial replicas are evicted first if the store is full.
         """
-        # One at a time: two would each free all of it.
-        with self._making_room:
-            self.kept = self._make_room(images, unfit)
+        # Serialized, because concurrent runs would each free the full amount.
+        with self._eviction_lock:
+            self.retained = self._free_space(images, unfit)
 
-    def _make_room(
+    def _free_space(
         self, images: Iterable[str] | None, unfit: Collection[str]
     ) -> dict[str, str]:
-        """Return image -> why its copy stayed."""
-        kept: dict[str, str] = {}
-        room = self._store.capacity()
-        # Not what the packs take: what is dead in them is compaction's.
-        over = (
-            self._store.live_bytes() - room.target_size
-            if room.is_under_pressure
+        """Evict replicas; return image ID -> reason for each failed eviction."""
+        retained: dict[str, str] = {}
+        capacity = self._store.capacity()
+        # Use live bytes, not pack sizes: compaction reclaims the dead bytes.
+        excess = (
+            self._store.live_bytes() - capacity.target_size
+            if capacity.is_under_pressure
             else 0
         )
-        if over <= 0:
-            return kept
-        full = dataclasses.replace(room, pending=0).is_under_pressure
-        for image in sorted(self.spread):
-            if over <= 0:
+        if excess <= 0:
+            return retained
+        full = dataclasses.replace(capacity, pending=0).is_under_pressure
+        for image in sorted(self.sharded):
+            if excess <= 0:
                 break
-            with self._noted(image, kept):
-                over -= self.shares.give_up(image)
-        for copy in [
+            with self._recording_failure(image, retained):
+                excess -= self.shards.give_up(image)
+        for replica in [
             *self._parts(unfit if full else ()),
             *self.evictable(images),
         ]:
-            if over <= 0:
+            if excess <= 0:
                 break
-            with self._noted(copy.image, kept):
-                over -= self.evict(copy)
-        return kept
+            with self._recording_failure(replica.image, retained):
+                excess -= self.evict(replica)
+        return retained
 
     @contextlib.contextmanager
-    def _noted(self, image: str, kept: dict[str, str]) -> Iterator[None]:
-        """Give something of an image up; note why it stays."""
+    def _recording_failure(
+        self, image: str, retained: dict[str, str]
+    ) -> Iterator[None]:
+        """Catch an eviction error, log it and record it in ``retained``."""
         try:
             yield
         except errors.GeoError as error:
-            kept[image] = str(error)
-            self.done.blocked = f'image {image}: {error}'
-            INCIDENTS.failed(_work(image), error)
+            retained[image] = str(error)
+            self.stats.blocked = f'image {image}: {error}'
+            INCIDENTS.failed(_task_name(image), error)
 
     def evict_image(self, image: str) -> int:
-        """Give up the copy of an image, as an operator asks. May be repeated.
+        """Evict the local replica of an image at an operator's request.
+        Idempotent.
 
-        :returns: stored bytes that it took; 0: there was none
-        :raises CopyNeeded: saying why it stays
+        :returns: stored bytes of the replica; 0 if there was none
+        :raises ReplicaRequired: this is the home site, placement requires the
+            replica, or too few other sites granted a lease
         """
-        stays = f'image {image} stays at site {self._site}'
-        # Of two evictions of one copy, the first to end would let this node
-        # promise what the second is giving up.
-        with self._making_room:
-            record = self._log.get('image', image)
+        prefix = f'cannot evict image {image} from site {self._site}'
+        # If two evictions of one replica overlapped, the first to finish would
+        # let this node grant a lease on data that the second is deleting.
+        with self._eviction_lock:
+            record = self._records.get('image', image)
             if record is None:
                 return 0
-            bits = read_image_info(record)
-            decision = decisions.decide(self._log, bits, self._site)
-            if bits.home == self._site:
+            image_info = read_image_info(record)
+            decision = decisions.decide(self._records, image_info, self._site)
+            if image_info.home == self._site:
                 raise errors.ReplicaRequired(
-                    f'{stays}: its home always keeps it'
+                    f'{prefix}: the home site always keeps a replica'
                 )
             if decision.required:
                 raise errors.ReplicaRequired(
-                    f'{stays}: it is wanted here ({decision.reason}). Change its '
-                    f'placement first, or "glance-geo prefetch cancel" its pull'
+                    f'{prefix}: the placement policy requires it at this site '
+                    f'({decision.why}). Change its placement first, or run '
+                    '"glance-geo prefetch cancel" if it was prefetched'
                 )
             try:
                 return sum(
-                    self.evict(copy)
-                    for copy in self.evictable(bits.names)
-                    if copy.manifest in bits.manifests
+                    self.evict(replica)
+                    for replica in self.evictable(image_info.names)
+                    if replica.manifest in image_info.manifests
                 )
             except errors.ImageDataUnavailable as error:
                 raise errors.ReplicaRequired(
-                    f'{stays}: {error}. Try again when they have it and answer'
+                    f'{prefix}: {error}. Try again when the other sites are '
+                    'reachable and have complete replicas'
                 ) from error
 
-    def evict(self, copy: StoredReplica) -> int:
-        """Give a copy up once enough other sites keep theirs.
+    def evict(self, replica: StoredReplica) -> int:
+        """Delete a local replica after enough other sites commit to keep
+        theirs.
 
-        :returns: stored bytes that it took
-        :raises BitsUnavailable: too few promised to; the copy stays
+        :returns: stored bytes of the replica
+        :raises ImageDataUnavailable: too few sites granted a lease; the
+            replica is kept
         """
-        with self.shares.giving_up((copy.image, copy.manifest)):
-            view = self._store.view([copy.image], copy.manifest)
-            here, total, size = view.chunk_counts()
-            # What is here in part, or damaged, is no copy that anybody counts.
-            is_whole = total > 0 and here == total
-            keepers = self._keepers(copy, is_whole)
-            self._store.drop_replica(copy.image, copy.manifest)
-        INCIDENTS.ended(_work(copy.image))
+        with self.shards.giving_up((replica.image, replica.manifest)):
+            view = self._store.view([replica.image], replica.manifest)
+            present, total, size = view.chunk_counts()
+            # A partial or damaged replica does not count towards the policy.
+            is_complete = total > 0 and present == total
+            grantors = self._acquire_leases(replica, is_complete)
+            self._store.drop_replica(replica.image, replica.manifest)
+        INCIDENTS.ended(_task_name(replica.image))
         LOG.info(
-            'Image %s: copy of %d bytes evicted; site %s keeps one',
-            copy.image,
+            'Image %s: evicted the local replica of %d bytes; site %s keeps '
+            'a replica',
+            replica.image,
             size,
-            ', '.join(keepers),
+            ', '.join(grantors),
         )
-        self.done.replicas += 1
-        self.done.bytes += size
-        self.done.blocked = None
-        self.evicted(copy.image)
+        self.stats.replicas += 1
+        self.stats.bytes += size
+        self.stats.blocked = None
+        self.on_evicted(replica.image)
         return size
 
-    def _keepers(self, copy: StoredReplica, is_whole: bool) -> list[str]:
-        """Have as many other sites as must have an image promise to keep it,
-        before this one gives its copy up; return their names.
+    def _acquire_leases(
+        self, replica: StoredReplica, is_complete: bool
+    ) -> list[str]:
+        """Obtain the leases needed to evict a replica; return the granting
+        sites.
 
-        :raises BitsUnavailable: too few do
+        :raises ImageDataUnavailable: too few sites granted a lease
         """
-        bits = find_by_manifest(self._log.images_of(copy.image), copy.manifest)
-        found = None if bits is None else spread(self._log, bits)
-        if bits is not None and found is not None:
-            if self._site in found.sites:
-                # The others promise to keep their shares, and not this one's.
-                raise errors.ImageDataUnavailable(
-                    f'site {self._site} keeps its share of image {bits.image}'
-                )
-            if decisions.decide(self._log, bits, self._site).allowed:
-                check_copies(bits, found)
-            return self.shares.promised(bits, copy.manifest, found)
-        if bits is None or not is_whole:
-            return self._promised(copy, 1)
-        least = decisions.Placement(self._log, bits).required_other_replicas(
-            self._site, membership.members(self._log, ())
+        image_info = find_by_manifest(
+            self._records.images_of(replica.image), replica.manifest
         )
-        return self._promised(copy, least)
+        shard_set = (
+            None if image_info is None else spread(self._records, image_info)
+        )
+        if image_info is not None and shard_set is not None:
+            if self._site in shard_set.sites:
+                # Leases on the other sites' shards do not cover this shard.
+                raise errors.ImageDataUnavailable(
+                    f'site {self._site} must keep its shard of image '
+                    f'{image_info.image}'
+                )
+            if decisions.decide(self._records, image_info, self._site).allowed:
+                check_copies(image_info, shard_set)
+            return self.shards.promised(
+                image_info, replica.manifest, shard_set
+            )
+        if image_info is None or not is_complete:
+            return self._request_leases(replica, 1)
+        minimum = decisions.Placement(
+            self._records, image_info
+        ).required_other_replicas(
+            self._site, membership.members(self._records, ())
+        )
+        return self._request_leases(replica, minimum)
 
-    def _promised(self, copy: StoredReplica, least: int) -> list[str]:
-        """Have so many sites promise to keep a copy; return their names.
+    def _request_leases(
+        self, replica: StoredReplica, minimum: int
+    ) -> list[str]:
+        """Obtain leases from ``minimum`` different sites and return their
+        names.
 
-        :raises BitsUnavailable: there are fewer
+        :raises ImageDataUnavailable: fewer sites granted a lease
         """
-        causes, keepers = [], set[str]()
-        for peer in self._order(copy.image, copy.manifest):
-            if peer.site in keepers:
-                continue  # another node of it has promised
+        causes, grantors = [], set[str]()
+        for peer in self._order(replica.image, replica.manifest):
+            if peer.site in grantors:
+                continue  # another node of that site granted a lease
             try:
-                peer.keep(copy.image, copy.manifest)
+                peer.keep(replica.image, replica.manifest)
             except (
                 errors.Unreachable,
                 errors.PeerRefused,
@@ -326,17 +364,17 @@ class Evictor:
             ) as error:
                 causes.append(str(error))
                 continue
-            keepers.add(peer.site)
-            if len(keepers) >= least:
-                return sorted(keepers)
-        few = (
-            f'{least} other sites should keep it, and only '
-            f'{", ".join(sorted(keepers))} promises to: '
-            if keepers
-            else 'no other site promises to keep it: '
+            grantors.add(peer.site)
+            if len(grantors) >= minimum:
+                return sorted(grantors)
+        prefix = (
+            f'{minimum} other sites must keep a replica, but only '
+            f'{", ".join(sorted(grantors))} granted a lease: '
+            if grantors
+            else 'no other site granted a lease to keep a replica: '
         )
         raise errors.ImageDataUnavailable(
-            few + ('; '.join(causes) or 'no other site is configured')
+            prefix + ('; '.join(causes) or 'no other site is configured')
         )
 
     def _is_draining(self) -> bool:
@@ -345,88 +383,116 @@ class Evictor:
         The site's record is read for each request, because the drain may have
         been started at another node.
         """
-        return membership.leaving(self._log.get('site', self._site))
+        return membership.leaving(self._records.get('site', self._site))
 
-    def promise(self, site: str, image: str, manifest: bytes) -> None:
-        """Promise a site to keep an image's copy, durably.
+    def grant_lease(self, site: str, image: str, manifest: bytes) -> None:
+        """Commit durably to keep a local replica, so that ``site`` can evict
+        its own.
 
-        :raises PeerRefused: it is not whole here, or about to go itself
+        :raises PeerRefused: the replica is incomplete, is being evicted or is
+            still being verified, or this site is draining
         """
-        (answer,) = self.promise_all(site, [(image, manifest)])
+        (answer,) = self.grant_leases(site, [(image, manifest)])
         if answer is not True:
             raise errors.PeerRefused(
                 answer
-                or f'site {self._site} is reading image {image} to see that '
-                f'it is whole; ask again'
+                or f'site {self._site} is still verifying its replica of '
+                f'image {image}: try again later'
             )
 
-    def promise_share(
-        self, site: str, asked: Mapping[str, Any]
+    def grant_shard_lease(
+        self, site: str, request: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Promise a site to keep this one's share of an image; see
-        ``Shares.answer``."""
-        if self._is_draining():
-            raise errors.PeerRefused(f'site {self._site} is about to leave')
-        return self.shares.answer(site, asked)
+        """Commit durably to keep this site's shard of an image, as ``site``
+        requests.
 
-    def promise_all(
-        self, site: str, copies: Sequence[tuple[str, bytes]]
-    ) -> list[bool | str]:
-        """Promise a site to keep the copies of some images, durably.
-
-        :param copies: (image, manifest) of each
-        :returns: for each in their order: True, or why not; False: it is being
-            read to see that it is whole, ask again
+        :param request: see ``ShardManager.grant_lease``
+        :raises PeerRefused: this site is draining, or cannot keep the shard
+        :raises PeerMisbehaved: the request is malformed
         """
         if self._is_draining():
-            return [f'site {self._site} is about to leave'] * len(copies)
-        ends = time.monotonic() + WAIT_SECONDS
-        known = [self._names(image, manifest) for image, manifest in copies]
-        reading = [
-            self._verifier.begin(names, manifest)
-            for names, (_, manifest) in zip(known, copies, strict=True)
+            raise errors.PeerRefused(
+                f'site {self._site} is draining and grants no leases'
+            )
+        return self.shards.answer(site, request)
+
+    def grant_leases(
+        self, site: str, replicas: Sequence[tuple[str, bytes]]
+    ) -> list[bool | str]:
+        """Commit durably to keep several local replicas, as ``site`` requests.
+
+        Each replica is read and verified before its lease is granted.
+
+        :param replicas: (image ID, manifest) pairs
+        :returns: one result per replica: True if granted, False if
+            verification is still running and the caller should retry, or the
+            reason for a refusal
+        """
+        if self._is_draining():
+            return [
+                f'site {self._site} is draining and grants no leases'
+            ] * len(replicas)
+        deadline = time.monotonic() + WAIT_SECONDS
+        stored_ids = [
+            self._names(image, manifest) for image, manifest in replicas
         ]
-        whole = [result(each, ends) for each in reading]
+        verifications = [
+            self._verifier.begin(names, manifest)
+            for names, (_, manifest) in zip(stored_ids, replicas, strict=True)
+        ]
+        verified = [
+            result(verification, deadline) for verification in verifications
+        ]
         answers: list[bool | str] = []
-        promised = []
-        # Held while the promises are written: an eviction that begins after
-        # must find somebody else first.
+        granted = []
+        # Hold the lock while writing the leases, so that an eviction that
+        # starts later must first obtain its own leases.
         with self._lock:
-            for is_read, names, (image, manifest) in zip(
-                whole, known, copies, strict=True
+            for is_verified, names, (image, manifest) in zip(
+                verified, stored_ids, replicas, strict=True
             ):
-                holder = self._store.find_image_id(names, manifest)
-                if is_read is None:
+                stored_id = self._store.find_image_id(names, manifest)
+                if is_verified is None:
                     answers.append(False)
                 elif (
-                    holder is None
-                    or not is_read
-                    or not self._is_whole(holder, manifest)
+                    stored_id is None
+                    or not is_verified
+                    or not self._is_complete(stored_id, manifest)
                 ):
                     answers.append(
-                        f'site {self._site} does not hold image {image} whole'
+                        f'site {self._site} has no complete replica of image '
+                        f'{image}'
                     )
-                elif self.shares.is_going((holder, manifest)):
+                elif self.shards.is_going((stored_id, manifest)):
                     answers.append(
-                        f'site {self._site} is giving image {image} up itself'
+                        f'site {self._site} is evicting its own replica of '
+                        f'image {image}'
                     )
                 else:
                     answers.append(True)
-                    promised.append((holder, manifest))
-            if promised:
-                self._store.lease(promised, site)
+                    granted.append((stored_id, manifest))
+            if granted:
+                self._store.lease(granted, site)
         return answers
 
     def _names(self, image: str, manifest: bytes) -> frozenset[str]:
-        """Return the ids under which an image's data may be kept here."""
+        """Return the image IDs under which an image's data may be stored
+        locally.
+        """
         try:
-            bits = find_by_manifest(self._log.images_of(image), manifest)
+            image_info = find_by_manifest(
+                self._records.images_of(image), manifest
+            )
         except (errors.RecordCorrupt, errors.RecordTooNew):
-            bits = None  # what is kept under its own id can be promised
-        return frozenset([image]) if bits is None else bits.names
+            image_info = (
+                None  # data under the image's own ID can still be leased
+            )
+        return frozenset([image]) if image_info is None else image_info.names
 
-    def _is_whole(self, holder: str, manifest: bytes) -> bool:
-        if self._store.cached_count(holder, manifest):
+    def _is_complete(self, stored_id: str, manifest: bytes) -> bool:
+        if self._store.cached_count(stored_id, manifest):
             return True
-        here, total, _ = self._store.view([holder], manifest).chunk_counts()
-        return here == total > 0
+        present, total, _ = self._store.view(
+            [stored_id], manifest
+        ).chunk_counts()
+        return present == total > 0

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Brings the rest of images of which some was read here, once nobody reads
-them, where ``geo_fill`` wants it.
+"""Downloads the rest of partially read images in the background.
 
-Nobody waits for that, so it takes no room from others: it comes as long as
-there is some, and what came may be evicted like any copy that was read. What
-is to come is not noted on disk: after a restart the next read begins it anew.
+A fill starts after the reads have ended, if ``geo_fill`` asks for it. No
+client waits for a fill, so it never evicts other replicas, and its result can
+be evicted like any cached replica. Pending fills are not stored on disk: after
+a restart, the next read schedules the fill again.
 """
 
 import contextlib
@@ -25,200 +25,226 @@ from glance_geo.core.images.progress import State
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.replication.replicas.attempts import Attempts
-from glance_geo.replication.replicas.capacity import Fitting
-from glance_geo.replication.replicas.chunk_counts import HeldCounts
+from glance_geo.replication.replicas.attempts import PullAttempts
+from glance_geo.replication.replicas.capacity import CapacityChecker
+from glance_geo.replication.replicas.chunk_counts import ChunkCountCache
 from glance_geo.replication.runtime.work_queue import WorkQueue
 from glance_geo.replication.transfer.image_fetcher import ImageFetcher
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
 
-# A read is over, or has broken off, when it asked for nothing for so long.
+# A read is considered finished or aborted after this long without a request.
 _QUIET_SECONDS = 10.0
 _RETRY_SECONDS = 5.0
 _LONGEST_SECONDS = 3600.0
-# How many images come at a time.
-_AT_ONCE = 2
-# How often it is looked whether one is still to come.
-_LOOK_SECONDS = 2.0
+# Number of concurrent fills.
+_CONCURRENCY = 2
+# Interval for checking that a running fill is still needed.
+_CHECK_SECONDS = 2.0
 
 
 @dataclasses.dataclass
 class _Read:
-    """Reads of one image that lacked something here.
+    """Tracks the reads of one image that needed chunks from other nodes.
 
-    :ivar asking: how many calls wait
-    :ivar is_of_all: one of them began to read the whole image
-    :ivar last: when one ended
+    :ivar waiting: number of requests that are waiting for chunks
+    :ivar is_full_read: whether any read was for the entire image
+    :ivar last: monotonic time at which the last request ended
     """
 
-    asking: int = 0
-    is_of_all: bool = False
+    waiting: int = 0
+    is_full_read: bool = False
     last: float = 0.0
 
 
 class Filler:
-    """Fills images up. Safe for several threads.
+    """Downloads the rest of partially read images in the background.
 
-    :param touched: told (image, manifest) when that begins and ends
-    :ivar usual: ``geo_fill`` of images that do not say it themselves
-    :ivar comes_beside: says whether another node of this site has all of an
-        image, or brings it: one copy is enough
-    :ivar attempts: how it goes with each image
+    Thread-safe.
+
+    :param touched: called with (image ID, manifest) when a fill fails or ends
+    :ivar default_mode: ``geo_fill`` value for images that do not set it
+    :ivar is_filled_by_other_node: returns True if another node of this site
+        has or is filling a complete replica, so that this node can skip it
+    :ivar attempts: the state of each unfinished fill
     """
 
     def __init__(
         self,
         site: str,
-        log: RecordReader,
+        records: RecordReader,
         fetcher: ImageFetcher,
-        counts: HeldCounts,
-        fitting: Fitting,
+        counts: ChunkCountCache,
+        capacity: CapacityChecker,
         touched: Callable[[str, bytes], None],
     ):
         self._site = site
-        self._log = log
+        self._records = records
         self._fetcher = fetcher
         self._counts = counts
-        self._fitting = fitting
+        self._capacity = capacity
         self._touched = touched
         self._lock = threading.Lock()
         self._reads: dict[tuple[str, bytes], _Read] = {}
-        # Manifest -> image, of those that come now.
+        # Manifest -> image ID, for the running fills.
         self._filled: dict[bytes, str] = {}
-        self.usual = policy.DEFAULT_FILL
-        self.comes_beside: Callable[[ImageInfo, bytes], bool] = (
-            lambda bits, manifest: False
+        self.default_mode = policy.DEFAULT_FILL
+        self.is_filled_by_other_node: Callable[[ImageInfo, bytes], bool] = (
+            lambda image_info, manifest: False
         )
         self.queue: WorkQueue[str, tuple[bytes, bool]] = WorkQueue(
-            'filler', self._fill, _RETRY_SECONDS, _LONGEST_SECONDS, _AT_ONCE
+            'filler',
+            self._fill,
+            _RETRY_SECONDS,
+            _LONGEST_SECONDS,
+            _CONCURRENCY,
         )
-        self.attempts = Attempts(self.queue.next_retry)
+        self.attempts = PullAttempts(self.queue.next_retry)
 
-    # -- news -------------------------------------------------------------
+    # -- change notifications ---------------------------------------------
     @contextlib.contextmanager
-    def reading(
+    def track_read(
         self, image: str, manifest: bytes, priority: Priority
     ) -> Iterator[None]:
-        """Note that somebody reads an image, of which something was not here;
-        while he waits for that."""
-        if priority > Priority.READ:  # a repair, say
+        """Track a client read for as long as it waits for missing chunks.
+
+        The image becomes a candidate for a background fill after its reads
+        end. Requests with background priority are ignored.
+        """
+        # not a client read; a repair, for example
+        if priority > Priority.READ:
             yield
             return
         with self._lock:
             read = self._reads.setdefault((image, manifest), _Read())
-            read.asking += 1
-            read.is_of_all |= priority is Priority.READ
+            read.waiting += 1
+            read.is_full_read |= priority is Priority.READ
         try:
             yield
         finally:
             with self._lock:
-                read.asking -= 1
+                read.waiting -= 1
                 read.last = time.monotonic()
 
-    def came(self, manifest: bytes) -> None:
-        """Chunks of an image came, whoever asked for them."""
+    def record_progress(self, manifest: bytes) -> None:
+        """Mark a manifest's running fill as progressing, because chunks
+        arrived.
+        """
         image = self._filled.get(manifest)
         if image is not None:
-            self.attempts.came(image)
+            self.attempts.record_progress(image)
 
     def image_changed(self, image: str) -> None:
-        """Look soon whether the rest of an image is still to come."""
-        if self.attempts.pull(image) is not None:
+        """Re-evaluate the pending fill of an image soon, if there is one."""
+        if self.attempts.report_fields(image) is not None:
             self.queue.retry_now(image)
 
-    def look(self) -> None:
-        """Begin with the images that nobody reads any more."""
-        while (over := self._next_over()) is not None:
-            name, manifest, is_of_all = over
-            bits = find_by_manifest(self._log.images_of(name), manifest)
-            fill = bits and self._wanted(bits, manifest, is_of_all)
+    def schedule_fills(self) -> None:
+        """Queue background fills for incomplete images whose reads have ended."""
+        while (finished := self._pop_finished_read()) is not None:
+            name, manifest, is_full_read = finished
+            image_info = find_by_manifest(
+                self._records.images_of(name), manifest
+            )
+            fill = image_info and self._wanted(
+                image_info, manifest, is_full_read
+            )
             if (
-                not bits
+                not image_info
                 or not fill
-                or self._counts.is_whole(bits.names, manifest)
+                or self._counts.is_complete(image_info.names, manifest)
             ):
                 continue
-            if self.attempts.pull(bits.image) is None:
-                self.attempts.begin(bits.image, State.WAITING, fill)
-                self.queue.put(bits.image, (manifest, is_of_all))
+            if self.attempts.report_fields(image_info.image) is None:
+                self.attempts.begin(image_info.image, State.WAITING, fill)
+                self.queue.put(image_info.image, (manifest, is_full_read))
             else:
-                self.queue.retry_now(bits.image)
+                self.queue.retry_now(image_info.image)
 
-    def _next_over(self) -> tuple[str, bytes, bool] | None:
-        """Forget reads of one image that are over; return the image, and
-        whether one was of all of it."""
+    def _pop_finished_read(self) -> tuple[str, bytes, bool] | None:
+        """Remove and return one idle entry: (image ID, manifest, is full
+        read).
+        """
         before = time.monotonic() - _QUIET_SECONDS
         with self._lock:
             for key, read in self._reads.items():
-                if not read.asking and read.last < before:
+                if not read.waiting and read.last < before:
                     del self._reads[key]
-                    return *key, read.is_of_all
+                    return *key, read.is_full_read
         return None
 
-    # -- the rest ---------------------------------------------------------
+    # -- filling ----------------------------------------------------------
     def _wanted(
-        self, bits: ImageInfo, manifest: bytes, is_of_all: bool
+        self, image_info: ImageInfo, manifest: bytes, is_full_read: bool
     ) -> str | None:
-        """Return the ``geo_fill`` by which all of an image is to come here;
-        None: it is not.
+        """Return the ``geo_fill`` mode that asks for this fill, or None to
+        skip it.
 
-        :param is_of_all: somebody began to read all of it
+        :param is_full_read: whether a client started to read the entire image
         """
-        decision = decisions.decide(self._log, bits, self._site)
-        if not bits.ready or not decision.allowed or decision.required:
+        decision = decisions.decide(self._records, image_info, self._site)
+        if not image_info.ready or not decision.allowed or decision.required:
             return None
-        fill = policy.fill_trigger(bits.properties, self.usual, is_of_all)
+        fill = policy.fill_trigger(
+            image_info.properties, self.default_mode, is_full_read
+        )
         if (
             fill is None
-            or not self._counts.is_here(bits.names, manifest)  # evicted, say
-            or self.comes_beside(bits, manifest)
+            or not self._counts.has_replica(
+                image_info.names, manifest
+            )  # evicted
+            or self.is_filled_by_other_node(image_info, manifest)
         ):
             return None
         return fill
 
     def _look(
-        self, image: str, manifest: bytes, is_of_all: bool
+        self, image: str, manifest: bytes, is_full_read: bool
     ) -> tuple[ImageInfo, str] | None:
-        """Return an image as it is now, and by which ``geo_fill`` it is to
-        come; None: it is not any more."""
-        record = self._log.get('image', image)
-        bits = None if record is None else read_image_info(record)
-        if bits is None or manifest not in bits.manifests:
+        """Return (current image, ``geo_fill`` mode), or None if no fill is
+        needed.
+        """
+        record = self._records.get('image', image)
+        image_info = None if record is None else read_image_info(record)
+        if image_info is None or manifest not in image_info.manifests:
             return None
-        fill = self._wanted(bits, manifest, is_of_all)
-        return None if fill is None else (bits, fill)
+        fill = self._wanted(image_info, manifest, is_full_read)
+        return None if fill is None else (image_info, fill)
 
-    def _fill(self, image: str, wanted: tuple[bytes, bool]) -> bool:
-        """Bring the rest of one image; False asks for another try later."""
-        manifest, is_of_all = wanted
-        found = self._look(image, manifest, is_of_all)
-        if found is None or self._counts.is_whole(found[0].names, manifest):
+    def _fill(self, image: str, job: tuple[bytes, bool]) -> bool:
+        """Download the rest of one image; return False to retry later."""
+        manifest, is_full_read = job
+        target = self._look(image, manifest, is_full_read)
+        if target is None or self._counts.is_complete(
+            target[0].names, manifest
+        ):
             self._end(image, manifest)
             return True
-        bits, fill = found
+        image_info, fill = target
         self.attempts.begin(image, State.PULLING, fill)
         self._filled[manifest] = image
-        due, is_wanted = time.monotonic() + _LOOK_SECONDS, True
+        due, is_needed = time.monotonic() + _CHECK_SECONDS, True
 
         def stopped() -> bool:
-            nonlocal due, is_wanted
-            if is_wanted and time.monotonic() >= due:
-                due = time.monotonic() + _LOOK_SECONDS
-                self._fitting.check_free()
-                is_wanted = self._look(image, manifest, is_of_all) is not None
-            return self.queue.stopping or not is_wanted
+            nonlocal due, is_needed
+            if is_needed and time.monotonic() >= due:
+                due = time.monotonic() + _CHECK_SECONDS
+                self._capacity.check_free()
+                is_needed = (
+                    self._look(image, manifest, is_full_read) is not None
+                )
+            return self.queue.stopping or not is_needed
 
         try:
             self._fetcher.pull(
-                bits.location_image_id,
+                image_info.location_image_id,
                 manifest,
                 stopped,
-                lambda: self._fitting.check_free(bits, manifest),
+                lambda: self._capacity.check_free(image_info, manifest),
                 Priority.PREFETCH,
             )
-            here, total, _ = self._counts.count(bits.names, manifest)
+            present, total, _ = self._counts.count(image_info.names, manifest)
         except Exception as error:
             self._failed(image, error)
             self._touched(image, manifest)
@@ -227,21 +253,22 @@ class Filler:
             self._filled.pop(manifest, None)
         if self.queue.stopping:
             return False
-        if total and here == total:
+        if total and present == total:
             LOG.info(
-                'Image %s is whole at this node, as geo_fill=%s wants it: %s',
+                'Image %s is complete on this node after a background fill '
+                '(geo_fill=%s): %s',
                 image,
                 fill,
                 self._fetcher.tracker.end(
-                    bits.location_image_id, Priority.PREFETCH
+                    image_info.location_image_id, Priority.PREFETCH
                 )
-                or 'the rest was here',
+                or 'no download was needed',
             )
         self._end(image, manifest)
         return True
 
     def _failed(self, image: str, error: Exception) -> None:
-        INCIDENTS.failed(_work(image), error)
+        INCIDENTS.failed(_task_name(image), error)
         self.attempts.fail(
             image,
             State.DOES_NOT_FIT
@@ -251,11 +278,11 @@ class Filler:
         )
 
     def _end(self, image: str, manifest: bytes) -> None:
-        """An image is whole, or its rest not wanted any more."""
+        """Stop tracking a fill that has completed or is no longer needed."""
         self.attempts.end(image)
-        INCIDENTS.ended(_work(image))
+        INCIDENTS.ended(_task_name(image))
         self._touched(image, manifest)
 
 
-def _work(image: str) -> str:
-    return f'Rest of image {image}'
+def _task_name(image: str) -> str:
+    return f'Background fill of image {image}'

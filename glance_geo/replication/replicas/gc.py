@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Collects the chunk store of a node: releases what metadata has given up,
-evicts copies if room is short, frees the space, and compares what is left with
-what was held."""
+"""Runs garbage collection on a node's chunk store.
+
+A run releases data that the metadata no longer lists, evicts replicas under
+disk pressure, frees the space, and checks that the remaining replicas are
+still as complete as reported.
+"""
 
 import contextlib
 from collections.abc import Callable, Collection, Iterable
@@ -11,53 +14,58 @@ from glance_geo.core import errors
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.images.manifest import NAME_BYTES
 from glance_geo.core.interfaces.chunks import LocalChunks
-from glance_geo.replication.replicas.capacity import Fitting
+from glance_geo.replication.replicas.capacity import CapacityChecker
 from glance_geo.replication.replicas.eviction import Evictor
-from glance_geo.replication.replicas.inventory import HeldImages
+from glance_geo.replication.replicas.inventory import ReplicaInventory
 from glance_geo.replication.replicas.release import Releaser
 from glance_geo.replication.transfer.fetcher import Fetcher
 
 
-class _Copies:
-    """Copies, as a container of (image, manifest). There may be very many: of
-    each image the manifests are kept in one piece."""
+class _ReplicaKeys:
+    """A memory-efficient set of (image ID, manifest) pairs.
+
+    The manifests of each image are concatenated into one bytes object.
+    """
 
     def __init__(self) -> None:
         self._manifests: dict[str, bytes] = {}
 
-    def note(self, image: str, manifests: Iterable[bytes]) -> bool:
-        """Note all copies of an image; say whether they were others."""
-        found = b''.join(sorted(manifests))
-        if found == self._manifests.get(image, b''):
+    def replace(self, image: str, manifests: Iterable[bytes]) -> bool:
+        """Replace the manifests of an image; return True if they changed."""
+        packed = b''.join(sorted(manifests))
+        if packed == self._manifests.get(image, b''):
             return False
-        if found:
-            self._manifests[image] = found
+        if packed:
+            self._manifests[image] = packed
         else:
             del self._manifests[image]
         return True
 
     def clear(self) -> None:
+        """Remove all entries."""
         self._manifests.clear()
 
     def images(self) -> list[str]:
+        """Return the IDs of all images that have an entry."""
         return list(self._manifests)
 
-    def __contains__(self, copy: object) -> bool:
-        assert isinstance(copy, tuple)
-        image, manifest = copy
-        its = self._manifests.get(image, b'')
+    def __contains__(self, replica: object) -> bool:
+        assert isinstance(replica, tuple)
+        image, manifest = replica
+        packed = self._manifests.get(image, b'')
         return any(
-            its.startswith(manifest, place)
-            for place in range(0, len(its), NAME_BYTES)
+            packed.startswith(manifest, offset)
+            for offset in range(0, len(packed), NAME_BYTES)
         )
 
 
-class Collector:
-    """Collects when it is told to.
+class ChunkGarbageCollector:
+    """Frees unneeded data in a node's chunk store each time it is called.
 
-    :param released: called when what metadata has given up was released
-    :param incomplete: told (image, manifest) of what is not whole any more
-    :ivar trouble: why the chunk store collects nothing
+    :param released: called after obsolete data has been released
+    :param incomplete: called with (image, manifest) for each replica that
+        turns out to be incomplete
+    :ivar error: why the last garbage collection or check failed, or None
     """
 
     def __init__(
@@ -65,8 +73,8 @@ class Collector:
         store: LocalChunks,
         fetcher: Fetcher,
         evictor: Evictor,
-        fitting: Fitting,
-        held: HeldImages,
+        capacity: CapacityChecker,
+        inventory: ReplicaInventory,
         releaser: Releaser,
         released: Callable[[], None],
         incomplete: Callable[[ImageInfo, bytes], None],
@@ -74,104 +82,114 @@ class Collector:
         self._store = store
         self._fetcher = fetcher
         self._evictor = evictor
-        self._fitting = fitting
-        self._held = held
+        self._capacity = capacity
+        self._held = inventory
         self._releaser = releaser
         self._released = released
         self._incomplete = incomplete
-        self.trouble: str | None = None
-        # Copies that could go; whether they are others than at the last
-        # collection.
-        self._spare = _Copies()
-        self._spare_changed = True
+        self.error: str | None = None
+        # The evictable replicas, and whether they changed since the last run.
+        self._evictable = _ReplicaKeys()
+        self._evictable_changed = True
         self._damage = -1
 
-    def agree(self) -> None:
-        """Compare the index with the disk, before anything is said of it.
+    def check_consistency(self) -> None:
+        """Check the chunk index against the disk, before any replica is
+        reported.
 
-        :raises GeoError: the store can't be read; ``trouble`` says why
+        :raises GeoError: the store is unreadable; also recorded in ``error``
         """
         try:
             self._store.check_consistency()
         except errors.GeoError as error:
-            self.trouble = str(error)
+            self.error = str(error)
             raise
 
-    def note_spare(self, name: str) -> None:
-        """Note which copies under an id could go."""
-        self._spare_changed |= self._spare.note(
-            name, {copy.manifest for copy in self._evictor.evictable([name])}
+    def update_evictable(self, name: str) -> None:
+        """Recompute which replicas stored under an image ID can be evicted."""
+        self._evictable_changed |= self._evictable.replace(
+            name,
+            {replica.manifest for replica in self._evictor.evictable([name])},
         )
 
     def collect(self, always: bool = True) -> Any:
-        """Collect once. May be repeated.
+        """Release obsolete data, evict under disk pressure, and free the
+        space.
 
-        :param always: also if nothing became garbage since the last time
-        :returns: what the store says that it freed
-        :raises GeoError: the store refuses; ``trouble`` says why
+        :param always: check all images, and run even if there is no new
+            garbage
+        :returns: the chunk store's garbage collection result
+        :raises GeoError: the store cannot collect; also recorded in ``error``
         """
         if always:
-            self._spare.clear()
+            self._evictable.clear()
         for name in self._releaser.release_due(always):
-            self.note_spare(name)
+            self.update_evictable(name)
         self._released()
-        self._evictor.make_room(self._spare.images(), self._fitting.lacking)
-        # The statistics say how much could go.
-        always |= self._spare_changed
-        self._spare_changed = False
-        shares = self._evictor.shares
-        given_up = dict(shares.given_up)
+        self._evictor.free_space(
+            self._evictable.images(), self._capacity.space_needed
+        )
+        # Run to refresh the statistics, which include the evictable bytes.
+        always |= self._evictable_changed
+        self._evictable_changed = False
+        shards = self._evictor.shards
+        trimmed = dict(shards.given_up)
         try:
             # An open write session protects every chunk written since it
             # began, including those of a replica that was just evicted. A full
             # disk must not prevent the collection.
             with contextlib.suppress(errors.StoreFull):
                 self._fetcher.close_sessions()
-            done = self._store.collect(
-                self._spare,
+            result = self._store.collect(
+                self._evictable,
                 always,
-                {key: share.has for key, share in given_up.items()},
+                {key: shard.has for key, shard in trimmed.items()},
             )
-            self.trouble = None
+            self.error = None
         except errors.GeoError as error:
-            self.trouble = str(error)
+            self.error = str(error)
             raise
-        if done.ran and not done.blocked:
-            # Somebody may have counted them while they were whole.
-            for image, _ in given_up:
-                self._look_at(image)
-            shares.freed(given_up)
-        self._end_copies(done.blocked)
+        if result.ran and not result.blocked:
+            # These replicas may have been counted while they were complete.
+            for image, _ in trimmed:
+                self._recount(image)
+            shards.freed(trimmed)
+        self._evict_unreadable(result.blocked)
         damage = self._store.damage_count()
         if always or damage < 0 or damage != self._damage:
-            self.compare()
+            self.recheck_replicas()
             self._damage = damage
-        return done
+        return result
 
-    def _look_at(self, name: str) -> None:
-        """Look for all that is kept under an id, and ask for what is not there
-        and should be: where it should be may have changed meanwhile."""
-        self._held.verify(name)
-        for bits in map(read_image_info, self._held.images_of(name)):
-            for manifest in bits.manifests:
-                if not self._held.report(bits, manifest):
-                    self._incomplete(bits, manifest)
+    def _recount(self, name: str) -> None:
+        """Recount the replicas under an image ID, and pull missing required
+        chunks.
 
-    def compare(self) -> None:
-        """Compare what is here with what was told to be; ask again for what
-        is not whole."""
-        for bits, manifest in self._held.report_again():
-            self._incomplete(bits, manifest)
-
-    def _end_copies(self, blocked: Collection[str]) -> None:
-        """Give up damaged copies that are not wanted here.
-
-        Nothing is collected as long as what they need is not known.
+        The placement may have changed in the meantime.
         """
-        for copy in self._evictor.evictable(blocked):
+        self._held.verify(name)
+        for image_info in map(read_image_info, self._held.images_of(name)):
+            for manifest in image_info.manifests:
+                if not self._held.report(image_info, manifest):
+                    self._incomplete(image_info, manifest)
+
+    def recheck_replicas(self) -> None:
+        """Refresh all local replica reports, and pull incomplete replicas
+        again.
+        """
+        for image_info, manifest in self._held.refresh_reports():
+            self._incomplete(image_info, manifest)
+
+    def _evict_unreadable(self, blocked: Collection[str]) -> None:
+        """Evict replicas with an unreadable manifest, unless they are
+        required.
+
+        They block garbage collection, because their live chunks are unknown.
+        """
+        for replica in self._evictor.evictable(blocked):
             try:
-                self._evictor.evict(copy)
+                self._evictor.evict(replica)
             except errors.GeoError as error:
-                self._held.lost(
-                    copy.image, f'its manifest can not be read, and {error}'
+                self._held.mark_damaged(
+                    replica.image, f'its manifest cannot be read, and {error}'
                 )

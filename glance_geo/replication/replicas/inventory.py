@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the chunk store of a node holds of each image: counted, compared with
-what was held before, and told to every site."""
+"""Tracks the replicas in a node's chunk store and reports them to all sites.
+
+Each replica's chunks are counted. A replica at its home site that lacks chunks
+is flagged as damaged.
+"""
 
 import logging
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -19,283 +22,337 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.placement import policy
 from glance_geo.core.placement.shards import Shard, layout_id
 from glance_geo.core.records.record import Record
-from glance_geo.replication.replicas.attempts import Attempts
-from glance_geo.replication.replicas.chunk_counts import Held, HeldCounts
+from glance_geo.replication.replicas.attempts import PullAttempts
+from glance_geo.replication.replicas.chunk_counts import (
+    ChunkCountCache,
+    ChunkTally,
+)
 from glance_geo.replication.replicas.reporter import Telling
 
 LOG = logging.getLogger(__name__)
 
-_REMEMBERED = 1000
-# Of so many chunks, a share has about the part that it should.
-_MANY, _NEARLY = 10_000, 0.95
+_CACHE_SIZE = 1000
+# Above this number of chunks, a shard is close to its expected fraction.
+_LARGE_CHUNK_COUNT, _MIN_SHARD_FRACTION = 10_000, 0.95
 
 
 def _packed(image: str, manifest: bytes) -> bytes:
-    # One object for each image that is here: there may be very many.
+    # One object per replica saves memory, as there may be very many.
     return image.encode() + manifest
 
 
-Count = Callable[[Collection[str], bytes], Held]
-"""Says how much of a manifest is here, as some ids keep it."""
+Count = Callable[[Collection[str], bytes], ChunkTally]
+"""Counts the local chunks of a manifest stored under any of the image IDs."""
 
 
-class HeldImages:
-    """Reports what a node holds of images. Safe for several threads.
+class ReplicaInventory:
+    """Reports how much of each image this node stores. Thread-safe.
 
-    :param counts: how much of each image is here
-    :param attempts: how it goes with images that are on their way
-    :param changed: told of each image of which there is more or less here
-    :ivar is_beside: says whether another node of this site has all of an
-        image: then it comes from there, or comes again
-    :ivar damaged: image -> what is lost of it, that was whole here
+    :param counts: cached chunk counts of the local replicas
+    :param attempts: the trackers of unfinished downloads
+    :param changed: called with an image ID when its local data changes
+    :ivar is_on_other_node: returns True if another node of this site has a
+        complete replica, from which missing chunks can be fetched
+    :ivar damaged: image ID -> description of the data that its replica lost
     """
 
     def __init__(
         self,
         site: str,
         node: str,
-        log: SiteRecords,
+        records: SiteRecords,
         store: LocalChunks,
-        counts: HeldCounts,
-        attempts: Sequence[Attempts],
+        counts: ChunkCountCache,
+        attempts: Sequence[PullAttempts],
         changed: Callable[[str], None],
     ):
         self._site = site
         self._node = node
-        self._log = log
+        self._records = records
         self._store = store
         self._counts = counts
         self._attempts = attempts
         self._changed = changed
-        self.is_beside: Callable[[ImageInfo, bytes], bool] = (
-            lambda bits, manifest: False
+        self.is_on_other_node: Callable[[ImageInfo, bytes], bool] = (
+            lambda image_info, manifest: False
         )
-        self._telling = Telling(log, node)
-        # Manifest -> the site that its last chunks came from.
+        self._reporter = Telling(records, node)
+        # Manifest -> the site that sent its latest chunks.
         self._sources: dict[bytes, str] = {}
-        # (Image, manifest) -> the share that was here, how much had been
-        # damaged by then, and how many chunks there were.
-        self._shares: dict[tuple[str, bytes], tuple[Shard, int, int]] = {}
+        # (Image ID, manifest) -> the shard last found complete, with the
+        # store's damage count and the number of chunks present at that time.
+        self._shards: dict[tuple[str, bytes], tuple[Shard, int, int]] = {}
         self._touched: set[tuple[str, bytes]] = set()
         self._reported: set[bytes] = set()
         self.damaged: dict[str, str] = {}
 
-    # -- news -------------------------------------------------------------
-    def touched(self, image: str, manifest: bytes) -> None:
-        """Chunks of an image came: report what is held before long."""
+    # -- change notifications ---------------------------------------------
+    def mark_changed(self, image: str, manifest: bytes) -> None:
+        """Mark a replica as changed, so that ``report_touched`` reports it."""
         self._touched.add((image, manifest))
 
-    def came_from(self, manifest: bytes, source: str) -> None:
-        """Chunks of an image came from a source."""
+    def record_source(self, manifest: bytes, source: str) -> None:
+        """Remember which source sent a manifest's latest chunks, for its
+        report.
+        """
         self._sources.pop(manifest, None)
         self._sources[manifest] = source.removeprefix('site ')
-        while len(self._sources) > _REMEMBERED:
+        while len(self._sources) > _CACHE_SIZE:
             del self._sources[next(iter(self._sources))]
 
-    # -- what is here -----------------------------------------------------
-    def is_held(self, bits: ImageInfo, manifest: bytes) -> bool:
-        """Say whether the store keeps a manifest under an id of an image."""
-        return self._store.find_image_id(bits.names, manifest) is not None
+    # -- local replicas ---------------------------------------------------
+    def has_replica(self, image_info: ImageInfo, manifest: bytes) -> bool:
+        """Return True if the store has a partial or complete replica of a
+        manifest.
+        """
+        return (
+            self._store.find_image_id(image_info.names, manifest) is not None
+        )
 
-    def holdings(self, image: str) -> list[dict[str, Any]]:
-        """Return what is here of an image at this moment."""
-        record = self._log.get('image', image)
-        bits = None if record is None else read_image_info(record)
+    def current_reports(self, image: str) -> list[dict[str, Any]]:
+        """Return a current replica report for each manifest of an image.
+
+        The reports are not written to the record store.
+        """
+        record = self._records.get('image', image)
+        image_info = None if record is None else read_image_info(record)
         return (
             []
-            if bits is None
+            if image_info is None
             else [
-                self._holding(bits, each, self._counts.of(bits.names, each))
-                for each in bits.manifests
+                self._build_report(
+                    image_info,
+                    manifest,
+                    self._counts.get_counts(image_info.names, manifest),
+                )
+                for manifest in image_info.manifests
             ]
         )
 
-    def _holding(
-        self, bits: ImageInfo, manifest: bytes, held: Held
+    def _build_report(
+        self, image_info: ImageInfo, manifest: bytes, tally: ChunkTally
     ) -> dict[str, Any]:
-        """Return what there is to tell of an image at this node."""
-        here, total, stored = held
-        holding: dict[str, Any] = {
-            'image': bits.image,
+        """Build the report for one local replica."""
+        present, total, stored = tally
+        report: dict[str, Any] = {
+            'image': image_info.image,
             'site': self._site,
             'node': self._node,
             'manifest': manifest.hex(),
-            'here': here,
+            'here': present,
             'total': total,
             'stored': stored,
         }
-        if here and manifest in self._sources:
-            holding['source'] = self._sources[manifest]
-        if total and here == total:
-            return holding
-        share = self._share(bits, manifest, held)
-        if share is not None:
-            holding['kept'] = layout_id(share.sites, share.replicas)
+        if present and manifest in self._sources:
+            report['source'] = self._sources[manifest]
+        if total and present == total:
+            return report
+        shard = self._complete_shard(image_info, manifest, tally)
+        if shard is not None:
+            report['kept'] = layout_id(shard.sites, shard.replicas)
         pull = next(
-            filter(None, (its.pull(bits.image) for its in self._attempts)),
+            filter(
+                None,
+                (tracker.pull(image_info.image) for tracker in self._attempts),
+            ),
             None,
         )
         return {
-            **holding,
-            'data': self._counts.data(bits.names, manifest),
+            **report,
+            'data': self._counts.present_bytes(image_info.names, manifest),
             **({} if pull is None else {'pull': pull}),
         }
 
-    def has_share(self, bits: ImageInfo, manifest: bytes) -> bool:
-        """Say whether all is here that this site keeps of an image that is
-        spread, and no more was asked for."""
+    def has_complete_shard(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> bool:
+        """Return True if this site needs only a shard of an image, and has it
+        all.
+
+        A shard is the subset of chunks that placement assigns to one site.
+        """
         return (
-            bits.properties.get('geo_policy') == policy.SPREAD
-            and decisions.decide(self._log, bits, self._site).shard is not None
-            and self._share(
-                bits, manifest, self._counts.of(bits.names, manifest)
+            image_info.properties.get('geo_policy') == policy.SPREAD
+            and decisions.decide(self._records, image_info, self._site).shard
+            is not None
+            and self._complete_shard(
+                image_info,
+                manifest,
+                self._counts.get_counts(image_info.names, manifest),
             )
             is not None
         )
 
-    def _share(
-        self, bits: ImageInfo, manifest: bytes, held: Held
+    def _complete_shard(
+        self, image_info: ImageInfo, manifest: bytes, tally: ChunkTally
     ) -> Shard | None:
-        """Return the share of an image that this site keeps, if all of that is
-        here.
+        """Return this site's shard of an image if it is complete, otherwise
+        None.
 
-        :param held: how much of the image is
+        :param tally: the image's local chunk counts
         """
-        if bits.properties.get('geo_policy') != policy.SPREAD:
+        if image_info.properties.get('geo_policy') != policy.SPREAD:
             return None
-        share = decisions.decide(self._log, bits, self._site, False).shard
-        if share is None:
+        shard = decisions.decide(
+            self._records, image_info, self._site, False
+        ).shard
+        if shard is None:
             return None
-        here, total, _ = held
-        if total > _MANY and here < _NEARLY * share.fraction * total:
-            return None  # to look for each of millions of chunks takes long
-        key, damage = (bits.image, manifest), self._store.damage_count()
-        known = self._shares.get(key)
-        if known and known[:2] == (share, damage) and known[2] <= here:
-            return share  # more came, and nothing went
-        found = self._store.view(bits.names, manifest).chunk_counts(share.has)
-        if not found[0] == found[1] > 0:
+        present, total, _ = tally
+        if (
+            total > _LARGE_CHUNK_COUNT
+            and present < _MIN_SHARD_FRACTION * shard.fraction * total
+        ):
+            return None  # skip the slow lookup of millions of chunks
+        key, damage = (image_info.image, manifest), self._store.damage_count()
+        cached = self._shards.get(key)
+        if cached and cached[:2] == (shard, damage) and cached[2] <= present:
+            return shard  # chunks were only added since the last check
+        counted = self._store.view(image_info.names, manifest).chunk_counts(
+            shard.has
+        )
+        if not counted[0] == counted[1] > 0:
             return None
-        if len(self._shares) > _REMEMBERED:
-            self._shares.clear()
-        self._shares[key] = share, damage, here
-        return share
+        if len(self._shards) > _CACHE_SIZE:
+            self._shards.clear()
+        self._shards[key] = shard, damage, present
+        return shard
 
     # -- reports ----------------------------------------------------------
     def report(
-        self, bits: ImageInfo, manifest: bytes, count: Count | None = None
+        self,
+        image_info: ImageInfo,
+        manifest: bytes,
+        count: Count | None = None,
     ) -> bool:
-        """Write this node's holding of an image, if it changed.
+        """Publish this node's replica report for an image, if it changed.
 
-        :param count: None: what is known of it
-        :returns: whether all of it is here
+        :param count: function that counts the chunks; None uses the cache
+        :returns: True if the replica, or the only required shard, is complete
         """
-        key = _packed(bits.image, manifest)
-        is_held = self.is_held(bits, manifest)
-        (self._reported.add if is_held else self._reported.discard)(key)
-        held = here, total, _ = (count or self._counts.of)(
-            bits.names, manifest
+        key = _packed(image_info.image, manifest)
+        is_stored = self.has_replica(image_info, manifest)
+        (self._reported.add if is_stored else self._reported.discard)(key)
+        tally = present, total, _ = (count or self._counts.get_counts)(
+            image_info.names, manifest
         )
-        holding = self._holding(bits, manifest, held)
-        if is_empty(holding):
-            self.withdraw(bits.image, manifest)
+        report = self._build_report(image_info, manifest, tally)
+        if is_empty(report):
+            self.withdraw(image_info.image, manifest)
         else:
-            self._telling.tell(holding)
-        if not is_held:
+            self._reporter.tell(report)
+        if not is_stored:
             return False
-        self._changed(bits.image)
-        if total and here == total or holding.get('kept'):
-            self.damaged.pop(bits.image, None)
-            return here == total or self.has_share(bits, manifest)
+        self._changed(image_info.image)
+        if total and present == total or report.get('kept'):
+            self.damaged.pop(image_info.image, None)
+            return present == total or self.has_complete_shard(
+                image_info, manifest
+            )
         if (
-            bits.home == self._site
-            and bits.ready
-            and not self.is_beside(bits, manifest)
+            image_info.home == self._site
+            and image_info.ready
+            and not self.is_on_other_node(image_info, manifest)
         ):
-            self.lost(
-                bits.image,
-                f'{here} of {total} chunks are here'
+            self.mark_damaged(
+                image_info.image,
+                f'only {present} of {total} chunks are present'
                 if total
-                else 'its manifest is not whole here',
+                else 'its manifest is incomplete',
             )
         return False
 
     def report_touched(self) -> None:
-        """Report the images whose chunks came since the last time."""
+        """Publish reports for the replicas that changed since the last call."""
         touched, self._touched = self._touched, set()
         for image, manifest in touched:
-            bits = find_by_manifest(self.images_of(image), manifest)
-            if bits is not None:
-                self.report(bits, manifest)
-                if not self._counts.is_exact(bits.names, manifest) or any(
-                    its.is_being_tried(image) for its in self._attempts
+            image_info = find_by_manifest(self.images_of(image), manifest)
+            if image_info is not None:
+                self.report(image_info, manifest)
+                if not self._counts.is_exact(
+                    image_info.names, manifest
+                ) or any(
+                    tracker.is_retrying(image) for tracker in self._attempts
                 ):
                     self._touched.add((image, manifest))
-        self._telling.tell_on()
+        self._reporter.tell_on()
 
-    def report_again(self) -> Iterator[tuple[ImageInfo, bytes]]:
-        """Report all that is held once more, and yield what is not whole.
+    def refresh_reports(self) -> Iterator[tuple[ImageInfo, bytes]]:
+        """Refresh all replica reports; yield (image, manifest) of incomplete
+        ones.
 
-        Only what may have changed is counted anew.
+        Only replicas that may have changed are recounted.
         """
-        # What has just come may be damaged before it was reported first.
-        self._reported |= {_packed(*each) for each in set(self._touched)}
+        # A new replica can be damaged before its first report.
+        self._reported |= {_packed(*replica) for replica in set(self._touched)}
         for key in sorted(self._reported):
             image, manifest = key[:-NAME_BYTES].decode(), key[-NAME_BYTES:]
             try:
-                record = self._log.get('image', image)
+                record = self._records.get('image', image)
             except (errors.RecordCorrupt, errors.RecordTooNew):
-                continue  # said where it was found; it holds up no other
-            bits = None if record is None else read_image_info(record)
-            if bits is None or manifest not in bits.manifests:
+                continue  # already logged; must not block other images
+            image_info = None if record is None else read_image_info(record)
+            if image_info is None or manifest not in image_info.manifests:
                 self._reported.discard(key)
-            elif not self.report(bits, manifest):
-                yield bits, manifest
+            elif not self.report(image_info, manifest):
+                yield image_info, manifest
 
     def verify(self, name: str) -> int:
-        """Look for every chunk of what is kept under an id, and report it.
+        """Recount every chunk stored under an image ID and update the reports.
 
-        :returns: how many chunks are here
+        :returns: the number of chunks present
         """
         seen = 0
 
-        def count(names: Collection[str], manifest: bytes) -> Held:
+        def count(names: Collection[str], manifest: bytes) -> ChunkTally:
             nonlocal seen
-            found = self._counts.count(names, manifest)
-            seen += found[0]
-            return found
+            counted = self._counts.count(names, manifest)
+            seen += counted[0]
+            return counted
 
         for record in self.images_of(name):
-            bits = read_image_info(record)
-            for manifest in bits.manifests:
-                if _packed(bits.image, manifest) in self._reported:
-                    self.report(bits, manifest, count)
+            image_info = read_image_info(record)
+            for manifest in image_info.manifests:
+                if _packed(image_info.image, manifest) in self._reported:
+                    self.report(image_info, manifest, count)
         return seen
 
-    def lost(self, image: str, text: str) -> None:
-        """Some of an image is lost that was whole here: tell the operator."""
+    def mark_damaged(self, image: str, text: str) -> None:
+        """Flag a local replica as damaged, and log an error the first time.
+
+        :param text: description of the lost data, for operators
+        """
         if image not in self.damaged:
-            LOG.error('Image %s was here and is damaged: %s', image, text)
+            LOG.error(
+                'The local replica of image %s is damaged: %s', image, text
+            )
         self.damaged[image] = text
 
-    def evicted(self, image: str) -> None:
-        """Write that an image, known by any of its ids, is not here."""
-        for record in self._log.images_of(image):
+    def report_evicted(self, image: str) -> None:
+        """Withdraw the reports of all images that used an evicted replica.
+
+        :param image: the image ID under which the replica was stored
+        """
+        for record in self._records.images_of(image):
             self.withdraw(record.id)
             for manifest in read_image_info(record).manifests:
-                self.touched(record.id, manifest)
+                self.mark_changed(record.id, manifest)
 
     def withdraw(self, image: str, manifest: bytes | None = None) -> None:
-        """Write that an image is not here, if it is written that it is.
+        """Report that this node no longer has a replica that it reported
+        earlier.
 
-        :param manifest: only if this is what is said to be here
+        :param manifest: withdraw the report only if it is for this manifest
         """
-        if self._telling.end(image, manifest):
+        if self._reporter.end(image, manifest):
             self._changed(image)
 
     def images_of(self, name: str) -> Sequence[Record]:
-        """Return the images with an id; none if a record can't be read."""
+        """Return the image records that store data under an image ID.
+
+        Returns an empty sequence if one of the records is unreadable.
+        """
         try:
-            return self._log.images_of(name)
+            return self._records.images_of(name)
         except (errors.RecordCorrupt, errors.RecordTooNew):
-            return ()  # said where it was found; it holds up no other
+            return ()  # already logged; must not block other images

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The agent's part in IPFS: pins, publications, and how the nodes are."""
+"""Combines the agent's IPFS features: pins, publishing and health probes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 from glance_geo import logs
 from glance_geo.core.interfaces.sources import Candidate, ChunkProvider
 from glance_geo.core.transfer.provider import SourceRank
-from glance_geo.replication.replicas.attempts import Attempt
+from glance_geo.replication.replicas.attempts import PullAttempt
 from glance_geo.replication.replicas.pins import PinHolder
 from glance_geo.replication.replicas.publisher import Publisher
 from glance_geo.replication.runtime.worker import Worker
@@ -24,14 +24,16 @@ _PROBE_SECONDS = 10.0
 Probe = Callable[[], dict[str, Any]]
 
 
-class Swarm:
-    """What a node's agent does with IPFS.
+class IPFSBackend:
+    """The agent's entry point to its optional IPFS features.
 
-    :param pins: for an ``ipfs`` store, if there is one
-    :param publisher: for a ``geo`` store that offers its chunks
-    :param chunks: for a ``geo`` store, where chunks may come from
-    :param prefer: whether they are asked for there first
-    :param probes: store -> tells how its node of IPFS is
+    Each feature is disabled if its argument is None.
+
+    :param pins: pins the image files of an ``ipfs`` store
+    :param publisher: publishes the chunks of a ``geo`` store to IPFS
+    :param chunks: fetches chunks for a ``geo`` store from IPFS
+    :param prefer: try IPFS before peer sites when fetching chunks
+    :param probes: store name -> function that returns its IPFS node's status
     """
 
     def __init__(
@@ -51,60 +53,74 @@ class Swarm:
         self._watch = Worker('ipfs', self._probe_all)
 
     def start(self) -> None:
+        """Start probing the health of the configured IPFS nodes, if any."""
         if self._probes:
             self._watch.start()
 
     def stop(self) -> None:
+        """Stop probing the health of the IPFS nodes."""
         self._watch.stop()
 
     @property
-    def holders(self) -> Sequence[PinHolder | Publisher]:
-        """What follows the records of images."""
+    def controllers(self) -> Sequence[PinHolder | Publisher]:
+        """The enabled IPFS components that must be notified of image changes."""
         return [
             part for part in (self._pins, self._publisher) if part is not None
         ]
 
-    # -- news -------------------------------------------------------------
-    def held(self, image: str) -> None:
-        """What is here of an image's chunks changed."""
+    # -- change notifications ---------------------------------------------
+    def replica_changed(self, image: str) -> None:
+        """Notify the IPFS publisher, if any, that an image's local chunks
+        changed.
+        """
         if self._publisher is not None:
             self._publisher.held(image)
 
-    def hurry(self) -> None:
-        """Try soon again what failed: somebody answers that did not."""
-        for holder in self.holders:
-            holder.hurry()
+    def retry_now(self) -> None:
+        """Retry failed IPFS pins and publications soon, such as after a
+        reconnect.
+        """
+        for controller in self.controllers:
+            controller.hurry()
 
-    def tidy_soon(self) -> None:
-        for holder in self.holders:
-            holder.tidy_soon()
+    def reconcile_soon(self) -> None:
+        """Schedule a background reconciliation of IPFS pins and publications."""
+        for controller in self.controllers:
+            controller.tidy_soon()
 
-    def tidy(self) -> None:
-        """Give up, now, what no image refers to any more."""
+    def reconcile(self) -> None:
+        """Remove unreferenced IPFS pins now, and schedule a full
+        reconciliation.
+        """
         if self._pins is not None:
             self._pins.tidy()
-        self.tidy_soon()
+        self.reconcile_soon()
 
     # -- chunks -----------------------------------------------------------
-    def measure(
-        self, measured: Callable[[ChunkProvider], ChunkProvider]
+    def instrument_provider(
+        self, wrap: Callable[[ChunkProvider], ChunkProvider]
     ) -> None:
-        """Have it counted what comes from there.
+        """Wrap the IPFS chunk provider so that its traffic is counted.
 
-        :param measured: returns a provider that does
+        Does nothing if this node does not fetch chunks from IPFS.
+
+        :param wrap: takes a provider and returns the instrumented provider
         """
         if self._chunks is not None:
-            self._chunks = measured(self._chunks)
+            self._chunks = wrap(self._chunks)
 
     @property
     def has_chunks(self) -> bool:
-        """Whether chunks may come from the swarm."""
+        """Whether this node is configured to fetch chunks from IPFS."""
         return self._chunks is not None
 
     def with_peers(
         self, peers: Sequence[ChunkProvider]
     ) -> Sequence[ChunkProvider]:
-        """Return whom to ask for chunks, best first."""
+        """Return the chunk providers in ``peers`` plus IPFS, if it is enabled.
+
+        IPFS comes first if it is preferred, and otherwise last.
+        """
         if self._chunks is None:
             return peers
         return (
@@ -114,66 +130,82 @@ class Swarm:
     def with_candidates(
         self, peers: Sequence[Candidate]
     ) -> Sequence[Candidate]:
-        """Return the same, and how much each has."""
+        """Return the download sources in ``peers`` plus IPFS, if it is
+        enabled.
+
+        If IPFS is preferred, it comes first and is ranked like a node of this
+        site. Otherwise it comes last.
+        """
         if self._chunks is None:
             return peers
-        # Peers are asked for what a preferred swarm has not.
-        standing = SourceRank.SAME_SITE if self._prefer else None
-        own = Candidate(self._chunks.label, self._chunks, standing)
-        return [own, *peers] if self._prefer else [*peers, own]
+        # If IPFS is preferred, peers serve only the chunks that it lacks.
+        rank = SourceRank.SAME_SITE if self._prefer else None
+        ipfs_source = Candidate(self._chunks.label, self._chunks, rank)
+        return [ipfs_source, *peers] if self._prefer else [*peers, ipfs_source]
 
-    # -- telling ----------------------------------------------------------
+    # -- status -----------------------------------------------------------
     @property
     def workers(self) -> Sequence[Worker]:
-        """What watches its nodes; the follower has its holders' own."""
+        """The IPFS health probe worker, if any IPFS node is configured.
+
+        The image watcher owns the workers that pin and publish.
+        """
         return [self._watch] if self._probes else []
 
     def _probe_all(self) -> float:
         for store, probe in self._probes.items():
             before = self._nodes.get(store)
-            found = self._nodes[store] = _probed(store, probe)
-            if found['reachable'] and not (before or found)['reachable']:
-                self.hurry()
+            node_status = self._nodes[store] = _run_probe(store, probe)
+            if (
+                node_status['reachable']
+                and not (before or node_status)['reachable']
+            ):
+                self.retry_now()
         return _PROBE_SECONDS
 
-    def attempts(self) -> dict[str, Attempt]:
-        """Return how it goes with the images that are to be pinned here."""
+    def attempts(self) -> dict[str, PullAttempt]:
+        """Return image ID -> state of its unfinished IPFS pin."""
         return {} if self._pins is None else self._pins.attempts.states()
 
-    def holdings(self, image: str) -> list[dict[str, Any]]:
-        """Return what is on its way of an image at this moment."""
+    def current_reports(self, image: str) -> list[dict[str, Any]]:
+        """Return the current replica report of an image that is being pinned.
+
+        The list is empty if the image has no unfinished pin.
+        """
         return [] if self._pins is None else self._pins.holdings(image)
 
     def status(self) -> dict[str, Any]:
-        """Return what ``glance-geo status`` shows of IPFS."""
-        found: dict[str, Any] = {}
+        """Return the IPFS section of the agent status: nodes, pins and
+        publications.
+        """
+        fields: dict[str, Any] = {}
         if self._probes:
-            found['traffic'] = 'unmetered'
-            found['nodes'] = dict(self._nodes)
+            fields['traffic'] = 'unmetered'
+            fields['nodes'] = dict(self._nodes)
         if self._pins is not None:
-            found['pins'] = {
+            fields['pins'] = {
                 'store': self._pins.store,
                 **dataclasses.asdict(self._pins.state),
                 'pinning': {
-                    image: its.error or str(its.state)
-                    for image, its in self.attempts().items()
+                    image: attempt.error or str(attempt.state)
+                    for image, attempt in self.attempts().items()
                 },
             }
         if self._publisher is not None:
-            found.update(self._publisher.state())
-        return found
+            fields.update(self._publisher.state())
+        return fields
 
 
-def _probed(store: str, probe: Probe) -> dict[str, Any]:
-    work = f'IPFS node of store {store}'
+def _run_probe(store: str, probe: Probe) -> dict[str, Any]:
+    task = f'Health check of the IPFS node of store {store}'
     try:
-        found = {'reachable': True, 'error': None, **probe()}
+        node_status = {'reachable': True, 'error': None, **probe()}
     except Exception as error:
-        # Whatever it is, the other nodes are looked after.
-        INCIDENTS.failed(work, error)
+        # No error may prevent the other nodes from being probed.
+        INCIDENTS.failed(task, error)
         return {
             'reachable': False,
             'error': str(error) or type(error).__name__,
         }
-    INCIDENTS.succeeded(work)
-    return {**found, 'probed': int(time.time())}
+    INCIDENTS.succeeded(task)
+    return {**node_status, 'probed': int(time.time())}

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Promises to keep copies, asked of other nodes for many images at once: a
-site that leaves needs one for each that it has."""
+"""Requests leases from other nodes for many replicas at once.
+
+A lease is a node's durable commitment to keep its replica. A draining site
+needs one for every replica that it stores.
+"""
 
 import collections
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -12,25 +15,26 @@ from glance_geo.core.topology import NodeName
 from glance_geo.replication.rpc.peer_client import PeerClient
 
 CALL = '/v1/promises'
-"""By which a node is asked."""
-MOST = 128
-"""How many images one call is about."""
-# How many nodes are asked at a time.
-_AT_ONCE = 8
+"""RPC path for requesting a batch of leases."""
+MAX_BATCH_SIZE = 128
+"""Maximum number of replicas in one request."""
+# Number of nodes that are contacted concurrently.
+_CONCURRENCY = 8
 _TEXT_MAXIMUM = 1024
 _ID_MAXIMUM, _NAME_BYTES = 64, 32
 
-_Kept = tuple[str, bytes]
-"""(image, manifest)"""
+_ReplicaKey = tuple[str, bytes]
+"""(image ID, manifest)"""
 _Answers = Sequence[bool | str]
-"""For each copy: True: promised; False: ask again, it is being read; or why
-not."""
+"""Per replica: True if granted, False to retry after verification, or the
+reason for a refusal.
+"""
 
 
-class Copy(NamedTuple):
-    """Bits of an image that other nodes have too.
+class LeaseRequest(NamedTuple):
+    """A replica that one other node must commit to keep.
 
-    :ivar nodes: which of them may promise to keep theirs
+    :ivar nodes: the nodes that have a complete replica and can grant the lease
     """
 
     image: str
@@ -38,135 +42,170 @@ class Copy(NamedTuple):
     nodes: frozenset[str]
 
 
-def answer(
-    promise: Callable[[str, Sequence[_Kept]], _Answers],
+def handle_request(
+    grant: Callable[[str, Sequence[_ReplicaKey]], _Answers],
     caller: str,
-    asked: Mapping[str, Any],
+    request: Mapping[str, Any],
 ) -> dict[str, Any]:
-    """Answer a site that asks for promises.
+    """Validate and answer another site's request to keep a batch of replicas.
 
-    :param promise: gives them
-    :raises PeerMisbehaved: the question is malformed
+    :param grant: grants the leases; called with the caller's site and a list
+        of (image ID, manifest)
+    :param caller: name of the requesting site
+    :returns: ``{'answers': [...]}`` with the results of ``grant``
+    :raises PeerMisbehaved: the request is malformed
     """
-    copies = asked.get('copies')
+    replicas = request.get('copies')
     if (
-        not isinstance(copies, list)
-        or len(copies) > MOST
-        or not all(map(_is_copy, copies))
+        not isinstance(replicas, list)
+        or len(replicas) > MAX_BATCH_SIZE
+        or not all(map(_is_replica_key, replicas))
     ):
-        raise errors.PeerMisbehaved('copies is missing or malformed')
+        raise errors.PeerMisbehaved(
+            'invalid lease request: the field "copies" is missing or malformed'
+        )
     return {
-        'answers': promise(
-            caller, [(image, manifest) for image, manifest in copies]
+        'answers': grant(
+            caller, [(image, manifest) for image, manifest in replicas]
         )
     }
 
 
-def _is_copy(found: object) -> bool:
+def _is_replica_key(value: object) -> bool:
     return (
-        isinstance(found, list)
-        and len(found) == 2
-        and isinstance(found[0], str)
-        and 0 < len(found[0]) <= _ID_MAXIMUM
-        and isinstance(found[1], bytes)
-        and len(found[1]) == _NAME_BYTES
+        isinstance(value, list)
+        and len(value) == 2
+        and isinstance(value[0], str)
+        and 0 < len(value[0]) <= _ID_MAXIMUM
+        and isinstance(value[1], bytes)
+        and len(value[1]) == _NAME_BYTES
     )
 
 
-def _ask(peer: PeerClient, copies: Sequence[Copy]) -> _Answers:
-    """Ask a node; raises as its client does."""
+def _request_batch(
+    peer: PeerClient, replicas: Sequence[LeaseRequest]
+) -> _Answers:
+    """Send one lease request to a node. Errors of the peer client propagate."""
     answers = peer.ask(
-        CALL, {'copies': [[copy.image, copy.manifest] for copy in copies]}
+        CALL,
+        {
+            'copies': [
+                [replica.image, replica.manifest] for replica in replicas
+            ]
+        },
     ).get('answers')
     if (
         not isinstance(answers, list)
-        or len(answers) != len(copies)
-        or not all(isinstance(each, bool | str) for each in answers)
+        or len(answers) != len(replicas)
+        or not all(isinstance(result, bool | str) for result in answers)
     ):
-        raise errors.PeerMisbehaved(f'{peer.label}: no answer to {CALL}')
+        raise errors.PeerMisbehaved(
+            f'{peer.label} sent a malformed response to the lease request '
+            f'{CALL}'
+        )
     return [
-        each[:_TEXT_MAXIMUM] if isinstance(each, str) else each
-        for each in answers
+        result[:_TEXT_MAXIMUM] if isinstance(result, str) else result
+        for result in answers
     ]
 
 
-def _answered(peer: PeerClient, copies: Sequence[Copy]) -> _Answers:
-    """Return what a node answers; of those that it was not asked about, since
-    it has enough to read, that it is to be asked again."""
+def _request_all(
+    peer: PeerClient, replicas: Sequence[LeaseRequest]
+) -> _Answers:
+    """Request leases from a node in batches, and return one result for each.
+
+    Stops once the node is busy verifying; the remaining results are False.
+    """
     answers: list[bool | str] = []
-    for start in range(0, len(copies), MOST):
-        some = copies[start : start + MOST]
+    for start in range(0, len(replicas), MAX_BATCH_SIZE):
+        batch = replicas[start : start + MAX_BATCH_SIZE]
         try:
-            answers += _ask(peer, some)
+            answers += _request_batch(peer, batch)
         except errors.GeoError as error:
-            return [*answers, *[str(error)] * (len(copies) - len(answers))]
+            return [*answers, *[str(error)] * (len(replicas) - len(answers))]
         if False in answers:
             break
-    return [*answers, *[False] * (len(copies) - len(answers))]
+    return [*answers, *[False] * (len(replicas) - len(answers))]
 
 
-class Promises:
-    """What other nodes promised to keep for this site."""
+class LeaseRequester:
+    """Obtains and caches other nodes' commitments (leases) to keep replicas."""
 
     def __init__(self) -> None:
-        self._kept: dict[_Kept, str] = {}
+        self._grantors: dict[_ReplicaKey, str] = {}
 
-    def forget(self) -> None:
-        """Ask for all of them again, the next time."""
-        self._kept.clear()
+    def clear(self) -> None:
+        """Discard the cached leases, so that all of them are requested again."""
+        self._grantors.clear()
 
-    def _has(self, copy: Copy) -> bool:
-        """Say whether a node promised to keep a copy, and has it still."""
-        return self._kept.get((copy.image, copy.manifest)) in copy.nodes
-
-    def ask(
-        self, copies: Iterable[Copy], peers: Mapping[NodeName, PeerClient]
-    ) -> dict[str, str]:
-        """Have others promise to keep copies: of each, one node that has it.
-
-        May be repeated; what was promised is not asked for again.
-
-        :param peers: the nodes that can be reached, the best first
-        :returns: image -> why nobody promised to keep it, yet
+    def _has_lease(self, replica: LeaseRequest) -> bool:
+        """Return True if a node that still has the replica granted a lease on
+        it.
         """
-        causes: dict[Copy, list[str]] = {
-            copy: [] for copy in copies if not self._has(copy)
+        return (
+            self._grantors.get((replica.image, replica.manifest))
+            in replica.nodes
+        )
+
+    def acquire(
+        self,
+        replicas: Iterable[LeaseRequest],
+        peers: Mapping[NodeName, PeerClient],
+    ) -> dict[str, str]:
+        """Obtain a lease on each replica from one of the nodes that store it.
+
+        A lease is the node's commitment to keep the replica. Cached leases are
+        not requested again.
+
+        :param peers: the reachable nodes, best first
+        :returns: image ID -> reason, for images that have no lease yet
+        """
+        causes: dict[LeaseRequest, list[str]] = {
+            replica: [] for replica in replicas if not self._has_lease(replica)
         }
-        # Who is yet to be asked for each.
-        left = {
-            copy: [node for node in peers if node in copy.nodes]
-            for copy in causes
+        # The nodes that remain to be tried for each replica.
+        untried = {
+            replica: [node for node in peers if node in replica.nodes]
+            for replica in causes
         }
-        with ThreadPoolExecutor(_AT_ONCE, 'promises') as pool:
-            while turns := _turns(left):
+        with ThreadPoolExecutor(_CONCURRENCY, 'promises') as pool:
+            while batches := _next_batches(untried):
                 answers = pool.map(
-                    _answered, map(peers.__getitem__, turns), turns.values()
+                    _request_all,
+                    map(peers.__getitem__, batches),
+                    batches.values(),
                 )
-                for (node, some), said in zip(
-                    turns.items(), answers, strict=True
+                for (node, batch), results in zip(
+                    batches.items(), answers, strict=True
                 ):
-                    for copy, why in zip(some, said, strict=True):
-                        if why is True:
-                            self._kept[copy.image, copy.manifest] = node
-                            del causes[copy]
-                        else:
-                            causes[copy].append(
-                                why or f'node {node} reads all of it first'
+                    for replica, outcome in zip(batch, results, strict=True):
+                        if outcome is True:
+                            self._grantors[replica.image, replica.manifest] = (
+                                node
                             )
-                        if isinstance(why, bool):
-                            left[copy] = []
+                            del causes[replica]
+                        else:
+                            causes[replica].append(
+                                outcome
+                                or f'node {node} is still verifying its '
+                                'replica'
+                            )
+                        if isinstance(outcome, bool):
+                            untried[replica] = []
         return {
-            copy.image: '; '.join(why)
-            or f'node {", ".join(sorted(copy.nodes))} has it, and can not be '
-            f'reached'
-            for copy, why in causes.items()
+            replica.image: '; '.join(outcome)
+            or f'node {", ".join(sorted(replica.nodes))} has a replica, but '
+            'cannot be reached'
+            for replica, outcome in causes.items()
         }
 
 
-def _turns(left: Mapping[Copy, list[NodeName]]) -> dict[NodeName, list[Copy]]:
-    """Take the next node for each copy; return what each is asked for."""
-    turns = collections.defaultdict(list)
-    for copy, nodes in left.items():
+def _next_batches(
+    untried: Mapping[LeaseRequest, list[NodeName]],
+) -> dict[NodeName, list[LeaseRequest]]:
+    """Pop the next node for each replica; return node -> replicas to request."""
+    batches = collections.defaultdict(list)
+    for replica, nodes in untried.items():
         if nodes:
-            turns[nodes.pop(0)].append(copy)
-    return dict(turns)
+            batches[nodes.pop(0)].append(replica)
+    return dict(batches)

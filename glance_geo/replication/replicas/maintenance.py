@@ -6,7 +6,7 @@ import time
 from typing import Any
 
 from glance_geo.core.interfaces.chunks import LocalChunks
-from glance_geo.replication.replicas.gc import Collector
+from glance_geo.replication.replicas.gc import ChunkGarbageCollector
 from glance_geo.replication.runtime.work_queue import backoff_delay
 from glance_geo.replication.runtime.worker import Worker
 
@@ -28,7 +28,7 @@ class StoreUpkeep:
     def __init__(
         self,
         store: LocalChunks,
-        collector: Collector,
+        collector: ChunkGarbageCollector,
         interval: float,
         rate: float,
     ):

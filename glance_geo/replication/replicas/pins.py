@@ -32,7 +32,7 @@ from glance_geo.core.records.replica_index import IPFS_SUFFIX
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import read_reports
 from glance_geo.replication.cluster import membership
-from glance_geo.replication.replicas.attempts import Attempts
+from glance_geo.replication.replicas.attempts import PullAttempts
 from glance_geo.replication.replicas.release import is_forgotten
 from glance_geo.replication.replicas.reporter import Telling
 from glance_geo.replication.replicas.watcher import Holder
@@ -84,7 +84,7 @@ class PinHolder(Holder):
         self._queue: WorkQueue[str, None] = WorkQueue(
             'pinner', self._work, _RETRY_SECONDS
         )
-        self.attempts = Attempts(self._queue.next_retry)
+        self.attempts = PullAttempts(self._queue.next_retry)
         self._telling = Telling(log, node, IPFS_SUFFIX)
         self._came: tuple[str, int] = '', 0
         self._failed: dict[str, tuple[str, int]] = {}
@@ -225,7 +225,7 @@ class PinHolder(Holder):
 
         def came(count: int) -> None:
             self._came = ref.cid, count
-            self.attempts.came(bits.image)
+            self.attempts.record_progress(bits.image)
             self._report(bits.image, ref.cid, size, whole=False)
 
         try:
@@ -293,7 +293,7 @@ class PinHolder(Holder):
                 'here': min(came // _BLOCK, blocks - 1),
                 'stored': came,
                 'data': came,
-                'pull': self.attempts.pull(image),
+                'pull': self.attempts.report_fields(image),
             }
         self._telling.tell(holding)
 
@@ -305,7 +305,7 @@ class PinHolder(Holder):
         told = (
             None if record is None else resolved_values(record).get('holding')
         )
-        pull = self.attempts.pull(image)
+        pull = self.attempts.report_fields(image)
         return [{**told, 'pull': pull}] if told and pull else []
 
     # -- now and then -----------------------------------------------------

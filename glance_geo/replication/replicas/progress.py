@@ -16,9 +16,9 @@ from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import prefetch
 from glance_geo.core.records.record import Record
 from glance_geo.core.transfer.stats import TransferStats
-from glance_geo.replication.replicas.attempts import Attempt
-from glance_geo.replication.replicas.chunk_backend import ChunkHolder
-from glance_geo.replication.replicas.ipfs_backend import Swarm
+from glance_geo.replication.replicas.attempts import PullAttempt
+from glance_geo.replication.replicas.chunk_backend import ChunkBackend
+from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.replication.transfer.stats import TransferTracker
 
 # How much of a long list is told, what failed first.
@@ -39,8 +39,8 @@ class Underway:
         self,
         site: str,
         log: RecordReader,
-        chunks: ChunkHolder,
-        swarm: Swarm,
+        chunks: ChunkBackend,
+        swarm: IPFSBackend,
         movements: TransferTracker,
     ):
         self._site = site
@@ -55,8 +55,8 @@ class Underway:
         """Return what there is of an image at this moment, and as
         ``movement`` what comes of it."""
         return [
-            *map(self._moving, self._chunks.held.holdings(image)),
-            *self._swarm.holdings(image),
+            *map(self._moving, self._chunks.inventory.current_reports(image)),
+            *self._swarm.current_reports(image),
         ]
 
     def _moving(self, holding: dict[str, Any]) -> dict[str, Any]:
@@ -91,7 +91,7 @@ class Underway:
             ),
         }
 
-    def _attempts(self, failed: bool) -> dict[str, Attempt]:
+    def _attempts(self, failed: bool) -> dict[str, PullAttempt]:
         found = {
             **self._chunks.filler.attempts.states(),
             **self._swarm.attempts(),
@@ -129,7 +129,7 @@ class Underway:
         image, failed = asked['of'], self._attempts(failed=True)
         self._chunks.puller.queue.retry_now(image, immediately=True)
         self._chunks.filler.queue.retry_now(image, immediately=True)
-        self._swarm.hurry()
+        self._swarm.retry_now()
         return {'retried': sum(image in (None, each) for each in failed)}
 
     def _late(self) -> int:
@@ -164,7 +164,7 @@ class Underway:
             for image, at in zip(missing, arrivals, strict=True)
         )
 
-    def _first(self, found: Mapping[str, Attempt]) -> dict[str, Any]:
+    def _first(self, found: Mapping[str, PullAttempt]) -> dict[str, Any]:
         first = sorted(
             found,
             key=lambda image: (
@@ -176,7 +176,7 @@ class Underway:
         return self._told(first[:_TOLD], found)
 
     def _told(
-        self, images: Iterable[str], found: Mapping[str, Attempt]
+        self, images: Iterable[str], found: Mapping[str, PullAttempt]
     ) -> dict[str, Any]:
         told = {}
         for image in images:

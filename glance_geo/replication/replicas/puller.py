@@ -19,9 +19,9 @@ from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement.policy import Decision
 from glance_geo.core.placement.shards import Shard
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.replication.replicas.attempts import Attempts
-from glance_geo.replication.replicas.capacity import Fitting
-from glance_geo.replication.replicas.chunk_counts import HeldCounts
+from glance_geo.replication.replicas.attempts import PullAttempts
+from glance_geo.replication.replicas.capacity import CapacityChecker
+from glance_geo.replication.replicas.chunk_counts import ChunkCountCache
 from glance_geo.replication.runtime.work_queue import WorkQueue
 from glance_geo.replication.transfer.image_fetcher import ImageFetcher
 
@@ -76,8 +76,8 @@ class Puller:
         node: str,
         log: RecordReader,
         fetcher: ImageFetcher,
-        counts: HeldCounts,
-        fitting: Fitting,
+        counts: ChunkCountCache,
+        fitting: CapacityChecker,
         check_holders: Callable[[ImageInfo, bytes], None],
         touched: Callable[[str, bytes], None],
         lacks_room: Callable[[], None],
@@ -114,7 +114,7 @@ class Puller:
         self._later: dict[str, None] = {}
         # Who finds a link free also finds that those who waited are due.
         self._turns = threading.RLock()
-        self.attempts = Attempts(self.queue.next_retry)
+        self.attempts = PullAttempts(self.queue.next_retry)
 
     @property
     def queued(self) -> int:
@@ -155,7 +155,7 @@ class Puller:
                 self._pulled.pop(manifest, None)
         self._large.discard(image)
         self.attempts.end(image)
-        self.fitting.forget(image)
+        self.fitting.discard(image)
         INCIDENTS.ended(_work(image))
 
     # -- news -------------------------------------------------------------
@@ -163,7 +163,7 @@ class Puller:
         """Chunks of an image came, whoever asked for them."""
         image = self._pulled.get(manifest)
         if image is not None:
-            self.attempts.came(image)
+            self.attempts.record_progress(image)
 
     def holding_changed(self, holding: ReplicaReport | None) -> None:
         """Try an image again that nobody had, if another node has some."""
@@ -200,7 +200,7 @@ class Puller:
             bits is None
             or manifest not in bits.manifests
             or not self.wants(bits)
-            or self._counts.is_whole(bits.names, manifest)
+            or self._counts.is_complete(bits.names, manifest)
             or self.has_share(bits, manifest)
         ):
             self.dismiss(image)

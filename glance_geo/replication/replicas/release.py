@@ -19,7 +19,7 @@ from glance_geo.core.images.image_info import (
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records.record import Record
-from glance_geo.replication.replicas.inventory import HeldImages
+from glance_geo.replication.replicas.inventory import ReplicaInventory
 
 LOG = logging.getLogger(__name__)
 
@@ -52,7 +52,7 @@ class Releaser:
         self,
         log: RecordReader,
         store: LocalChunks,
-        held: HeldImages,
+        held: ReplicaInventory,
         trash_days: float,
     ):
         self._log = log

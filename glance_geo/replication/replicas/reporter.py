@@ -14,7 +14,7 @@ from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records import replica_index
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.replication.replicas.chunk_counts import Budget
+from glance_geo.replication.replicas.chunk_counts import EventRateLimiter
 
 # How transfers are getting on: with 500 sites that all fetch, each hears of 16
 # changes a second.
@@ -50,7 +50,7 @@ class Telling:
     def __init__(self, log: RecordWriter, node: str, suffix: str = ''):
         self._log = log
         self._owner = f'{node}{suffix}'
-        self._budget = Budget(_BURST, _SECONDS)
+        self._budget = EventRateLimiter(_BURST, _SECONDS)
         self._untold: dict[str, _Untold] = {}
         # Image -> when its next step may be told.
         self._next_step: dict[str, float] = {}
@@ -135,7 +135,7 @@ class Telling:
     def tell_on(self) -> None:
         """Write what was not told so soon."""
         for worth, holding, _ in list(self._untold.values()):
-            if self._budget.allows(_KEPT[worth]):
+            if self._budget.has_token(_KEPT[worth]):
                 self.tell(holding)
 
     def end(self, image: str, manifest: bytes | None = None) -> bool:

@@ -22,12 +22,12 @@ from glance_geo.replication.placement.prefetch import PrefetchScheduler
 from glance_geo.replication.placement.quota import QuotaController
 from glance_geo.replication.replicas import site_local_stores
 from glance_geo.replication.replicas.chunk_backend import (
-    ChunkHolder,
-    HoldingRules,
+    ChunkBackend,
+    ReplicaSettings,
 )
 from glance_geo.replication.replicas.deletions import InterruptedDeletions
 from glance_geo.replication.replicas.eviction import Evictor
-from glance_geo.replication.replicas.ipfs_backend import Swarm
+from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.replication.replicas.materializer import Materializer
 from glance_geo.replication.replicas.node_files import NodeFiles
 from glance_geo.replication.replicas.progress import Underway
@@ -62,8 +62,8 @@ class Storage:
         transfers: TransferService,
         log: SiteRecords,
         store: LocalChunks,
-        rules: HoldingRules,
-        swarm: Swarm,
+        rules: ReplicaSettings,
+        swarm: IPFSBackend,
         free: site_local_stores.Free,
     ):
         self._store = store
@@ -71,7 +71,7 @@ class Storage:
         site, node = contacts.site, contacts.node
         fetcher, traffic = transfers.fetcher, transfers.traffic
         self.evictor = Evictor(site, log, store, transfers.lease_grantors)
-        self.chunks = ChunkHolder(
+        self.chunks = ChunkBackend(
             site,
             node,
             log,
@@ -82,18 +82,22 @@ class Storage:
             swarm,
             transfers.check_sources,
         )
-        self.chunks.held.is_beside = transfers.source_finder.is_beside
-        self.chunks.filler.comes_beside = transfers.source_finder.comes_beside
+        self.chunks.inventory.is_on_other_node = (
+            transfers.source_finder.is_beside
+        )
+        self.chunks.filler.is_filled_by_other_node = (
+            transfers.source_finder.comes_beside
+        )
         self.chunks.puller.is_held_up = traffic.incoming.is_throttled
         self.chunks.puller.ended = traffic.incoming.end_replica_download
         traffic.incoming.on_throttled = self.chunks.puller.go_on_beside
-        traffic.on_resumed = self.chunks.hurry
+        traffic.on_resumed = self.chunks.retry_now
         self.passer = PassThroughReader(
             store,
             fetcher.ensure,
             transfers.sources.permit,
             transfers.order,
-            self.chunks.held.touched,
+            self.chunks.inventory.mark_changed,
         )
         self.reads = ReadStats()
         self.own_stores = site_local_stores.OwnStores(
@@ -126,9 +130,9 @@ class Storage:
             [
                 InterruptedDeletions(log),
                 self.own_stores,
-                NodeFiles(rules.glance_folders, log),
+                NodeFiles(rules.glance_directories, log),
                 self.chunks,
-                *swarm.holders,
+                *swarm.controllers,
                 self.materializer,
                 self.decider,
                 self.allower,
@@ -180,7 +184,7 @@ class Storage:
         """Bring chunks for this node's glance-api; see ``ChunkSource``."""
         # Who only tells where he reads waits for nothing.
         with (
-            self.chunks.filler.reading(image_id, manifest, priority),
+            self.chunks.filler.track_read(image_id, manifest, priority),
             self.reads.waiting(priority)
             if names
             else contextlib.nullcontext(),
@@ -210,10 +214,10 @@ class Storage:
             'reads': self.reads.state(),
             'store': {
                 **status.of_chunks(self._store),
-                'error': self.chunks.collector.trouble,
-                'damaged': dict(self.chunks.held.damaged),
+                'error': self.chunks.collector.error,
+                'damaged': dict(self.chunks.inventory.damaged),
                 'scrub': self.chunks.scrubber.status(),
             },
-            'evicted': dataclasses.asdict(self.evictor.done),
+            'evicted': dataclasses.asdict(self.evictor.stats),
             'ipfs': self.swarm.status(),
         }

@@ -9,9 +9,9 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.replication.cluster.liveness import Reach
 from glance_geo.replication.cluster.site_keys import SiteKeys
 from glance_geo.replication.placement.drain import DrainController
-from glance_geo.replication.replicas.chunk_backend import ChunkHolder
+from glance_geo.replication.replicas.chunk_backend import ChunkBackend
 from glance_geo.replication.replicas.eviction import Evictor
-from glance_geo.replication.replicas.ipfs_backend import Swarm
+from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.sync.index_check import IndexWatch
 
@@ -27,9 +27,9 @@ class Actions:
         syncs: PeerSyncs,
         index: IndexWatch,
         location_keys: SiteKeys,
-        chunks: ChunkHolder,
+        chunks: ChunkBackend,
         evictor: Evictor,
-        swarm: Swarm,
+        swarm: IPFSBackend,
         departure: DrainController,
         reach: Reach,
     ):
@@ -99,16 +99,16 @@ class Actions:
 
     def _collect(self) -> dict[str, Any]:
         return {
-            **dataclasses.asdict(self._chunks.upkeep.collect()),
-            'kept': dict(self._evictor.kept),
+            **dataclasses.asdict(self._chunks.maintenance.collect()),
+            'kept': dict(self._evictor.retained),
         }
 
     def _tidy_pins(self) -> dict[str, Any]:
-        self._swarm.tidy()
+        self._swarm.reconcile()
         return {}
 
     def _make_room(self) -> dict[str, Any]:
-        return {'made': self._chunks.upkeep.make_room()}
+        return {'made': self._chunks.maintenance.make_room()}
 
     def _look(self) -> dict[str, Any]:
         return {
@@ -133,4 +133,4 @@ class Actions:
         return {'released_by': self._departure.leave()}
 
     def _compact(self) -> dict[str, Any]:
-        return dataclasses.asdict(self._chunks.upkeep.compact(0.0))
+        return dataclasses.asdict(self._chunks.maintenance.compact(0.0))

@@ -14,7 +14,7 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.interfaces.sources import Candidate, ChunkProvider
 from glance_geo.core.topology import site_of
 from glance_geo.replication.cluster.peer_directory import Contacts
-from glance_geo.replication.replicas.ipfs_backend import Swarm
+from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.replication.replicas.source_finder import Holders
 from glance_geo.replication.replicas.sources import Sources
 from glance_geo.replication.rpc.peer_client import PeerClient
@@ -42,7 +42,7 @@ class TransferService:
         syncs: PeerSyncs,
         records: SiteRecords,
         store: LocalChunks,
-        ipfs: Swarm,
+        ipfs: IPFSBackend,
         site_wide: bool,
     ):
         self._syncs = syncs
@@ -60,7 +60,7 @@ class TransferService:
             self.traffic.tracker,
             self.sources.tenant,
         )
-        ipfs.measure(self.traffic.measured)
+        ipfs.instrument_provider(self.traffic.measured)
 
     def close(self) -> None:
         """Commit the most recently received chunks at shutdown, logging any
