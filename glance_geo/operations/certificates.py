@@ -12,7 +12,7 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.pki import certificates, identity, issued
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.pki.issued import Issued
+from glance_geo.replication.pki.issued import IssuedCertificate
 
 DAYS = identity.DAYS
 """Days for which a certificate counts by default."""
@@ -77,7 +77,7 @@ def choose(
     files: Sequence[Path] = (),
     ending_within: int | None = None,
     everything: bool = False,
-) -> list[Issued]:
+) -> list[IssuedCertificate]:
     """Return the certificates that are to be renewed.
 
     :param sites: of these sites
@@ -85,7 +85,7 @@ def choose(
     :param ending_within: days: all that end by then
     :raises ConfigurationInvalid: none is meant, or one is not known
     """
-    known = issued.remembered(authority)
+    known = issued.list_issued(authority)
     missing = set(sites) - {its.certificate.site for its in known}
     if missing:
         raise errors.ConfigurationInvalid(
@@ -127,7 +127,7 @@ class Given:
     addresses: Sequence[str]
 
 
-def _given(its: Issued) -> Given:
+def _given(its: IssuedCertificate) -> Given:
     own = its.certificate
     return Given(
         own.site,
@@ -144,11 +144,14 @@ def given(authority: Path) -> list[Given]:
 
     :raises ConfigurationInvalid: the folder holds no authority
     """
-    return list(map(_given, issued.remembered(authority)))
+    return list(map(_given, issued.list_issued(authority)))
 
 
 def renew(
-    authority: Path, chosen: Sequence[Issued], folder: Path, days: int
+    authority: Path,
+    chosen: Sequence[IssuedCertificate],
+    folder: Path,
+    days: int,
 ) -> list[tuple[Given, Path]]:
     """Make new keys and certificates for the same names and addresses.
 
@@ -180,5 +183,5 @@ def finish(authority: Path, force: bool) -> Path:
     :returns: the file that is to be copied to the sites
     :raises ConfigurationInvalid: some have, or none was replaced
     """
-    identity.trust_alone(authority, force)
+    identity.remove_replaced_ca(authority, force)
     return authority / 'ca.crt'

@@ -1,17 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The agent: the one process of a node that talks to other nodes.
+"""The agent: the only process of a node that communicates with other nodes.
 
-- ``agent`` starts and stops the parts: ``contacts``, whom it talks to;
-  ``exchange``, of records; ``transfers``, of image bits; ``storage``, which
-  keeps them
-- ``status``: how it fares; ``monitoring``: the same for Prometheus, load
-  balancers and browsers
-- ``twins``: finds another agent that runs under this site's name
-- ``nodes``: this node among those of its site; ``site_work``: what the one
-  that leads does
-- ``worker``: what is done again and again; ``worker_pool``: by threads that
-  many share; ``work_queue``: things that are tried until they are done
-- ``api``: what it answers; ``peers``: how it asks others; ``keys``: who they
-  are
-- ``sync``: records; ``transfer``: chunks; ``holding``: what is kept here
+- ``agent``: creates, starts and stops all components
+- ``status``: builds parts of the agent's status report
+- ``cluster``: site membership, peer discovery, liveness and leader election
+- ``sync``: replication of metadata records between sites
+- ``placement``: decides which sites store replicas of an image
+- ``replicas``: creates, verifies and evicts the replicas on this node
+- ``transfer``: downloads chunks from other nodes
+- ``rpc``: HTTP servers and clients for peers and local processes
+- ``pki``: certificates, keys and signatures
+- ``monitoring``: metrics, health checks and the status page
+- ``runtime``: background workers, thread pools and retry queues
 """

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The agent: syncs records, fetches and serves chunks, follows placement."""
+"""The agent, which connects all replication components of one node.
+
+The agent synchronizes metadata records with other sites, downloads and serves
+chunks, and maintains the replicas that the placement policies require.
+"""
 
 import functools
 import logging
@@ -19,7 +23,7 @@ from glance_geo.replication.cluster import liveness, site_keys
 from glance_geo.replication.cluster.peer_directory import Contacts
 from glance_geo.replication.monitoring.monitor import Monitor
 from glance_geo.replication.pki.credentials import Credentials
-from glance_geo.replication.pki.expiry import Expiry
+from glance_geo.replication.pki.expiry import CertificateMonitor
 from glance_geo.replication.placement import drain
 from glance_geo.replication.replicas import (
     leases,
@@ -63,13 +67,17 @@ LOG = logging.getLogger(__name__)
 
 
 class Agent:
-    """One node's agent. ``start`` returns; ``stop`` ends it."""
+    """The replication service of one node, with its servers and workers.
+
+    ``start`` launches the background threads and returns. ``stop`` shuts them
+    down.
+    """
 
     def __init__(
         self,
         site: str,
         node: str,
-        log: SiteRecords,
+        records: SiteRecords,
         store: LocalChunks,
         peers: Sequence[PeerClient],
         intervals: Intervals,
@@ -83,15 +91,15 @@ class Agent:
     ):
         self.site = site
         self.node = node
-        self._log = log
+        self._records = records
         self._store = store
         self._intervals = intervals
-        self._began = time.monotonic()
+        self._started_at = time.monotonic()
         swarm = swarm or IPFSBackend()
         self.contacts = Contacts(
             site,
             node,
-            log,
+            records,
             peers,
             address,
             connect,
@@ -100,7 +108,7 @@ class Agent:
         )
         self.exchange = SiteExchange(
             self.contacts,
-            log,
+            records,
             peers,
             intervals,
             rules.trash_days,
@@ -110,13 +118,13 @@ class Agent:
         )
         self.syncs = self.exchange.syncs
         self.transfers = TransferService(
-            self.contacts, self.syncs, log, store, swarm, rules.site_wide
+            self.contacts, self.syncs, records, store, swarm, rules.site_wide
         )
         self.storage = Storage(
             self.contacts,
             self.exchange,
             self.transfers,
-            log,
+            records,
             store,
             rules,
             swarm,
@@ -124,35 +132,37 @@ class Agent:
         )
         self.chunks = self.storage.chunks
         self.monitor = Monitor(
-            site, log, self.status, self.storage.underway.holdings
+            site, records, self.status, self.storage.underway.holdings
         )
         self.storage.follower.noted = self.monitor.catalogue.note
         self._forgetting = Worker(
-            'tombstones', self._forget, initial_delay=intervals.tombstones
+            'tombstones',
+            self._run_maintenance,
+            initial_delay=intervals.tombstones,
         )
         self.peer_server = self._peer_server()
         self.actions = self._actions()
         self.local_server = self._local_server()
-        self._serving: dict[str, Serving] = {}
-        self._hints: HintListener | None = None
+        self._servers: dict[str, Serving] = {}
+        self._notifications: HintListener | None = None
         self._credentials: Credentials | None = None
-        self._expiry: Expiry | None = None
+        self._expiry: CertificateMonitor | None = None
 
     def _peer_server(self) -> PeerServer:
-        """Return what answers other agents."""
+        """Create the WSGI application that handles requests from other agents."""
         exchange, storage = self.exchange, self.storage
         return PeerServer(
             self.site,
-            self._log,
+            self._records,
             self._store,
-            self._hinted,
+            self._on_notification,
             storage.evictor.grant_lease,
             self.contacts.admission,
             exchange.asked,
             exchange.joins,
             {
-                liveness.CALL: lambda caller, asked: exchange.reach.answer(
-                    asked
+                liveness.CALL: lambda caller, request: exchange.reach.answer(
+                    request
                 ),
                 drain.CALL: exchange.leaves,
                 leases.CALL: functools.partial(
@@ -168,11 +178,11 @@ class Agent:
         )
 
     def _actions(self) -> Actions:
-        """Return what commands may have this agent do."""
+        """Create the handler of maintenance requests from glance-geo commands."""
         exchange, storage = self.exchange, self.storage
         return Actions(
             self.site,
-            self._log,
+            self._records,
             self.syncs,
             exchange.index,
             exchange.location_keys,
@@ -184,7 +194,7 @@ class Agent:
         )
 
     def _local_server(self) -> LocalServer:
-        """Return what answers glance-api and commands."""
+        """Create the WSGI application that serves glance-api and glance-geo."""
         storage, traffic = self.storage, self.transfers.traffic
         return LocalServer(
             storage,
@@ -211,14 +221,18 @@ class Agent:
 
     @property
     def peers(self) -> dict[str, PeerClient]:
-        """The agents of other sites that are known now, by site."""
+        """The RPC clients for all currently known peer sites, by site name."""
         return {site: sync.peer for site, sync in self.syncs.items()}
 
     def claim_home(self, image_id: str) -> None:
-        """Make this site the home of a queued image; see ``home.claim``."""
-        home.claim(self._log, self.peers, self.site, image_id)
+        """Make this site the home site of an image that has no data yet.
 
-    # -- life -------------------------------------------------------------
+        The home site accepts the image's upload. See ``home.claim`` for the
+        protocol and its errors.
+        """
+        home.claim(self._records, self.peers, self.site, image_id)
+
+    # -- start and stop ---------------------------------------------------
     def start(
         self,
         listen: tuple[str, int],
@@ -229,12 +243,18 @@ class Agent:
         metrics_listen: tuple[str, int] | None = None,
         status_listen: tuple[str, int] | None = None,
     ) -> None:
-        """Begin to serve and to work.
+        """Start the servers and the background workers, then return.
 
-        :raises ConfigurationInvalid: an address is taken or unusable
+        :param listen: host and port on which other nodes connect
+        :param agent_socket: path of the Unix socket for local processes
+        :param timeout: network timeout in seconds; idle peer connections stay
+            open at least this long
+        :param metrics_listen: host and port for Prometheus metrics, if enabled
+        :param status_listen: host and port for the status page, if enabled
+        :raises ConfigurationInvalid: an address is in use or cannot be bound
         """
-        # First: there can't be another agent at this socket.
-        self._serving['local'] = serve_local(
+        # Bind the local socket first: this fails if another agent is running.
+        self._servers['local'] = serve_local(
             self.local_server, agent_socket, limits
         )
         self.contacts.join(credentials.certificate)
@@ -242,7 +262,7 @@ class Agent:
         self.exchange.site_work.announce()
         self.transfers.traffic.reload_pauses()
         self.storage.departure.start()
-        self._serving['peers'] = serve_peers(
+        self._servers['peers'] = serve_peers(
             self.peer_server,
             listen,
             credentials.server,
@@ -251,54 +271,58 @@ class Agent:
             self.contacts.admission,
         )
         if metrics_listen is not None:
-            self._serving['metrics'] = serve_metrics(
+            self._servers['metrics'] = serve_metrics(
                 self.monitor.metrics(), metrics_listen, limits
             )
         if status_listen is not None:
-            self._serving['page'] = serve_page(
+            self._servers['page'] = serve_page(
                 self.monitor.page(status_listen[0]), status_listen, limits
             )
-        self._hints = HintListener(
+        self._notifications = HintListener(
             hint_path(agent_socket),
             self.exchange.written,
-            lambda told: (
-                self.storage.reads.record_report(told)
-                or self.monitor.take(told)
+            lambda datagram: (
+                self.storage.reads.record_report(datagram)
+                or self.monitor.take(datagram)
             ),
         )
         self.contacts.standing.marker = Path(retired_path(agent_socket))
         self.contacts.standing.mark()
         self._credentials = credentials
-        self._expiry = Expiry(credentials, lambda: self.peers.values())
+        self._expiry = CertificateMonitor(
+            credentials, lambda: self.peers.values()
+        )
         self._expiry.start()
         self.contacts.start()
         self.storage.start()
-        self._estimate()  # or partners would be chosen without
+        self._estimate()  # gossip peers are chosen by distance
         self.exchange.start()
         self._forgetting.start()
         LOG.info(
-            'Agent of %s serves %s:%d; peers: %s',
+            'Agent of node %s is listening on %s:%d; peers: %s',
             self.node,
             *listen,
             ', '.join(self.peers) or 'none',
         )
 
     def renew_certificates(self) -> None:
-        """Take the certificates that are in the files now."""
+        """Reload the TLS certificate, key and CA files without a restart."""
         if self._expiry is not None:
             self._expiry.renew_now()
 
     def stop(self) -> None:
-        # First: calls that wait for these would keep servers from ending.
+        """Stop all servers and workers, and close the peer connections."""
+        # Stop these first: requests blocked on them would delay server
+        # shutdown.
         self.transfers.traffic.stop()
         self.storage.watching.stop()
         self._forgetting.stop(0)
         if self._expiry is not None:
             self._expiry.stop()
-        for serving in self._serving.values():
+        for serving in self._servers.values():
             serving.stop()
-        if self._hints is not None:
-            self._hints.stop()
+        if self._notifications is not None:
+            self._notifications.stop()
         self.monitor.stop()
         self.exchange.stop()
         self.storage.stop()
@@ -307,20 +331,21 @@ class Agent:
             peer.close()
         self.contacts.stop()
 
-    # -- now and then -----------------------------------------------------
+    # -- periodic maintenance ---------------------------------------------
     def _estimate(self) -> None:
         self._forgetting.attempt(
-            'Estimating distances', self.exchange.distances.estimate
+            'Estimating distances between sites',
+            self.exchange.distances.estimate,
         )
 
-    def _forget(self) -> float:
+    def _run_maintenance(self) -> float:
         self._estimate()
         self._forgetting.attempt(
-            'Forgetting deleted records', self._forget_once
+            'Tombstone garbage collection', self._run_maintenance_tasks
         )
         return self._intervals.tombstones
 
-    def _forget_once(self) -> None:
+    def _run_maintenance_tasks(self) -> None:
         self.contacts.standing.mark()
         self.transfers.traffic.reload_pauses()
         self.peer_server.refusals.log_ended()
@@ -328,38 +353,42 @@ class Agent:
         self.storage.own_stores.tidy()
         self.exchange.site_work.once()
         if self.storage.departure.progress is None:
-            # It may be begun at another node.
+            # Another node of this site may have started a drain.
             self.storage.departure.worker.wake()
 
-    # -- news -------------------------------------------------------------
+    # -- event handlers ---------------------------------------------------
     def _changed(self) -> None:
-        """Records changed here: images may have."""
+        """Wake the image watcher after local records have changed."""
         self.storage.follower.changed()
 
     def _reached(self) -> None:
-        """A site answers that did not: it may have what others have not."""
+        """Retry failed downloads, because a site has become reachable again."""
         self.chunks.retry_now()
         self.storage.swarm.retry_now()
 
     def _nodes_changed(self) -> None:
-        """Another node of this site leads, came or went."""
+        """Handle a new leader, or a node that joined or left this site."""
         self.exchange.nodes_changed()
-        # What one that stopped was to fetch first.
+        # Take over the downloads that were assigned to a stopped node.
         self.chunks.retry_now()
 
-    def _hinted(self, site: str, news: Context | None) -> None:
-        """A site has something new; or another node of this one has brought
-        it, and each tells those who pull from it."""
+    def _on_notification(self, site: str, news: Context | None) -> None:
+        """Handle a change notification from another node.
+
+        A notification from another site triggers a pull. One from this site
+        means that another local node has stored new records, so this node
+        notifies the peers that pull from it.
+        """
         if site == self.site:
             self.transfers.traffic.reload_pauses()
             self.exchange.written()
         else:
             self.syncs.hinted(site, news)
 
-    # -- telling ----------------------------------------------------------
+    # -- status -----------------------------------------------------------
     @property
     def workers(self) -> list[Worker]:
-        """What this agent does again and again."""
+        """All background workers of this agent."""
         return [
             *self.exchange.workers,
             *self.storage.workers,
@@ -369,14 +398,16 @@ class Agent:
         ]
 
     def status(self) -> dict[str, Any]:
-        """Return what ``glance-geo status`` shows."""
-        shown = self._credentials
-        found = {
+        """Return the agent's status report, as shown by ``glance-geo status``."""
+        credentials = self._credentials
+        report = {
             'site': self.site,
             'node': self.node,
-            'uptime_seconds': int(time.monotonic() - self._began),
-            'certificate': None if shown is None else shown.status(),
-            **status.of_records(self._log),
+            'uptime_seconds': int(time.monotonic() - self._started_at),
+            'certificate': None
+            if credentials is None
+            else credentials.status(),
+            **status.metadata_status(self._records),
             **self.contacts.status(),
             **self.exchange.status(),
             **self.transfers.status(),
@@ -386,9 +417,9 @@ class Agent:
             'chunks_sent': self.peer_server.chunks_sent,
             'servers': {
                 name: serving.state()
-                for name, serving in list(self._serving.items())
+                for name, serving in list(self._servers.items())
             },
             'workers': [worker.status() for worker in self.workers],
         }
-        state = health.readiness(health.find_problems(found))
-        return {**found, 'health': state.value}
+        state = health.readiness(health.find_problems(report))
+        return {**report, 'health': state.value}

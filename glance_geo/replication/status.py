@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an agent's status tells of its records and its chunk store."""
+"""Builds the metadata, node and chunk store sections of the agent's status."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -13,64 +13,73 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.topology import NodeName
 from glance_geo.replication.cluster import membership
 
-# How much of a long list is told.
-_TOLD = 100
+# Maximum number of entries reported for each long list.
+_MAX_LISTED = 100
 _STATES = {True: 'running', False: 'down', None: 'unknown'}
 
 
-def of_records(log: SiteRecords) -> dict[str, Any]:
-    """Return how the site's records are."""
-    sites = list(log.list('site'))
+def metadata_status(records: SiteRecords) -> dict[str, Any]:
+    """Return the metadata section of the agent's status report.
+
+    It contains the version vector, site membership, zones and releases, and up
+    to 100 each of the unreadable, oversized and quarantined records.
+    """
+    sites = list(records.list('site'))
     return {
-        'incarnation': log.incarnation,
-        'stale_reason': log.stale_reason or None,
-        'metadata_free_bytes': log.free_bytes,
-        'vector': vectors.without_seals(log.vector()),
+        'incarnation': records.incarnation,
+        'stale_reason': records.stale_reason or None,
+        'metadata_free_bytes': records.free_bytes,
+        'vector': vectors.without_seals(records.vector()),
         'retired': sorted(membership.retired_sites(sites)),
         'leaving': sorted(
             record.id for record in sites if membership.leaving(record)
         ),
         'zones': decisions.member_zones(sites),
         'releases': {
-            record.id: said['release']
+            record.id: site_info['release']
             for record in sites
-            if (said := resolved_values(record).get('site') or {}).get(
+            if (site_info := resolved_values(record).get('site') or {}).get(
                 'release'
             )
         },
-        'unreadable': dict(sorted(log.unreadable.items())[:_TOLD]),
-        'large_records': sorted(log.large)[:_TOLD],
+        'unreadable': dict(sorted(records.unreadable.items())[:_MAX_LISTED]),
+        'large_records': sorted(records.large)[:_MAX_LISTED],
         'quarantined': [
             {
-                'id': found.id,
-                'kind': found.kind,
-                'peer': found.peer,
-                'key': found.key,
-                'reason': found.reason,
+                'id': entry.id,
+                'kind': entry.kind,
+                'peer': entry.peer,
+                'key': entry.key,
+                'reason': entry.reason,
             }
-            for found in log.list_quarantine(_TOLD)
+            for entry in records.list_quarantine(_MAX_LISTED)
         ],
     }
 
 
-def of_nodes(known: Mapping[NodeName, Node]) -> dict[str, Any]:
-    """Return how the nodes of this site are."""
+def nodes_status(nodes: Mapping[NodeName, Node]) -> dict[str, Any]:
+    """Return the state and address of each node of this site, by node name.
+
+    The state is ``leader``, ``running``, ``down`` or ``unknown``.
+    """
     return {
         name: {
-            'state': 'leader' if its.is_leader else _STATES[its.runs],
-            'address': None if its.address is None else str(its.address),
+            'state': 'leader' if node.is_leader else _STATES[node.runs],
+            'address': None if node.address is None else str(node.address),
         }
-        for name, its in known.items()
+        for name, node in nodes.items()
     }
 
 
-def of_chunks(store: LocalChunks) -> dict[str, Any]:
-    """Return how much the node's chunk store has, and may have."""
-    room = store.capacity()
+def chunk_store_status(store: LocalChunks) -> dict[str, Any]:
+    """Return the disk usage, limits (in bytes) and statistics of a chunk
+    store.
+    """
+    capacity = store.capacity()
     return {
-        'used_bytes': room.used,
+        'used_bytes': capacity.used,
         'limit_bytes': store.limit,
-        'free_bytes': room.free_for_uploads,
-        'reserve_bytes': room.reserve,
+        'free_bytes': capacity.free_for_uploads,
+        'reserve_bytes': capacity.reserve,
         **store.statistics(),
     }

@@ -127,7 +127,7 @@ def test_p3_files_that_do_not_fit_leave_the_old_ones_in_use(
         site.connect([other for other in pair if other is not site])
         peer(site).hint()
     copy(folder, paris, *FILES)
-    assert paris.credentials.renew(at_once=True)
+    assert paris.credentials.renew(immediately=True)
     peer(rennes).hint()
     peer(paris).hint()
 
@@ -137,9 +137,9 @@ def test_a_missing_file_is_waited_for(pair):
     path = paris.keys / 'site.key'
     key = path.read_bytes()
     path.unlink()
-    assert not paris.credentials.renew(at_once=True)
+    assert not paris.credentials.renew(immediately=True)
     path.write_bytes(key)
-    assert not paris.credentials.renew(at_once=True)
+    assert not paris.credentials.renew(immediately=True)
     peer(paris).hint()
 
 
@@ -158,7 +158,7 @@ def test_p7_another_authority_and_no_moment_without_each_other(
     def each_in_turn(change):
         for site in pair:
             change(site)
-            assert site.credentials.renew(at_once=True)
+            assert site.credentials.renew(immediately=True)
             talk()
 
     identity.create_authority(new, replaces=authority)
@@ -167,19 +167,19 @@ def test_p7_another_authority_and_no_moment_without_each_other(
     ).read_bytes()
     talk()
     with pytest.raises(errors.ConfigurationInvalid, match='paris, rennes'):
-        identity.trust_alone(new)
+        identity.remove_replaced_ca(new)
     each_in_turn(lambda site: copy(new, site, 'ca.crt'))
 
     def renew(site):
         (its,) = (
             one
-            for one in issued.remembered(new)
+            for one in issued.list_issued(new)
             if one.certificate.site == site.name
         )
         identity.renew_node(new, site.keys, its)
 
     each_in_turn(renew)
-    identity.trust_alone(new)
+    identity.remove_replaced_ca(new)
     each_in_turn(lambda site: copy(new, site, 'ca.crt'))
     assert len(paris.credentials.status()['trusted_cas']) == 1
 
@@ -196,9 +196,9 @@ def test_p7_an_authority_that_was_taken_out_is_trusted_no_more(
     identity.create_node(
         new, paris.keys, 'paris', 'paris', ['127.0.0.1'], overwrite=True
     )
-    identity.trust_alone(new, force=True)
+    identity.remove_replaced_ca(new, force=True)
     copy(new, paris, 'ca.crt')
-    assert paris.credentials.renew(at_once=True)
+    assert paris.credentials.renew(immediately=True)
     with pytest.raises(errors.Unreachable):
         peer(rennes).hint()
     with pytest.raises(errors.Unreachable, match='ca_file here'):
@@ -287,9 +287,9 @@ def test_p9_what_ends_soon_is_said_once_a_day(pair, tmp_path, caplog):
         overwrite=True,
         days=12,
     )
-    assert rennes.credentials.renew(at_once=True)
+    assert rennes.credentials.renew(immediately=True)
     peer(paris).hint()
-    watch = expiry.Expiry(paris.credentials, lambda: [peer(paris)])
+    watch = expiry.CertificateMonitor(paris.credentials, lambda: [peer(paris)])
     watch.start()
     try:
         wait(lambda: 'rennes/rennes in 11 days' in caplog.text)
@@ -310,7 +310,7 @@ def test_what_ends_is_told_by_days():
         certificates.Certificate(site, site, 0, ends * day + 5)
         for site, ends in (('a', 131), ('b', 130), ('c', 99), ('d', 100))
     ]
-    assert expiry.ending(found, 100 * day) == [
+    assert expiry.describe_expiring(found, 100 * day) == [
         'c/c has ended',
         'd/d in 0 days',
         'b/b in 30 days',
@@ -334,7 +334,7 @@ def test_records_go_on_while_certificates_change(pair, tmp_path, authority):
     for number in range(5):
         site = pair[number % 2]
         copy(made_anew(site, tmp_path, authority), site, *FILES)
-        assert site.credentials.renew(at_once=True)
+        assert site.credentials.renew(immediately=True)
         paris.records.create(
             'image', f'{number}{IMAGE[1:]}', lambda present: {'name': 'x'}
         )

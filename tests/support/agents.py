@@ -140,7 +140,7 @@ class Site:
             ['127.0.0.1'],
             overwrite=True,
         )
-        assert self.credentials.renew(at_once=True)
+        assert self.credentials.renew(immediately=True)
 
     def serve(self, port=0):
         # Bound before the agents know each other's ports.

@@ -72,7 +72,7 @@ def test_the_authority_knows_what_it_issued(ca):
     ],
 )
 def test_renewing_takes_no_retyping(ca, tmp_path, arguments, folders):
-    before = {one.label: one for one in issued.remembered(ca)}
+    before = {one.label: one for one in issued.list_issued(ca)}
     old_key = (tmp_path / 'paris-paris' / 'site.key').read_bytes()
     out = tmp_path / 'out'
     rows = told(keys.KeysRenew, '--ca-dir', ca, '--dir', out, *arguments)
@@ -86,7 +86,7 @@ def test_renewing_takes_no_retyping(ca, tmp_path, arguments, folders):
             'site.key',
         ]  # and nothing that sites share
         assert (out / name / 'site.key').read_bytes() != old_key
-        (now,) = (one for one in issued.remembered(ca) if one.label == name)
+        (now,) = (one for one in issued.list_issued(ca) if one.label == name)
         assert now.addresses == before[name].addresses
         assert now.certificate.issued > before[name].certificate.issued
         # It fits what the site has.
@@ -99,7 +99,7 @@ def test_renewing_takes_no_retyping(ca, tmp_path, arguments, folders):
     unchanged = set(before) - set(folders)
     assert all(
         one == before[one.label]
-        for one in issued.remembered(ca)
+        for one in issued.list_issued(ca)
         if one.label in unchanged
     )
 
@@ -127,7 +127,7 @@ def test_nothing_counts_longer_than_its_authority(ca, tmp_path, monkeypatch):
     monkeypatch.setattr(identity, '_AUTHORITY_DAYS', 10)
     identity.create_authority(tmp_path / 'short')
     identity.create_node(tmp_path / 'short', tmp_path / 'x', 'x', 'x', ['::1'])
-    (one,) = issued.remembered(tmp_path / 'short')
+    (one,) = issued.list_issued(tmp_path / 'short')
     assert one.certificate.days_left(time.time_ns() // 1000) == 9
     monkeypatch.setattr(identity, '_AUTHORITY_DAYS', 0)
     identity.create_authority(tmp_path / 'ended')

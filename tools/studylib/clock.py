@@ -159,7 +159,7 @@ class Clock:
             _remembered(codec, 'decode', 8192),
             _remembered(local_state, 'unpack', 1024),
             _remembered(certificates, '_time', 16),
-            _remembered(certificates, 'named', 2048),
+            _remembered(certificates, 'parse_uri', 2048),
             mock.patch.object(stability_rounds, 'from_document', _Rounds()),
         ):
             yield

@@ -190,7 +190,7 @@ def check_certificate(record: Record | None, its: Certificate) -> None:
             f'new keys with "glance-geo site init {its.site} --overwrite"'
         )
     if its.ends <= time.time_ns() // 1000:
-        raise errors.PeerRefused(certificates.ended(its))
+        raise errors.PeerRefused(certificates.expired_message(its))
 
 
 def check_peer(log: SiteRecords, peer: Certificate) -> None:

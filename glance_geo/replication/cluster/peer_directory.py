@@ -120,7 +120,7 @@ class Contacts:
     def status(self) -> dict[str, Any]:
         """Return what ``glance-geo status`` shows of them."""
         return {
-            'nodes': status.of_nodes(self._own_nodes()),
+            'nodes': status.nodes_status(self._own_nodes()),
             'release': self.standing.release,
             'trusted_sites': dict(self.admission.sites()),
         }

@@ -1,7 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who a node is, and how others know (P7).
+"""The public key infrastructure with which nodes authenticate each other (P7).
 
-- ``identity``, ``issued``: the authority's side; ``tokens`` invite a site
-- ``credentials``: what a node shows; ``certificates``: what others show;
-  ``handshakes``: what an error of TLS means; ``signing``: what a node signs
+- ``identity``: creates the certificate authority (CA) and node certificates
+- ``issued``: the CA's list of issued certificates
+- ``tokens``: invitation tokens for new sites
+- ``credentials``: loads and reloads a node's certificate, key and trusted CAs
+- ``certificates``: reads the node identity from a certificate
+- ``expiry``: watches the certificate files and warns before expiry
+- ``signing``: signs and verifies messages with node keys
+- ``tls_errors``: translates TLS errors into advice for operators
 """

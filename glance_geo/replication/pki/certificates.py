@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node's certificate says: pure functions.
+"""Pure functions that read a node's identity from its X.509 certificate.
 
-The site and the node are in it as the URI
-``glance-geo://<site>/<node>?issued=<microseconds since 1970>``; nothing that a
-node says of itself outside of its certificate counts.
+The certificate names the site and the node in the subject alternative name
+``glance-geo://<site>/<node>?issued=<microseconds since 1970>``. An identity
+that a node claims in any other way is not trusted.
 """
 
 import datetime
@@ -22,16 +22,21 @@ SCHEME = 'glance-geo'
 _INVITATION = 'purpose=invitation'
 SECOND_US = 1_000_000
 DAY_US = 86_400 * SECOND_US
-EARLIER_US = DAY_US
-"""Certificates count from so long before their issue on: the clocks of sites
-may be behind."""
+BACKDATE_US = DAY_US
+"""Certificates are backdated by this many microseconds, because the clock of a
+site may be slow.
+"""
 
 
 class Certificate(NamedTuple):
-    """A certificate that a node has shown; times in microseconds since 1970.
+    """The identity and validity period of a node's certificate.
 
-    :ivar authority: the name of the authority that signed it
-    :ivar is_invitation: it is part of a token, and is only valid for joining
+    :ivar issued: time of issue, in microseconds since 1970
+    :ivar ends: expiry time, in microseconds since 1970
+    :ivar authority: common name of the certificate authority (CA) that signed
+        it
+    :ivar is_invitation: the certificate is part of an invitation token, and is
+        only valid for joining
     """
 
     site: str
@@ -42,12 +47,19 @@ class Certificate(NamedTuple):
     is_invitation: bool = False
 
     def days_left(self, now_us: int) -> int:
-        """Return how many whole days it counts still; less than 0: none."""
+        """Return the number of full days until expiry; negative if expired.
+
+        :param now_us: current time in microseconds since 1970
+        """
         return (self.ends - now_us) // DAY_US
 
 
 def uri(site: str, node: str, issued: int, is_invitation: bool = False) -> str:
-    """Return the URI that identifies a node in its certificate."""
+    """Return the URI that identifies a node in its certificate.
+
+    :param issued: time of issue, in microseconds since 1970
+    :param is_invitation: mark the certificate as only valid for joining
+    """
     purpose = f'&{_INVITATION}' if is_invitation else ''
     return f'{SCHEME}://{site}/{node}?issued={issued}{purpose}'
 
@@ -56,8 +68,12 @@ def _is_invitation(uri: str) -> bool:
     return _INVITATION in urlsplit(uri).query.split('&')
 
 
-def named(value: str) -> tuple[str, str, int] | None:
-    """Return (site, node, time of issue) of a URI; None: it names no node."""
+def parse_uri(value: str) -> tuple[str, str, int] | None:
+    """Parse a ``glance-geo://`` certificate URI.
+
+    :returns: (site, node, time of issue in microseconds since 1970), or None
+        if the URI does not identify a node
+    """
     parts = urlsplit(value)
     issued = parse_qs(parts.query).get('issued', [''])[0]
     if parts.scheme != SCHEME or not parts.netloc or not issued.isdecimal():
@@ -65,68 +81,76 @@ def named(value: str) -> tuple[str, str, int] | None:
     return parts.netloc, parts.path.lstrip('/'), int(issued)
 
 
-def shown(found: Mapping[str, Any] | None) -> Certificate:
-    """Return a verified certificate, as ``getpeercert`` tells it.
+def from_peer_cert(peer_cert: Mapping[str, Any] | None) -> Certificate:
+    """Return the node identity in a certificate that TLS has verified.
 
-    :raises PeerRefused: it names no glance_geo node
+    :param peer_cert: the result of ``ssl.SSLSocket.getpeercert``
+    :raises PeerRefused: the certificate does not identify a glance_geo node
     """
-    found = found or {}
-    for kind, value in found.get('subjectAltName', ()):
-        node = named(value) if kind == 'URI' else None
+    peer_cert = peer_cert or {}
+    for kind, value in peer_cert.get('subjectAltName', ()):
+        node = parse_uri(value) if kind == 'URI' else None
         if node is not None:
-            authority = {
+            issuer = {
                 name: text
-                for part in found.get('issuer', ())
+                for part in peer_cert.get('issuer', ())
                 for name, text in part
             }
             return Certificate(
                 *node,
-                _time(found['notAfter']),
-                authority.get('commonName', ''),
+                _time(peer_cert['notAfter']),
+                issuer.get('commonName', ''),
                 _is_invitation(value),
             )
-    raise errors.PeerRefused('certificate names no glance_geo node')
+    raise errors.PeerRefused(
+        'the peer certificate does not identify a glance_geo node: create '
+        'node certificates with "glance-geo site init"'
+    )
 
 
-def read(found: x509.Certificate) -> Certificate:
-    """Return a certificate that was read from a file.
+def read(certificate: x509.Certificate) -> Certificate:
+    """Return the node identity and validity period in an X.509 certificate.
 
-    :raises ConfigurationInvalid: it names no glance_geo node
+    The signature is not verified.
+
+    :raises ConfigurationInvalid: the certificate does not identify a
+        glance_geo node
     """
-    for uri in _names(found).get_values_for_type(
+    for uri in _names(certificate).get_values_for_type(
         x509.UniformResourceIdentifier
     ):
-        node = named(uri)
+        node = parse_uri(uri)
         if node is not None:
             return Certificate(
                 *node,
-                _us(found.not_valid_after_utc),
-                common_name(found.issuer),
+                _us(certificate.not_valid_after_utc),
+                common_name(certificate.issuer),
                 _is_invitation(uri),
             )
     raise errors.ConfigurationInvalid(
-        'the certificate names no glance_geo node'
+        'the certificate does not identify a glance_geo node: create node '
+        'certificates with "glance-geo site init"'
     )
 
 
 def common_name(name: x509.Name) -> str:
-    """Return how an authority is called."""
-    found = name.get_attributes_for_oid(NameOID.COMMON_NAME)
-    return str(found[0].value) if found else ''
+    """Return the common name (CN) of an X.509 name, or '' if it has none."""
+    attributes = name.get_attributes_for_oid(NameOID.COMMON_NAME)
+    return str(attributes[0].value) if attributes else ''
 
 
-def addresses(found: x509.Certificate) -> list[str]:
-    """Return the host names and IP addresses that a certificate is for."""
-    names = _names(found)
+def addresses(certificate: x509.Certificate) -> list[str]:
+    """Return the IP addresses and host names for which a certificate is valid."""
+    names = _names(certificate)
     return [
         *map(str, names.get_values_for_type(x509.IPAddress)),
         *names.get_values_for_type(x509.DNSName),
     ]
 
 
-def _names(found: x509.Certificate) -> x509.SubjectAlternativeName:
+def _names(certificate: x509.Certificate) -> x509.SubjectAlternativeName:
     try:
-        return found.extensions.get_extension_for_class(
+        return certificate.extensions.get_extension_for_class(
             x509.SubjectAlternativeName
         ).value
     except x509.ExtensionNotFound:
@@ -137,41 +161,43 @@ def _us(at: datetime.datetime) -> int:
     return int(at.timestamp()) * SECOND_US
 
 
-@functools.lru_cache  # of a few certificates, with each request
+@functools.lru_cache  # every request parses one of a few dates
 def _time(text: str) -> int:
     return ssl.cert_time_to_seconds(text) * SECOND_US
 
 
-def check_member(its: Certificate) -> None:
+def check_member(certificate: Certificate) -> None:
     """Check that a certificate belongs to a node, and not to an invitation.
 
     :raises PeerRefused: it is only valid for joining
     """
-    if its.is_invitation:
+    if certificate.is_invitation:
         raise errors.PeerRefused(
-            f'the certificate of {its.site} belongs to an invitation, which '
+            f'the certificate of {certificate.site} belongs to an invitation, which '
             f'is only valid for "glance-geo site join"'
         )
 
 
-def ended(its: Certificate) -> str:
-    """Say that a certificate has ended, and what to do."""
+def expired_message(certificate: Certificate) -> str:
+    """Return an error message for an expired certificate, with renewal advice."""
     return (
-        f'the certificate of {its.site}/{its.node} ended '
-        f'{date(its.ends)}; {renewal(its.site)}'
+        f'the certificate of {certificate.site}/{certificate.node} expired on '
+        f'{date(certificate.ends)}; {renewal_advice(certificate.site)}'
     )
 
 
-def renewal(site: str) -> str:
-    """Say how a site gets another certificate."""
+def renewal_advice(site: str) -> str:
+    """Return the instruction that tells an operator to renew a site's
+    certificate.
+    """
     return (
-        f'"glance-geo keys renew {site}", where the authority is, makes a '
-        f'new one'
+        f'to renew, run "glance-geo keys renew {site}" on the host that has '
+        'the CA'
     )
 
 
 def date(at_us: int) -> str:
-    """Return a time for people."""
+    """Format microseconds since 1970 as ``YYYY-MM-DD HH:MM UTC``."""
     return datetime.datetime.fromtimestamp(
         at_us // SECOND_US, datetime.UTC
     ).strftime('%Y-%m-%d %H:%M UTC')

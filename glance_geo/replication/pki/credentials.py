@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A node's certificate, its key and the authorities that it trusts, as their
-files are now: what is copied there counts without a restart.
+"""Loads a node's certificate, key and trusted CAs, and reloads them on change.
 
-A TLS context can only be added to. So there are new ones for each state of the
-files, and each connection is made by the last one.
+New files take effect without a restart. Certificates cannot be removed from a
+TLS context, so each reload creates new contexts, and every new connection uses
+the latest one.
 """
 
 import logging
@@ -26,7 +26,7 @@ LOG = logging.getLogger(__name__)
 
 
 class TLS(Protocol):
-    """What makes connections secure: a context, or always the last one."""
+    """An object that wraps sockets in TLS, such as an ``ssl.SSLContext``."""
 
     def wrap_socket(
         self,
@@ -38,8 +38,8 @@ class TLS(Protocol):
     ) -> ssl.SSLSocket: ...
 
 
-class _Last:
-    """Makes connections by the last context."""
+class _ReloadableContext:
+    """Wraps sockets with the most recently loaded TLS context."""
 
     def __init__(self, context: identity.Context):
         self._context = context
@@ -48,16 +48,17 @@ class _Last:
         self._context.superseded = True
         self._context = context
 
-    def wrap_socket(self, *what: Any, **how: Any) -> ssl.SSLSocket:
-        return self._context.wrap_socket(*what, **how)
+    def wrap_socket(self, *args: Any, **kwargs: Any) -> ssl.SSLSocket:
+        return self._context.wrap_socket(*args, **kwargs)
 
 
 class _State(NamedTuple):
-    """One state of the files.
+    """The credentials loaded from one version of the files.
 
-    :ivar signer: signs with the key
-    :ivar trusted: the names of the authorities
-    :ivar fault: why other nodes would not take it; None: they do
+    :ivar signer: signs messages with the node's key
+    :ivar trusted: common names of the trusted CAs
+    :ivar fault: why other nodes would reject the certificate, or None if it is
+        valid
     """
 
     content: tuple[bytes, ...]
@@ -71,12 +72,16 @@ class _State(NamedTuple):
 
 
 class Credentials:
-    """What a node shows others, and by what it knows them.
+    """A node's TLS certificate, private key and trusted certificate
+    authorities.
 
-    :param site: whose certificate it has to be
-    :ivar server: makes the connections of those who call
-    :ivar client: makes those to others
-    :raises ConfigurationInvalid: a file is missing, or they do not fit
+    The files are loaded at construction, and again by ``reload``.
+
+    :param site: the site that the certificate must belong to
+    :ivar server: TLS context for incoming connections
+    :ivar client: TLS context for outgoing connections
+    :raises ConfigurationInvalid: a file is missing or invalid, the key does
+        not match, or the certificate belongs to another site
     """
 
     def __init__(self, site: str, ca_file: str, cert_file: str, key_file: str):
@@ -85,79 +90,95 @@ class Credentials:
         self._lock = threading.Lock()
         self._state = self._load()
         if self._state.fault:
-            LOG.error('Other sites refuse this one: %s', self._state.fault)
-        self._seen = self._state.content
-        self._refused: tuple[bytes, ...] | None = None
-        self.server = _Last(self._state.server)
-        self.client = _Last(self._state.client)
+            LOG.error(
+                'Other sites will reject connections with this node: %s',
+                self._state.fault,
+            )
+        self._last_content = self._state.content
+        self._rejected_content: tuple[bytes, ...] | None = None
+        self.server = _ReloadableContext(self._state.server)
+        self.client = _ReloadableContext(self._state.client)
 
     @property
     def certificate(self) -> Certificate:
-        """The node's own."""
+        """The certificate that this node currently presents to its peers."""
         return self._state.certificate
 
     @property
     def signer(self) -> Signer:
-        """Signs as this node."""
+        """The object that signs messages with this node's private key."""
         return self._state.signer
 
     @property
     def addresses(self) -> Sequence[str]:
-        """The host names and IP addresses that it is for."""
+        """The host names and IP addresses for which this node's certificate is
+        valid.
+        """
         return self._state.addresses
 
     def status(self) -> dict[str, Any]:
-        """Return what ``glance-geo status`` shows of them."""
-        own = self.certificate
+        """Return the certificate's expiry, issuer and trusted CAs for the
+        status report.
+        """
+        certificate = self.certificate
         return {
-            'days_left': own.days_left(time.time_ns() // 1000),
-            'expires_at': certificates.date(own.ends),
-            'expiry_timestamp': own.ends // certificates.SECOND_US,
-            'signed_by': own.authority,
+            'days_left': certificate.days_left(time.time_ns() // 1000),
+            'expires_at': certificates.date(certificate.ends),
+            'expiry_timestamp': certificate.ends // certificates.SECOND_US,
+            'signed_by': certificate.authority,
             'trusted_cas': self._state.trusted,
         }
 
-    def renew(self, at_once: bool = False) -> bool:
-        """Take what is in the files now, if it fits.
+    def renew(self, immediately: bool = False) -> bool:
+        """Reload the certificate, key and CA files if they changed and are
+        valid.
 
-        :param at_once: somebody says that they are complete; otherwise they
-            are once two calls have found the same
-        :returns: whether something new was taken
+        Invalid files are logged, and the previous credentials stay in use.
+
+        :param immediately: the files are known to be complete; otherwise they
+            are loaded only when two consecutive calls read the same content
+        :returns: True if new credentials are now in use
         """
         with self._lock:
             try:
                 content = self._read()
             except OSError:
-                return False  # one is being replaced
-            settled, self._seen = content == self._seen, content
+                return False  # a file is being replaced
+            is_stable, self._last_content = (
+                content == self._last_content,
+                content,
+            )
             if content == self._state.content:
-                self._refused = None
+                self._rejected_content = None
                 return False
-            if not at_once and (not settled or content == self._refused):
+            if not immediately and (
+                not is_stable or content == self._rejected_content
+            ):
                 return False
-            return self._take(content)
+            return self._activate(content)
 
-    def _take(self, content: tuple[bytes, ...]) -> bool:
+    def _activate(self, content: tuple[bytes, ...]) -> bool:
         try:
             state = self._load()
             fault = state.fault
         except errors.ConfigurationInvalid as error:
             fault = str(error)
         if fault:
-            self._refused = content
+            self._rejected_content = content
             LOG.warning(
-                'The certificates that were in use stay so; what is '
-                'in the files now is not taken: %s',
+                'Cannot load the changed certificate files, so the previous '
+                'certificates stay in use: %s',
                 fault,
             )
             return False
         if state.content != content:
-            return False  # they go on changing
+            return False  # the files changed again while loading
         self._state = state
         self.server.replace(state.server)
         self.client.replace(state.client)
         LOG.info(
-            'New certificates are in use: that of %s/%s ends %s; trusted: %s',
+            'Loaded new certificates: the certificate of %s/%s expires on '
+            '%s; trusted CAs: %s',
             *self.certificate[:2],
             certificates.date(self.certificate.ends),
             ', '.join(state.trusted),
@@ -182,27 +203,28 @@ class Credentials:
             raise errors.ConfigurationInvalid(
                 f'[glance_geo] {ca_file}, {cert_file}: {error}'
             ) from error
-        own = certificates.read(chain[0])
-        if own.site != self._site:
+        certificate = certificates.read(chain[0])
+        if certificate.site != self._site:
             raise errors.ConfigurationInvalid(
-                f'[glance_geo] cert_file: {cert_file} is of site {own.site}, '
-                f'and this is site {self._site}'
+                f'[glance_geo] cert_file: {cert_file} belongs to site '
+                f'{certificate.site}, but this node is configured as site '
+                f'{self._site}'
             )
         fault = None
-        if own.ends <= time.time_ns() // 1000:
-            fault = certificates.ended(own)
+        if certificate.ends <= time.time_ns() // 1000:
+            fault = certificates.expired_message(certificate)
         elif signing.issuer(chain[0], [*chain[1:], *authorities]) is None:
             fault = (
-                f'{cert_file} is signed by "{own.authority}", which '
-                f'{ca_file} does not have'
+                f'{cert_file} is signed by the CA "{certificate.authority}", which '
+                f'is missing from {ca_file}'
             )
         return _State(
             content,
             server,
             client,
             Signer(*content),
-            own,
+            certificate,
             certificates.addresses(chain[0]),
-            [certificates.common_name(each.subject) for each in authorities],
+            [certificates.common_name(ca.subject) for ca in authorities],
             fault,
         )

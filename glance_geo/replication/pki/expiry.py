@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Follows the files of a node's certificate, and says in time which
-certificates end, its own or others'."""
+"""Reloads changed certificate files, and warns before certificates expire.
+
+The warnings cover the certificates of this node and of its peers.
+"""
 
 import logging
 import time
@@ -15,30 +17,41 @@ from glance_geo.replication.runtime.worker import Worker
 
 LOG = logging.getLogger(__name__)
 
-# Files count once two looks have found the same: within a minute.
-_LOOK_SECONDS = 15.0
+# Changed files are loaded when two polls agree, which is within a minute.
+_POLL_SECONDS = 15.0
 _DAY_SECONDS = 86_400.0
-_NAMED = 20
+_MAX_LISTED = 20
 
 
-def ending(found: Iterable[Certificate], now_us: int) -> list[str]:
-    """Say of the certificates that have ended, or soon do, when; the first
-    first."""
-    soon = sorted(
-        (its.days_left(now_us), its.site, its.node)
-        for its in found
-        if its.days_left(now_us) <= EXPIRY_DAYS
+def describe_expiring(
+    candidates: Iterable[Certificate], now_us: int
+) -> list[str]:
+    """Describe each certificate that has expired or expires soon, earliest
+    first.
+
+    :param now_us: current time in microseconds since 1970
+    :returns: texts such as ``lyon/node1 in 5 days``, for the certificates with
+        at most ``EXPIRY_DAYS`` left
+    """
+    expiring = sorted(
+        (certificate.days_left(now_us), certificate.site, certificate.node)
+        for certificate in candidates
+        if certificate.days_left(now_us) <= EXPIRY_DAYS
     )
     return [
-        f'{site}/{node} ' + ('has ended' if days < 0 else f'in {days} days')
-        for days, site, node in soon
+        f'{site}/{node} ' + ('has expired' if days < 0 else f'in {days} days')
+        for days, site, node in expiring
     ]
 
 
-class Expiry:
-    """Looks after a node's certificates, in a thread of its own.
+class CertificateMonitor:
+    """A background worker that reloads certificates and warns about their
+    expiry.
 
-    :param peers: returns who have shown theirs
+    It polls this node's certificate files every 15 seconds, and checks the
+    expiry dates once a day.
+
+    :param peers: returns the peer clients whose certificates are also checked
     """
 
     def __init__(
@@ -53,29 +66,35 @@ class Expiry:
         self.worker = Worker('certificates', self._run)
 
     def start(self) -> None:
+        """Start the thread that polls the certificate files."""
         self.worker.start()
 
     def stop(self) -> None:
+        """Ask the polling thread to stop, without waiting for it."""
         self.worker.stop(0)
 
     def renew_now(self) -> None:
-        """The files are complete: take them."""
+        """Wake the worker to reload the certificate files, which must be
+        complete.
+        """
         self._complete = True
         self.worker.wake()
 
     def _run(self) -> float:
-        at_once, self._complete = self._complete, False
+        immediately, self._complete = self._complete, False
         self.worker.attempt(
-            'Look at the certificates',
-            lambda: self._credentials.renew(at_once),
+            'Reloading the certificate files',
+            lambda: self._credentials.renew(immediately),
         )
         if time.monotonic() - self._told >= _DAY_SECONDS:
             self._told = time.monotonic()
-            self.worker.attempt('Look for certificates that end', self._tell)
-        return _LOOK_SECONDS
+            self.worker.attempt(
+                'Checking certificate expiry', self._warn_about_expiry
+            )
+        return _POLL_SECONDS
 
-    def _tell(self) -> None:
-        soon = ending(
+    def _warn_about_expiry(self) -> None:
+        expiring = describe_expiring(
             [
                 self._credentials.certificate,
                 *(
@@ -86,10 +105,10 @@ class Expiry:
             ],
             time.time_ns() // 1000,
         )
-        if soon:
+        if expiring:
             LOG.warning(
-                'Certificates end: %s%s; %s',
-                ', '.join(soon[:_NAMED]),
-                ', …' if len(soon) > _NAMED else '',
-                certificates.renewal('SITE'),
+                'Certificates have expired or expire soon: %s%s; %s',
+                ', '.join(expiring[:_MAX_LISTED]),
+                ', …' if len(expiring) > _MAX_LISTED else '',
+                certificates.renewal_advice('SITE'),
             )

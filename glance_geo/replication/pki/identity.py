@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keys and certificates: who a node is, and how others know (P7).
+"""Creates the certificate authority (CA), node certificates and TLS contexts
+(P7).
 
-An authority that the operator holds signs one certificate per node, and
-remembers it. What a certificate says, ``certificates`` reads.
+The operator keeps the CA in a directory. The CA signs one certificate for each
+node, and stores a copy. The ``certificates`` module reads a node's identity
+from its certificate.
 """
 
 import datetime
@@ -25,12 +27,12 @@ from glance_geo.disk import ownership
 from glance_geo.replication.pki import certificates, issued
 
 DAYS = 730
-"""For which a node's certificate counts, if nobody says otherwise."""
+"""Default validity period of a node certificate, in days."""
 _AUTHORITY_DAYS = 20 * 365
 
 
 def _write(path: Path, data: bytes, mode: int) -> None:
-    """Write a new file that others never see half-written or readable."""
+    """Write a file atomically, with the given permissions from the start."""
     temporary = path.with_name(f'.{path.name}.{os.getpid()}')
     with open(
         temporary, 'xb', opener=ownership.opener_with_mode(mode)
@@ -58,7 +60,7 @@ def _builder(
     issuer: x509.Name,
     key: Any,
     now: datetime.datetime,
-    ends: datetime.datetime,
+    expires_at: datetime.datetime,
 ) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
@@ -67,33 +69,37 @@ def _builder(
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(
-            now - datetime.timedelta(microseconds=certificates.EARLIER_US)
+            now - datetime.timedelta(microseconds=certificates.BACKDATE_US)
         )
-        .not_valid_after(ends)
+        .not_valid_after(expires_at)
     )
 
 
-def create_authority(folder: Path, replaces: Path | None = None) -> None:
-    """Make the operator's authority and the sites' location key.
+def create_authority(directory: Path, replaces: Path | None = None) -> None:
+    """Create a certificate authority (CA) and the shared location key in a
+    directory.
 
-    :param replaces: the folder of an authority that gives way to it: the
-        location keys are its, what it issued is known, and sites are to trust
-        both until ``trust_alone``
-    :raises ConfigurationInvalid: there is one in the folder already, or none
-        that gives way
+    The location key signs the URLs of image locations.
+
+    :param replaces: directory of a previous CA. Its location keys and its list
+        of issued certificates are copied, and sites trust both CAs until
+        ``remove_replaced_ca`` is called.
+    :raises ConfigurationInvalid: ``directory`` already contains a CA, or
+        ``replaces`` contains none
     """
-    if (folder / 'ca.key').exists():
+    if (directory / 'ca.key').exists():
         raise errors.ConfigurationInvalid(
-            f'{folder} holds an authority already; it is not replaced'
+            f'{directory} already contains a certificate authority (CA), which '
+            'is never overwritten: choose another directory'
         )
     location_keys = f'k1 {secrets.token_hex(32)}\n'.encode()
     trusted = b''
     if replaces is not None:
-        before = _Authority(replaces)
-        location_keys, trusted = before.location_keys, before.trusted
-    ownership.make_directory(folder, 0o700)
+        previous_ca = _Authority(replaces)
+        location_keys, trusted = previous_ca.location_keys, previous_ca.trusted
+    ownership.make_directory(directory, 0o700)
     key = ec.generate_private_key(ec.SECP256R1())
-    # By its name it is told from one that it replaces.
+    # The random suffix distinguishes this CA from a CA that it replaces.
     name = f'glance-geo authority {secrets.token_hex(4)}'
     now = datetime.datetime.now(datetime.UTC)
     certificate = (
@@ -125,74 +131,82 @@ def create_authority(folder: Path, replaces: Path | None = None) -> None:
         .sign(key, hashes.SHA256())
     )
     if replaces is not None:
-        issued.take_over(replaces, folder)
-    _write(folder / 'location.keys', location_keys, 0o600)
+        issued.copy_issued(replaces, directory)
+    _write(directory / 'location.keys', location_keys, 0o600)
     _write(
-        folder / 'ca.crt',
+        directory / 'ca.crt',
         certificate.public_bytes(serialization.Encoding.PEM) + trusted,
         0o644,
     )
-    _write(folder / 'ca.key', _key_bytes(key), 0o600)
+    _write(directory / 'ca.key', _key_bytes(key), 0o600)
 
 
-def trust_alone(folder: Path, force: bool = False) -> None:
-    """Take what an authority replaced out of what sites are to trust.
+def remove_replaced_ca(directory: Path, force: bool = False) -> None:
+    """Finish a CA rotation by removing the previous CA from ``ca.crt``.
 
-    May be repeated.
+    It is safe to call this function again.
 
-    :param force: also if that shuts sites out
-    :raises ConfigurationInvalid: no authority there, or a site's last
-        certificate is of the one that it replaced
+    :param directory: directory of the new certificate authority (CA)
+    :param force: continue even if some sites still have certificates from the
+        previous CA
+    :raises ConfigurationInvalid: the directory contains no CA, or a node's
+        latest certificate was signed by the previous CA
     """
-    own = _Authority(folder).certificate
-    name = certificates.common_name(own.subject)
-    others = sorted(
+    ca_certificate = _Authority(directory).certificate
+    name = certificates.common_name(ca_certificate.subject)
+    affected_sites = sorted(
         {
-            its.certificate.site
-            for its in issued.remembered(folder)
-            if its.certificate.authority != name
+            entry.certificate.site
+            for entry in issued.list_issued(directory)
+            if entry.certificate.authority != name
         }
     )
-    if others and not force:
+    if affected_sites and not force:
         raise errors.ConfigurationInvalid(
-            f'{", ".join(others)} would be shut out: the last certificate is '
-            f'of the authority that was replaced. Renew it with "glance-geo '
-            f'keys renew", or, if no such site is left, say --force'
+            f'{", ".join(affected_sites)} would be locked out, because the latest '
+            'certificate was signed by the replaced CA. Renew it with '
+            '"glance-geo keys renew", or use --force if no such site exists '
+            'any more'
         )
     _write(
-        folder / 'ca.crt', own.public_bytes(serialization.Encoding.PEM), 0o644
+        directory / 'ca.crt',
+        ca_certificate.public_bytes(serialization.Encoding.PEM),
+        0o644,
     )
 
 
 class _Authority:
-    """An authority in its folder.
+    """A certificate authority (CA), loaded from its directory.
 
-    :ivar trusted: the certificates that sites are to trust: its own, and that
-        of one that it replaces
-    :raises ConfigurationInvalid: there is none, or it can't sign any more
+    :ivar trusted: PEM certificates that sites must trust: this CA's, and
+        during a rotation the previous CA's
+    :raises ConfigurationInvalid: the directory contains no usable CA
     """
 
-    def __init__(self, folder: Path):
-        self.folder = folder
+    def __init__(self, directory: Path):
+        self.folder = directory
         try:
-            self.trusted = (folder / 'ca.crt').read_bytes()
+            self.trusted = (directory / 'ca.crt').read_bytes()
             self.key: Any = serialization.load_pem_private_key(
-                (folder / 'ca.key').read_bytes(), None
+                (directory / 'ca.key').read_bytes(), None
             )
-            self.location_keys = (folder / 'location.keys').read_bytes()
+            self.location_keys = (directory / 'location.keys').read_bytes()
             self.certificate = next(
-                each
-                for each in x509.load_pem_x509_certificates(self.trusted)
-                if each.public_key() == self.key.public_key()
+                certificate
+                for certificate in x509.load_pem_x509_certificates(
+                    self.trusted
+                )
+                if certificate.public_key() == self.key.public_key()
             )
         except StopIteration:
             raise errors.ConfigurationInvalid(
-                f'{folder}: ca.crt is not of ca.key'
+                f'{directory}: ca.crt contains no certificate that matches '
+                'ca.key'
             ) from None
         except (OSError, ValueError) as error:
             raise errors.ConfigurationInvalid(
-                f'{folder} holds no usable authority ({error}); make one '
-                f'with "glance-geo ca init"'
+                f'{directory} contains no usable certificate authority '
+                f'({error}); create one with "glance-geo ca init"'
             ) from error
 
     def sign(
@@ -203,17 +217,18 @@ class _Authority:
         days: float,
         is_invitation: bool = False,
     ) -> tuple[bytes, bytes]:
-        """Return a new certificate and its key.
+        """Return a new node certificate and its private key, both as PEM.
 
-        It ends no later than the authority itself.
+        The certificate expires after ``days``, or with the CA if that is
+        earlier.
 
-        :raises ConfigurationInvalid: the authority has ended
+        :raises ConfigurationInvalid: the CA has expired
         """
         now = datetime.datetime.now(datetime.UTC)
-        last = self.certificate.not_valid_after_utc
-        if last <= now:
+        ca_expiry = self.certificate.not_valid_after_utc
+        if ca_expiry <= now:
             raise errors.ConfigurationInvalid(
-                f'the authority in {self.folder} ended {last:%Y-%m-%d}: make '
+                f'the authority in {self.folder} ended {ca_expiry:%Y-%m-%d}: make '
                 f'another one with "glance-geo ca init --replaces '
                 f'{self.folder}"'
             )
@@ -236,7 +251,7 @@ class _Authority:
                 self.certificate.subject,
                 key,
                 now,
-                min(last, now + datetime.timedelta(days=days)),
+                min(ca_expiry, now + datetime.timedelta(days=days)),
             )
             .add_extension(
                 x509.BasicConstraints(ca=False, path_length=None), True
@@ -267,64 +282,79 @@ class _Authority:
     def issue(
         self, site: str, node: str, addresses: Sequence[str], days: int
     ) -> tuple[bytes, bytes]:
-        """Return a new certificate and its key, and remember it: see
-        ``sign``."""
-        made = self.sign(site, node, addresses, days)
-        issued.remember(self.folder, made[0])
-        return made
+        """Create a certificate and key like ``sign``, and record the
+        certificate as issued.
+        """
+        pair = self.sign(site, node, addresses, days)
+        issued.save_issued(self.folder, pair[0])
+        return pair
 
 
 def create_node(
     authority: Path,
-    folder: Path,
+    directory: Path,
     site: str,
     node: str,
     addresses: Sequence[str],
     overwrite: bool = False,
     days: int = DAYS,
 ) -> None:
-    """Make a node's key and certificate, and copy what all nodes share.
+    """Write a new node's key and certificate, the CA certificates and the
+    location keys.
 
-    :param addresses: host names and IP addresses at which others reach it
-    :param days: for which the certificate counts
-    :raises ConfigurationInvalid: no authority there, or keys here already
+    :param authority: directory of the certificate authority (CA)
+    :param directory: where the node's files are written
+    :param addresses: host names and IP addresses at which peers reach the node
+    :param days: validity period of the certificate
+    :raises ConfigurationInvalid: there is no usable CA, or ``directory``
+        already has a key and ``overwrite`` is false
     """
-    signing = _Authority(authority)
-    if (folder / 'site.key').exists() and not overwrite:
+    ca = _Authority(authority)
+    if (directory / 'site.key').exists() and not overwrite:
         raise errors.ConfigurationInvalid(
-            f'{folder} holds keys already; --overwrite replaces them'
+            f'{directory} already contains keys; use --overwrite to replace them'
         )
-    made = signing.issue(site, node, addresses, days)
-    ownership.make_directory(folder)
-    _write(folder / 'ca.crt', signing.trusted, 0o644)
-    _write(folder / 'location.keys', signing.location_keys, 0o640)
-    _write_pair(folder, *made)
+    pair = ca.issue(site, node, addresses, days)
+    ownership.make_directory(directory)
+    _write(directory / 'ca.crt', ca.trusted, 0o644)
+    _write(directory / 'location.keys', ca.location_keys, 0o640)
+    _write_pair(directory, *pair)
 
 
 def renew_node(
-    authority: Path, folder: Path, before: issued.Issued, days: int = DAYS
+    authority: Path,
+    directory: Path,
+    previous: issued.IssuedCertificate,
+    days: int = DAYS,
 ) -> None:
-    """Make a new key and certificate in the place of one that was issued;
-    nothing else, since what sites share may have changed there.
+    """Write a new key and certificate with the names and addresses of a
+    previous one.
 
-    Not for the old key: whoever has stolen it would have the new certificate
-    too. May be repeated.
+    The key is never reused, because a stolen key would then also match the new
+    certificate. The shared files are not written, because the node may have
+    newer versions. It is safe to call this function again.
 
-    :raises ConfigurationInvalid: no authority there
+    :param authority: directory of the certificate authority (CA)
+    :param directory: where ``site.crt`` and ``site.key`` are written
+    :raises ConfigurationInvalid: there is no usable CA
     """
-    its = before.certificate
-    made = _Authority(authority).issue(
-        its.site, its.node, before.addresses, days
+    certificate = previous.certificate
+    pair = _Authority(authority).issue(
+        certificate.site, certificate.node, previous.addresses, days
     )
-    ownership.make_directory(folder)
-    _write_pair(folder, *made)
+    ownership.make_directory(directory)
+    _write_pair(directory, *pair)
 
 
 class NodeKeys(NamedTuple):
-    """What a node needs to take part, as its files have it.
+    """The contents of the four key files that a node needs to join the
+    cluster.
 
-    :ivar trusted: the certificates of the authorities
-    :ivar location_keys: empty: it has none
+    :ivar trusted: PEM certificates of the trusted certificate authorities
+    :ivar certificate: the node's certificate, as PEM
+    :ivar key: the node's private key, as PEM
+    :ivar location_keys: shared keys that sign image location URLs; may be
+        empty
     """
 
     trusted: bytes
@@ -333,12 +363,12 @@ class NodeKeys(NamedTuple):
     location_keys: bytes = b''
 
 
-def authority_name(folder: Path) -> str:
-    """Return how an authority is called.
+def authority_name(directory: Path) -> str:
+    """Return the common name of the certificate authority (CA) in a directory.
 
-    :raises ConfigurationInvalid: there is none
+    :raises ConfigurationInvalid: the directory contains no usable CA
     """
-    return certificates.common_name(_Authority(folder).certificate.subject)
+    return certificates.common_name(_Authority(directory).certificate.subject)
 
 
 def invite(
@@ -348,24 +378,32 @@ def invite(
     hours: float,
     days: int,
 ) -> tuple[NodeKeys, NodeKeys]:
-    """Make what invites a site, and what it gets for that.
+    """Create the temporary and the permanent credentials for an invited site.
 
-    :param hours: for which the invitation counts
-    :param days: for which the certificate counts that it gets
-    :raises ConfigurationInvalid: no authority there
+    :param authority: directory of the certificate authority (CA)
+    :param hours: validity period of the temporary certificate, which is only
+        valid for joining
+    :param days: validity period of the permanent certificate
+    :returns: (keys for the invitation token, keys that the site receives when
+        it joins)
+    :raises ConfigurationInvalid: there is no usable CA
     """
-    signing = _Authority(authority)
-    # In this order: once the later one is in use, the earlier is revoked.
-    entry = signing.sign(site, site, addresses, hours / 24, is_invitation=True)
-    lasting = signing.issue(site, site, addresses, days)
+    ca = _Authority(authority)
+    # The order matters: using the later certificate revokes the earlier one.
+    temporary = ca.sign(site, site, addresses, hours / 24, is_invitation=True)
+    permanent = ca.issue(site, site, addresses, days)
     return (
-        NodeKeys(signing.trusted, *entry),
-        NodeKeys(signing.trusted, *lasting, signing.location_keys),
+        NodeKeys(ca.trusted, *temporary),
+        NodeKeys(ca.trusted, *permanent, ca.location_keys),
     )
 
 
 def write_keys(keys: NodeKeys, *paths: str) -> None:
-    """Write a node's files, each at its path, in the order of the keys."""
+    """Write a node's key files, creating their directories if necessary.
+
+    :param paths: paths for the CA certificates, the certificate, the private
+        key and the location keys, in this order
+    """
     for path, data, mode in zip(
         map(Path, paths), keys, (0o644, 0o644, 0o640, 0o640), strict=True
     ):
@@ -373,34 +411,38 @@ def write_keys(keys: NodeKeys, *paths: str) -> None:
         _write(path, data, mode)
 
 
-def _write_pair(folder: Path, certificate: bytes, key: bytes) -> None:
-    _write(folder / 'site.crt', certificate, 0o644)
-    _write(folder / 'site.key', key, 0o640)
+def _write_pair(directory: Path, certificate: bytes, key: bytes) -> None:
+    _write(directory / 'site.crt', certificate, 0o644)
+    _write(directory / 'site.key', key, 0o640)
 
 
 class Context(ssl.SSLContext):
-    """A TLS context of a node.
+    """A TLS context that records whether it has been replaced.
 
-    :ivar superseded: newer files took its place: whoever is connected by it
-        has to connect again
+    :ivar superseded: newer certificate files were loaded, so connections that
+        use this context must be re-established
     """
 
     superseded = False
 
 
-def is_superseded(connected: ssl.SSLSocket) -> bool:
-    """Say whether a connection was made by certificates, or authorities, that
-    are not in use any more."""
-    made_by = connected.context
-    return isinstance(made_by, Context) and made_by.superseded
+def is_superseded(sock: ssl.SSLSocket) -> bool:
+    """Return True if the certificate files were reloaded since a socket
+    connected.
+    """
+    tls_context = sock.context
+    return isinstance(tls_context, Context) and tls_context.superseded
 
 
 def context(
     purpose: ssl.Purpose, ca_file: str, cert_file: str, key_file: str
 ) -> Context:
-    """Return a TLS context that demands and shows a certificate.
+    """Create a context for mutual TLS, which presents and requires a
+    certificate.
 
-    :raises ConfigurationInvalid: a file is missing or does not fit
+    :param purpose: ``CLIENT_AUTH`` for a server, ``SERVER_AUTH`` for a client
+    :raises ConfigurationInvalid: a file is unreadable or invalid, or the key
+        does not match the certificate
     """
     for option, path in (
         ('ca_file', ca_file),
@@ -409,21 +451,21 @@ def context(
     ):
         if not os.access(path, os.R_OK):
             raise errors.ConfigurationInvalid(
-                f'[glance_geo] {option}: {path} can not be read; '
-                f'"glance-geo site init" makes it'
+                f'[glance_geo] {option}: cannot read {path}; check its '
+                'permissions, or create it with "glance-geo site init"'
             )
-    made = Context(
+    tls_context = Context(
         ssl.PROTOCOL_TLS_SERVER
         if purpose is ssl.Purpose.CLIENT_AUTH
         else ssl.PROTOCOL_TLS_CLIENT
     )
-    made.minimum_version = ssl.TLSVersion.TLSv1_2
+    tls_context.minimum_version = ssl.TLSVersion.TLSv1_2
     try:
-        made.load_verify_locations(ca_file)
-        made.load_cert_chain(cert_file, key_file)
+        tls_context.load_verify_locations(ca_file)
+        tls_context.load_cert_chain(cert_file, key_file)
     except (ssl.SSLError, OSError) as error:
         raise errors.ConfigurationInvalid(
             f'[glance_geo] {cert_file}, {key_file}: {error}'
         ) from error
-    made.verify_mode = ssl.CERT_REQUIRED
-    return made
+    tls_context.verify_mode = ssl.CERT_REQUIRED
+    return tls_context

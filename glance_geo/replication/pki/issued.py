@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an authority has issued: the last certificate of each node, kept beside
-its key, so that renewing takes no retyping."""
+"""Stores the latest certificate of each node in the directory of the CA.
+
+Renewal reads the node names and addresses from these copies, so the operator
+does not have to enter them again.
+"""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -13,14 +16,13 @@ from glance_geo.disk import ownership
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
 
-_FOLDER = 'issued'
+_DIRECTORY = 'issued'
 
 
-class Issued(NamedTuple):
-    """A certificate that was issued.
+class IssuedCertificate(NamedTuple):
+    """A node certificate that the certificate authority has issued.
 
-    :ivar addresses: host names and IP addresses at which others reach the
-        node
+    :ivar addresses: host names and IP addresses at which peers reach the node
     """
 
     certificate: Certificate
@@ -28,53 +30,67 @@ class Issued(NamedTuple):
 
     @property
     def label(self) -> str:
-        """What its files are named by: no name of a site or node has a
-        dot."""
+        """The base name of the certificate's files: ``site`` or ``site.node``.
+
+        This is unambiguous because site and node names contain no dot.
+        """
         site, node = self.certificate[:2]
         return site if node == site else f'{site}.{node}'
 
 
-def read(path: Path) -> Issued:
-    """Return what the certificate in a file says.
+def read(path: Path) -> IssuedCertificate:
+    """Read a node's identity and addresses from a PEM certificate file.
 
-    :raises ConfigurationInvalid: there is none of a node
+    :raises ConfigurationInvalid: the file is unreadable or is not a node
+        certificate
     """
     try:
-        found = x509.load_pem_x509_certificate(path.read_bytes())
-        return Issued(certificates.read(found), certificates.addresses(found))
+        certificate = x509.load_pem_x509_certificate(path.read_bytes())
+        return IssuedCertificate(
+            certificates.read(certificate), certificates.addresses(certificate)
+        )
     except (OSError, ValueError, errors.ConfigurationInvalid) as error:
         raise errors.ConfigurationInvalid(
-            f'{path} is no certificate of a node: {error}'
+            f'cannot read a node certificate from {path}: {error}'
         ) from error
 
 
-def remember(authority: Path, encoded: bytes) -> None:
-    """Keep a certificate in the place of the last one of its node."""
-    folder = authority / _FOLDER
-    ownership.make_directory(folder, 0o700)
-    made = folder / 'new'
-    with open(made, 'wb', opener=ownership.opener) as file:
+def save_issued(authority: Path, encoded: bytes) -> None:
+    """Store a copy of an issued certificate, replacing the node's previous
+    one.
+
+    :param authority: directory of the certificate authority
+    :param encoded: the certificate as PEM
+    """
+    directory = authority / _DIRECTORY
+    ownership.make_directory(directory, 0o700)
+    temporary = directory / 'new'
+    with open(temporary, 'wb', opener=ownership.opener) as file:
         file.write(encoded)
-    made.rename(folder / f'{read(made).label}.crt')
+    temporary.rename(directory / f'{read(temporary).label}.crt')
 
 
-def remembered(authority: Path) -> list[Issued]:
-    """Return the last certificate of each node, the first to end first.
+def list_issued(authority: Path) -> list[IssuedCertificate]:
+    """Return the latest issued certificate of each node, earliest expiry
+    first.
 
-    :raises ConfigurationInvalid: the folder holds no authority
+    :param authority: directory of the certificate authority (CA)
+    :raises ConfigurationInvalid: the directory contains no CA
     """
     if not (authority / 'ca.key').exists():
         raise errors.ConfigurationInvalid(
-            f'{authority} holds no authority: name the folder that '
-            f'"glance-geo ca init" made'
+            f'{authority} contains no certificate authority: specify the '
+            'directory that "glance-geo ca init" created'
         )
     return sorted(
-        map(read, (authority / _FOLDER).glob('*.crt')),
-        key=lambda each: (each.certificate.ends, each.label),
+        map(read, (authority / _DIRECTORY).glob('*.crt')),
+        key=lambda entry: (entry.certificate.ends, entry.label),
     )
 
 
-def take_over(before: Path, authority: Path) -> None:
-    """Remember what another authority had issued."""
-    for path in (before / _FOLDER).glob('*.crt'):
-        remember(authority, path.read_bytes())
+def copy_issued(previous: Path, authority: Path) -> None:
+    """Copy the issued certificates from a previous CA's directory to a new
+    CA's.
+    """
+    for path in (previous / _DIRECTORY).glob('*.crt'):
+        save_issued(authority, path.read_bytes())

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Signing with the key of a node's certificate, and checking what another node
-signed, whoever brings it."""
+"""Signs messages with a node's TLS key, and verifies other nodes' signatures.
+
+A signature proves the origin of a message even if a third node relays it.
+"""
 
 import functools
 import logging
@@ -18,25 +20,26 @@ from glance_geo.replication.pki.certificates import Certificate
 
 LOG = logging.getLogger(__name__)
 
-# TLS signs with the same key, and never a text that begins so.
+# Domain separation: TLS uses the same key, but never signs this prefix.
 _PURPOSE = b'glance_geo signs\0'
 _ALGORITHM = ec.ECDSA(hashes.SHA256())
 
 
 class Signed(NamedTuple):
-    """What shows who signed a text.
+    """A signature together with the certificate that is needed to verify it.
 
-    :ivar certificate: of the node, as DER
+    :ivar certificate: the signing node's certificate, as DER
     """
 
     certificate: bytes
     signature: bytes
 
 
-class _Known(NamedTuple):
-    """A certificate of which an authority is known.
+class _TrustedCertificate(NamedTuple):
+    """A certificate that was issued by a trusted CA.
 
-    :ivar ends: when the first of the two does; microseconds since 1970
+    :ivar ends: the earlier of the expiry times of the certificate and the CA,
+        in microseconds since 1970
     """
 
     certificate: Certificate
@@ -45,11 +48,14 @@ class _Known(NamedTuple):
 
 
 class Signer:
-    """Signs as one node, and knows who else signed. Safe for several threads.
+    """Signs messages as one node, and verifies other nodes' signatures.
+    Thread-safe.
 
-    :param authorities: the certificates of those that are trusted, as PEM
-    :param certificate: the node's; others may follow it
-    :param key: the node's
+    :param authorities: certificates of the trusted certificate authorities, as
+        PEM
+    :param certificate: the node's PEM certificate, optionally followed by its
+        chain
+    :param key: the node's private key, as PEM
     """
 
     def __init__(self, authorities: bytes, certificate: bytes, key: bytes):
@@ -60,8 +66,12 @@ class Signer:
         self._key = _private_key(key)
 
     def sign(self, text: bytes) -> Signed | None:
-        """Return what shows that this node signed a text; None: it has a key
-        of another kind than "glance-geo site init" makes."""
+        """Sign a message with this node's key, using ECDSA with SHA-256.
+
+        :returns: the signature and this node's certificate, or None if the key
+            is not a usable elliptic curve key such as "glance-geo site init"
+            creates
+        """
         if self._key is None:
             return None
         return Signed(
@@ -69,55 +79,74 @@ class Signer:
         )
 
     def who(self, text: bytes, signed: Signed) -> Certificate:
-        """Return the certificate of the node that signed a text.
+        """Verify the signature of a message, and return the signing node's
+        certificate.
 
-        :raises PeerRefused: nobody did whom a trusted authority knows
+        :raises PeerRefused: the signature is invalid, or the certificate is
+            expired or not from a trusted CA
         """
-        known = _known(signed.certificate, self._authorities)
-        if known is None or known.ends <= time.time_ns() // 1000:
-            raise errors.PeerRefused('no authority knows who signed it')
+        trusted = _load_trusted(signed.certificate, self._authorities)
+        if trusted is None or trusted.ends <= time.time_ns() // 1000:
+            raise errors.PeerRefused(
+                'the signing certificate has expired or was not issued by a '
+                'trusted CA'
+            )
         try:
-            known.key.verify(signed.signature, _PURPOSE + text, _ALGORITHM)
+            trusted.key.verify(signed.signature, _PURPOSE + text, _ALGORITHM)
         except exceptions.InvalidSignature:
-            raise errors.PeerRefused('it was not signed so') from None
-        return known.certificate
+            raise errors.PeerRefused(
+                'the signature does not match the message'
+            ) from None
+        return trusted.certificate
 
 
 def _private_key(key: bytes) -> ec.EllipticCurvePrivateKey | None:
     try:
-        found = serialization.load_pem_private_key(key, None)
+        private_key = serialization.load_pem_private_key(key, None)
     except (ValueError, TypeError, exceptions.UnsupportedAlgorithm) as error:
-        # TLS takes it all the same: others go on to ask this site.
-        LOG.info('Nothing is signed by this node: %s', error)
+        # TLS may still accept the key. Peers then query this site directly.
+        LOG.info(
+            'This node cannot sign messages, because its private key cannot '
+            'be loaded: %s',
+            error,
+        )
         return None
-    return found if isinstance(found, ec.EllipticCurvePrivateKey) else None
+    return (
+        private_key
+        if isinstance(private_key, ec.EllipticCurvePrivateKey)
+        else None
+    )
 
 
 @functools.lru_cache(2048)
-def _known(certificate: bytes, authorities: bytes) -> _Known | None:
-    """Return what a certificate says, if one of some authorities issued it."""
+def _load_trusted(
+    certificate: bytes, authorities: bytes
+) -> _TrustedCertificate | None:
+    """Parse a DER node certificate; return None unless a trusted CA issued it."""
     try:
-        found = x509.load_der_x509_certificate(certificate)
-        said, key = certificates.read(found), found.public_key()
+        parsed = x509.load_der_x509_certificate(certificate)
+        identity, key = certificates.read(parsed), parsed.public_key()
     except (ValueError, errors.ConfigurationInvalid):
         return None
-    if said.is_invitation or not isinstance(key, ec.EllipticCurvePublicKey):
+    if identity.is_invitation or not isinstance(
+        key, ec.EllipticCurvePublicKey
+    ):
         return None
-    by = issuer(found, x509.load_pem_x509_certificates(authorities))
-    if by is None:
+    ca = issuer(parsed, x509.load_pem_x509_certificates(authorities))
+    if ca is None:
         return None
-    ends = int(by.not_valid_after_utc.timestamp() * 1e6)
-    return _Known(said, key, min(said.ends, ends))
+    ends = int(ca.not_valid_after_utc.timestamp() * 1e6)
+    return _TrustedCertificate(identity, key, min(identity.ends, ends))
 
 
 def issuer(
-    found: x509.Certificate, authorities: Iterable[x509.Certificate]
+    certificate: x509.Certificate, authorities: Iterable[x509.Certificate]
 ) -> x509.Certificate | None:
-    """Return the authority, of some, that signed a certificate."""
-    for each in authorities:
+    """Return the CA among ``authorities`` that signed a certificate, or None."""
+    for ca in authorities:
         try:
-            found.verify_directly_issued_by(each)
+            certificate.verify_directly_issued_by(ca)
         except (ValueError, TypeError, exceptions.InvalidSignature):
             continue
-        return each
+        return ca
     return None

@@ -1,67 +1,82 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an error of TLS means: whose certificate is the trouble, and what to
-do. ``it`` is the node at the other end."""
+"""Translates TLS errors into messages that name the faulty certificate and the
+fix.
+"""
 
 import ssl
 
-_NEW = '"glance-geo keys renew", where the authority is, makes a new one'
-_UNKNOWN = 'no authority in ca_file here has signed its certificate'
-_ENDED = 10
-# By the codes of OpenSSL's X509_V_ERR_…: what is wrong with its certificate.
-_ITS = {
-    9: 'its certificate does not count yet: the clock is wrong here, or where '
-    'the authority is',
-    _ENDED: f'its certificate has ended: {_NEW}',
-    2: _UNKNOWN,
-    18: _UNKNOWN,
-    19: _UNKNOWN,
-    20: _UNKNOWN,
-    21: _UNKNOWN,
-    62: 'its certificate does not name this address: "glance-geo site init '
-    '--address" does',
+_RENEWAL_ADVICE = (
+    'to renew, run "glance-geo keys renew" on the host that has the CA'
+)
+_UNKNOWN_CA = (
+    "the peer's certificate is not signed by any CA in this node's ca_file"
+)
+_EXPIRED_CODE = 10
+# Problems with the peer's certificate, by OpenSSL X509_V_ERR code.
+_PEER_CERTIFICATE_ERRORS = {
+    9: "the peer's certificate is not valid yet: check the clocks of this "
+    'node and of the host that has the CA',
+    _EXPIRED_CODE: f"the peer's certificate has expired: {_RENEWAL_ADVICE}",
+    2: _UNKNOWN_CA,
+    18: _UNKNOWN_CA,
+    19: _UNKNOWN_CA,
+    20: _UNKNOWN_CA,
+    21: _UNKNOWN_CA,
+    62: "the peer's certificate is not valid for this address: reissue it "
+    'with "glance-geo site init --address"',
 }
-_ITS[64] = _ITS[62]
-# By what the other end answers: what is wrong with the one of this node.
-_OWN = {
-    'ALERT_CERTIFICATE_EXPIRED': 'it says that the certificate of this node '
-    f'has ended: {_NEW}',
-    'ALERT_UNKNOWN_CA': 'its ca_file does not name the authority that signed '
-    'the certificate of this node',
-    'ALERT_BAD_CERTIFICATE': 'it refuses the certificate of this node, which '
-    'may not count yet, where the clock is wrong there or where it was made; '
-    'or not name the address at which it was reached ("glance-geo site init '
-    '--address")',
+_PEER_CERTIFICATE_ERRORS[64] = _PEER_CERTIFICATE_ERRORS[62]
+# Problems with this node's certificate, by the TLS alert that the peer sends.
+_LOCAL_CERTIFICATE_ERRORS = {
+    'ALERT_CERTIFICATE_EXPIRED': 'the peer reports that the certificate of '
+    f'this node has expired: {_RENEWAL_ADVICE}',
+    'ALERT_UNKNOWN_CA': "the peer's ca_file does not contain the CA that "
+    'signed the certificate of this node',
+    'ALERT_BAD_CERTIFICATE': 'the peer rejects the certificate of this '
+    'node, which may not be valid yet (check the clocks of the peer and the '
+    'CA host), or may not include the address that the peer connected to '
+    '("glance-geo site init --address")',
 }
 
 
-def has_ended(error: BaseException | None) -> bool:
-    """Say whether something failed since a certificate had ended."""
+def is_expiry_error(error: BaseException | None) -> bool:
+    """Return True if an error, or its cause, is an expired peer certificate."""
     while error is not None:
         if isinstance(error, ssl.SSLCertVerificationError):
-            return error.verify_code == _ENDED
+            return error.verify_code == _EXPIRED_CODE
         error = error.__cause__ or error.__context__
     return False
 
 
-def is_about_certificates(error: BaseException | None) -> bool:
-    """Say whether something failed for a certificate: otherwise a connection
-    that broke, or never came about, did so on its way."""
+def is_certificate_error(error: BaseException | None) -> bool:
+    """Return True if an error, or its cause, is a certificate rejected by
+    either side.
+
+    Other connection errors indicate a network problem.
+    """
     while error is not None:
         if isinstance(error, ssl.SSLCertVerificationError) or (
             isinstance(error, ssl.SSLError)
-            and any(reason in (error.reason or '') for reason in _OWN)
+            and any(
+                reason in (error.reason or '')
+                for reason in _LOCAL_CERTIFICATE_ERRORS
+            )
         ):
             return True
         error = error.__cause__ or error.__context__
     return False
 
 
-def explained(error: OSError) -> str:
-    """Return an error of a connection in words that say what to do."""
+def explain(error: OSError) -> str:
+    """Return a message for a connection error, with advice for certificate
+    problems.
+    """
     if isinstance(error, ssl.SSLCertVerificationError):
-        return _ITS.get(error.verify_code, error.verify_message)
+        return _PEER_CERTIFICATE_ERRORS.get(
+            error.verify_code, error.verify_message
+        )
     if isinstance(error, ssl.SSLError):
-        for reason, text in _OWN.items():
+        for reason, text in _LOCAL_CERTIFICATE_ERRORS.items():
             if reason in (error.reason or ''):
                 return text
         return error.reason or str(error)

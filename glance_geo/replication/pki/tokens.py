@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The token that invites a site: pure functions.
+"""Pure functions that encode and decode invitation tokens for new sites.
 
-It holds a key and a certificate that count for hours, the authorities by which
-the site knows the others, and where one of them is. What the site gets for it
-waits there, sealed: only the token opens it.
+A token contains a key and a certificate that are valid for some hours, the
+trusted CA certificates, and the address of the inviting site. The new site's
+permanent keys wait at the inviting site, encrypted with a secret that is
+derived from the token.
 """
 
 import base64
@@ -22,16 +23,17 @@ from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.identity import NodeKeys
 
-_BEGIN = 'geo1.'
-_LONGEST = 64 * 1024
+_PREFIX = 'geo1.'
+_MAX_BYTES = 64 * 1024
 
 
 class Token(NamedTuple):
-    """An invitation.
+    """A decoded invitation token, with which a new site joins the cluster.
 
-    :ivar by: the site that invites
-    :ivar address: where that is reached
-    :ivar keys: by which the invited site is known there
+    :ivar by: name of the inviting site
+    :ivar address: network address of the inviting site
+    :ivar keys: temporary credentials with which the new site authenticates
+        there
     """
 
     by: str
@@ -40,14 +42,14 @@ class Token(NamedTuple):
 
     @property
     def certificate(self) -> Certificate:
-        """The one that counts for hours; it names the invited site."""
+        """The token's short-lived certificate, which names the invited site."""
         return certificates.read(
             x509.load_pem_x509_certificate(self.keys.certificate)
         )
 
 
-def _private(key: bytes) -> bytes:
-    """Return a private key, which comes as PEM, as DER."""
+def _key_to_der(key: bytes) -> bytes:
+    """Convert a private key from PEM to DER."""
     return serialization.load_pem_private_key(key, None).private_bytes(
         serialization.Encoding.DER,
         serialization.PrivateFormat.PKCS8,
@@ -55,84 +57,94 @@ def _private(key: bytes) -> bytes:
     )
 
 
-def _box(token: NodeKeys) -> fernet.Fernet:
+def _cipher(token: NodeKeys) -> fernet.Fernet:
     secret = HKDF(
         hashes.SHA256(), 32, None, b'glance_geo: what a token opens'
-    ).derive(_private(token.key))
+    ).derive(_key_to_der(token.key))
     return fernet.Fernet(base64.urlsafe_b64encode(secret))
 
 
 def seal(token: NodeKeys, keys: NodeKeys) -> bytes:
-    """Return keys so that only whoever has a token can read them.
+    """Encrypt a node's keys so that only the holder of an invitation token can
+    read them.
 
-    :param token: the keys that are in it
+    :param token: the temporary keys in the token, from which the secret is
+        derived
     """
-    return _box(token).encrypt(msgpack.packb(list(keys)))
+    return _cipher(token).encrypt(msgpack.packb(list(keys)))
 
 
 def unseal(token: NodeKeys, sealed: object) -> NodeKeys:
-    """Return the keys that were sealed for a token.
+    """Decrypt the node keys that ``seal`` encrypted for an invitation token.
 
-    :raises PeerMisbehaved: there are none
+    :param token: the temporary keys in the token
+    :raises PeerMisbehaved: ``sealed`` is malformed or was encrypted for
+        another token
     """
     try:
         keys = msgpack.unpackb(
-            _box(token).decrypt(sealed if isinstance(sealed, bytes) else b'')
+            _cipher(token).decrypt(
+                sealed if isinstance(sealed, bytes) else b''
+            )
         )
         return NodeKeys(*keys)
     except (fernet.InvalidToken, TypeError) as error:
         raise errors.PeerMisbehaved(
-            'what came is not what this token opens'
+            'the keys sent by the inviting site cannot be decrypted with '
+            'this token'
         ) from error
 
 
 def encode(token: Token) -> str:
-    """Return a token as a line of letters, digits, ``-`` and ``_``."""
+    """Encode an invitation token as one line: ``geo1.`` followed by URL-safe
+    base64.
+    """
     trusted, certificate, key, _ = token.keys
     packed = msgpack.packb(
         [
             token.by,
             str(token.address),
             [
-                each.public_bytes(serialization.Encoding.DER)
-                for each in x509.load_pem_x509_certificates(trusted)
+                ca.public_bytes(serialization.Encoding.DER)
+                for ca in x509.load_pem_x509_certificates(trusted)
             ],
             x509.load_pem_x509_certificate(certificate).public_bytes(
                 serialization.Encoding.DER
             ),
-            _private(key),
+            _key_to_der(key),
         ]
     )
     text = base64.urlsafe_b64encode(zlib.compress(packed, 9)).decode()
-    return _BEGIN + text.rstrip('=')
+    return _PREFIX + text.rstrip('=')
 
 
 def decode(text: str) -> Token:
-    """Return what a token says.
+    """Parse the text form of an invitation token, ignoring whitespace.
 
-    :raises ConfigurationInvalid: it is none, or not whole
+    :raises ConfigurationInvalid: the text is not a token, or is incomplete
     """
-    text = ''.join(text.split())  # a terminal may have broken the line
+    text = ''.join(text.split())  # a terminal may have wrapped the line
     try:
-        if not text.startswith(_BEGIN):
-            raise ValueError(f'it does not begin with {_BEGIN}')
+        if not text.startswith(_PREFIX):
+            raise ValueError(f'the token does not begin with {_PREFIX}')
         packed = base64.urlsafe_b64decode(
-            text.removeprefix(_BEGIN) + '=' * (-(len(text) - len(_BEGIN)) % 4)
+            text.removeprefix(_PREFIX)
+            + '=' * (-(len(text) - len(_PREFIX)) % 4)
         )
-        by, address, trusted, certificate, key = msgpack.unpackb(
-            zlib.decompressobj().decompress(packed, _LONGEST)
+        inviter, address, trusted, certificate, key = msgpack.unpackb(
+            zlib.decompressobj().decompress(packed, _MAX_BYTES)
         )
-        at = topology.parse_address(address)
-        if at is None:
-            raise ValueError('it names no address')
+        parsed_address = topology.parse_address(address)
+        if parsed_address is None:
+            raise ValueError('the token contains no valid address')
         pem = serialization.Encoding.PEM
-        found = Token(
-            str(by),
-            at,
+        token = Token(
+            str(inviter),
+            parsed_address,
             NodeKeys(
                 b''.join(
-                    x509.load_der_x509_certificate(each).public_bytes(pem)
-                    for each in trusted
+                    x509.load_der_x509_certificate(ca).public_bytes(pem)
+                    for ca in trusted
                 ),
                 x509.load_der_x509_certificate(certificate).public_bytes(pem),
                 serialization.load_der_private_key(key, None).private_bytes(
@@ -142,7 +154,7 @@ def decode(text: str) -> Token:
                 ),
             ),
         )
-        found.certificate  # noqa: B018  # raises where it names no site
+        token.certificate  # noqa: B018  # raises where it names no site
     except (
         ValueError,
         TypeError,
@@ -152,7 +164,7 @@ def decode(text: str) -> Token:
         errors.ConfigurationInvalid,
     ) as error:
         raise errors.ConfigurationInvalid(
-            f'this is no token of "glance-geo site invite", or not all of it: '
-            f'{error}'
+            'the token is invalid or incomplete; copy the entire token '
+            f'printed by "glance-geo site invite": {error}'
         ) from error
-    return found
+    return token

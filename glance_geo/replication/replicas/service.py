@@ -213,7 +213,7 @@ class Storage:
             'chunks_passed_through': self.passer.chunks_passed_through,
             'reads': self.reads.state(),
             'store': {
-                **status.of_chunks(self._store),
+                **status.chunk_store_status(self._store),
                 'error': self.chunks.collector.error,
                 'damaged': dict(self.chunks.inventory.damaged),
                 'scrub': self.chunks.scrubber.status(),

@@ -103,7 +103,7 @@ class Connection(httputil.HTTPServerConnectionDelegate):
 
     def _account(self) -> str:
         """Return on whose account it goes."""
-        shown = certificates.shown(self.certificate)
+        shown = certificates.from_peer_cert(self.certificate)
         admission = self.server.service.admission
         return admission.account(shown) if admission else shown.site
 
@@ -112,7 +112,7 @@ class Connection(httputil.HTTPServerConnectionDelegate):
         certificate is known before it has been accepted."""
         admission = self.server.service.admission
         site = admission and admission.hosts.get(self.address)
-        return f'TLS: {tls_errors.explained(error)}' + (
+        return f'TLS: {tls_errors.explain(error)}' + (
             f' (by its address it is site {site})' if site else ''
         )
 

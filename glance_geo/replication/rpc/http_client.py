@@ -182,12 +182,12 @@ class Exchanges:
         except (httpx.TransportError, OSError) as error:
             text = str(error) or type(error).__name__
             self.last_error, self._failed = text, time.monotonic()
-            self.has_ended = tls_errors.has_ended(error)
+            self.has_ended = tls_errors.is_expiry_error(error)
             self._ask_another(address)
             raise errors.Unreachable(
                 f'site {self.site} ({address}): {text}',
                 None
-                if tls_errors.is_about_certificates(error)
+                if tls_errors.is_certificate_error(error)
                 else f'{self.label} is cut off',
             ) from error
 
@@ -220,7 +220,7 @@ class Exchanges:
     def _check(self, answer: httpx.Response) -> None:
         network = answer.extensions.get('network_stream')
         tls = network.get_extra_info('ssl_object') if network else None
-        shown = certificates.shown(tls.getpeercert() if tls else None)
+        shown = certificates.from_peer_cert(tls.getpeercert() if tls else None)
         if shown.site != self.site:
             raise errors.PeerRefused(
                 f'{self.address} is site {shown.site}, not {self.site}: '

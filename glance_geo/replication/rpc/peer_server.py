@@ -193,7 +193,9 @@ class PeerServer:
     def __call__(self, request: webob.Request) -> webob.Response:
         caller = None
         try:
-            caller = certificates.shown(request.environ.get(PEER_ENVIRON))
+            caller = certificates.from_peer_cert(
+                request.environ.get(PEER_ENVIRON)
+            )
             call = self._calls.get(request.path_info)
             if call is None and request.path_info != invitations.CALL:
                 raise webob.exc.HTTPNotFound(f'no call {request.path_info}')

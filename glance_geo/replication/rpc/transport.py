@@ -104,7 +104,7 @@ class _Link(httpcore.NetworkStream):
             patience.waited(time.monotonic() - began)
             raise late(str(error) if patience.left else _SLOW) from error
         except OSError as error:
-            raise failed(tls_errors.explained(error)) from error
+            raise failed(tls_errors.explain(error)) from error
         patience.waited(time.monotonic() - began, length(done))
         return done
 
@@ -172,7 +172,7 @@ class _Link(httpcore.NetworkStream):
             raise httpcore.ConnectTimeout(str(error)) from error
         except OSError as error:
             self.close()
-            raise httpcore.ConnectError(tls_errors.explained(error)) from error
+            raise httpcore.ConnectError(tls_errors.explain(error)) from error
 
     def get_extra_info(self, info: str) -> Any:
         if info == 'ssl_object' and isinstance(self._socket, ssl.SSLSocket):
