@@ -372,7 +372,7 @@ class ImageReader:
         # _END is larger than any image.
         self._stop = _END if length is None else start + length
         root = self.manifest(start)
-        self._refs.touch(self._image, self._name)
+        self._refs.mark_used(self._image, self._name)
         stop = root.size if length is None else min(root.size, start + length)
         with contextlib.ExitStack() as cleanup:
             # A single window is loaded before this method returns and needs no

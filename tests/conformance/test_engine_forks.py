@@ -90,7 +90,7 @@ pid = ctypes.PyDLL(None).fork()
 if pid == 0:
     try:
         data_api.records.get('image', 'i')
-    except errors.EngineUnavailable as error:
+    except errors.BackendUnavailable as error:
         os._exit(7 if 'lazy-apps' in str(error) else 8)
     finally:
         os._exit(9)

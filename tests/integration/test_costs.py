@@ -149,7 +149,7 @@ def everything_often(node, manifest):
     kept = node.agent.chunks
     view = store.view([id], manifest)
     yield 'read', lambda: view.load([manifest])
-    yield 'is read', lambda: store.refs.touch(id, manifest)
+    yield 'is read', lambda: store.refs.mark_used(id, manifest)
     yield 'room', store.check_space
     yield 'tight', store.has_disk_pressure
     yield 'room soon', kept.upkeep.make_room_soon

@@ -78,7 +78,7 @@ def test_p8_an_upload_while_the_backup_was_made_stays(paris, monkeypatch):
         return real(store, *arguments)
 
     real = pack_backup.save
-    monkeypatch.setattr(backups.saved, 'save', save)
+    monkeypatch.setattr(backups.pack_backup, 'save', save)
     paris.save()
     told, known = paris.read(), paris.records.get('image', IMAGE)
     assert told

@@ -394,8 +394,8 @@ def test_p3_what_is_here_is_read_with_nothing_writable(
     path = small_disk / 'c'
     killed(
         path,
-        'from glance_geo.store.chunks import folder\n'
-        'folder.RESERVE = 0\nput(store, data_of(400_000))',
+        'from glance_geo.store.chunks import directory\n'
+        'directory.RESERVE = 0\nput(store, data_of(400_000))',
     )
     running = None
     if log == 'no log':

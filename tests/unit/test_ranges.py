@@ -58,7 +58,7 @@ def test_p4_an_audit_of_equal_sites_reads_no_record(rng, monkeypatch):
     own, link = audits.digests_of(rennes), Ranged(paris)
     before = rennes.engine.given
     with monkeypatch.context() as patch:
-        patch.setattr(entries.write_names, 'decode', pytest.fail)
+        patch.setattr(entries.incarnations, 'decode', pytest.fail)
         done = run(rennes, link, own)
     # The sites' own notes tell whether something was written since.
     assert link.calls == 1 and link.bytes < 200

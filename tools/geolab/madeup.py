@@ -41,9 +41,9 @@ def wait_for_no_disk(connections: ConnectionPool) -> None:
     turn = connections.turn
 
     def quick(
-        durable: bool = True, waits: Callable[[], None] | None = None
+        durable: bool = True, on_wait: Callable[[], None] | None = None
     ) -> Any:
-        return turn(False, waits)
+        return turn(False, on_wait)
 
     connections.turn = quick  # type: ignore[method-assign]
 

@@ -174,7 +174,9 @@ class Cloud:
                 may_start=kept.current is None,
             )
         assert kept.current is not None and kept.done is not None
-        over = dataclasses.replace(kept.current, told=frozenset(self.names))
+        over = dataclasses.replace(
+            kept.current, informed=frozenset(self.names)
+        )
         note = round_notes._note(
             RoundHistory(over, over, over.id, vectors.digest(vector))
         )

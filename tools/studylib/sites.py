@@ -186,7 +186,7 @@ class Node:
             sync.peer.rtt = 2 * self._network.latency(self.site, site)
         self.syncs._choose()
         for site, sync in self.syncs.items():
-            if sync.is_partner and site in agreed.told:
+            if sync.is_partner and site in agreed.informed:
                 sync.peer._heard.vector = vector
                 sync.upkeep._agreed = agreed
 

@@ -246,7 +246,7 @@ class References:
             return
         self.add(image, manifest, COPY, domain)
 
-    def touch(self, image: str, manifest: bytes) -> None:
+    def mark_used(self, image: str, manifest: bytes) -> None:
         """Update an image's time of last use, at most once a minute.
 
         Errors are only logged, because a read must not depend on this update.
