@@ -62,7 +62,7 @@ def pytest_report_header():
 @pytest.fixture(scope='session', autouse=True)
 def fences(tmp_path_factory):
     """Where the tests' sites note their numbers: not in this host's /run."""
-    fence.FOLDER = str(tmp_path_factory.mktemp('fences'))
+    fence.DEFAULT_DIRECTORY = str(tmp_path_factory.mktemp('fences'))
 
 
 @pytest.fixture(autouse=True)

@@ -245,7 +245,7 @@ def _nodes(conf: cfg.ConfigOpts) -> SiteNodes | None:
     log = records(conf)
     if Trait.SHARED not in log.engine.traits:
         return None
-    return node_registry.Roster(
+    return node_registry.BackendNodeRegistry(
         log.local_state,
         NodeName(options.node_name(conf)),
         f'{_host()} {conf[options.GROUP].agent_socket}',

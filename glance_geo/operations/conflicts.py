@@ -69,7 +69,7 @@ def open_conflicts(records: RecordReader) -> Iterator[Value]:
     """Yield the values of all conflicts of this site's records."""
     for kind in KINDS:
         for record in records.list(kind):
-            if index_terms.gone_since(record) is None:
+            if index_terms.deletion_time(record) is None:
                 yield from values_of(record)
 
 
@@ -79,7 +79,7 @@ def find(records: RecordReader, kind: str, id: str) -> Record:
     :raises ConfigurationInvalid: there is none
     """
     record = records.get(kind, id)
-    if record is None or index_terms.gone_since(record) is not None:
+    if record is None or index_terms.deletion_time(record) is not None:
         raise errors.ConfigurationInvalid(f'no {kind} {id}')
     return record
 

@@ -62,7 +62,7 @@ def remove(
             f'{retirement.also_holds(lost)}. Start it until other nodes have '
             f'them, or give them up with --force'
         )
-    node_registry.forget(records.local_state, node)
+    node_registry.remove_node(records.local_state, node)
     records.update(
         'site', records.site, lambda present: _without(present, node)
     )

@@ -137,14 +137,14 @@ def restore(records: RecordStore, id: str) -> Record:
             f'"glance-geo audit" brings it if another site has it'
         )
     validation.check_record(record)
-    if index_terms.gone_since(record) is not None:
+    if index_terms.deletion_time(record) is not None:
         raise errors.RecordInvalid(
             f'{one.key} is a deletion: there is nothing to restore'
         )
     target, extra = _target(records, record)
 
     def change(present: Record | None) -> dict[str, Any]:
-        if present is not None and index_terms.gone_since(present) is None:
+        if present is not None and index_terms.deletion_time(present) is None:
             raise errors.RecordInvalid(
                 f'{target.replace("/", " ", 1)} is there, and not deleted: '
                 f'nothing is restored over it; delete it first, or discard '
@@ -173,7 +173,7 @@ def _target(
         return record.key, {}
     present = records.get(record.kind, record.id)
     deleted = (
-        present is not None and index_terms.gone_since(present) is not None
+        present is not None and index_terms.deletion_time(present) is not None
     )
     if not deleted and not records.is_marked(record.key, record.creation):
         return record.key, {}

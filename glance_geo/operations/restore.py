@@ -21,7 +21,7 @@ from glance_geo.core.interfaces.progress import (
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, includes, join
 from glance_geo.db.migration.read_only import BackendReader
-from glance_geo.db.records.record_store import OF_AGENTS, RecordStore
+from glance_geo.db.records.record_store import AGENT_KINDS, RecordStore
 from glance_geo.operations import backups, metadata, record_files, stores
 from glance_geo.operations.referenced_data import Known
 from glance_geo.store.chunks import pack_backup
@@ -133,7 +133,7 @@ def _count_newer(present: BackendReader, vector: Context, path: str) -> int:
     newer = [
         record.seen
         for record in present.everything()
-        if record.kind not in OF_AGENTS
+        if record.kind not in AGENT_KINDS
         and not includes(vectors.Vector(vector), record.seen)
     ]
     if newer:

@@ -276,7 +276,9 @@ def begin_anew(
         begin,
         progress,
         str(Path(export).absolute().parent),
-        lambda count, size: limits.check_room_for(records.engine, count, size),
+        lambda count, size: limits.check_free_space(
+            records.engine, count, size
+        ),
     )
     return BegunAnew(
         found.compared,

@@ -12,8 +12,12 @@ from glance_geo.core.interfaces.backend import Trait
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends import open_engine
 from glance_geo.db.records import node_registry
-from glance_geo.db.records.local_state import Notes
-from glance_geo.db.records.node_registry import AT_SITE, Heartbeat, Roster
+from glance_geo.db.records.local_state import LocalStateStore
+from glance_geo.db.records.node_registry import (
+    AT_SITE,
+    BackendNodeRegistry,
+    Heartbeat,
+)
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import leader_tasks
 from glance_geo.replication.cluster.site_status import Standing
@@ -128,7 +132,7 @@ def test_an_agent_that_was_replaced_while_it_stood_still_says_so(site):
 
 def test_a_node_that_will_not_return_is_forgotten(site):
     first, second = site.start(NAMES[0]), site.start(NAMES[1])
-    node_registry.forget(site.notes, NAMES[0])
+    node_registry.remove_node(site.notes, NAMES[0])
     second.send_heartbeat(None)
     assert list(second.list_nodes()) == [NAMES[1]]
     # It did return.
@@ -141,7 +145,10 @@ def test_one_leads_at_any_moment_of_the_real_time(engine):
     """Nodes in threads, each of which stands still now and then."""
     heartbeat, ends = Heartbeat(0.05, 0.4), threading.Event()
     nodes = [
-        Roster(Notes(engine, 'paris'), name, name, heartbeat) for name in NAMES
+        BackendNodeRegistry(
+            LocalStateStore(engine, 'paris'), name, name, heartbeat
+        )
+        for name in NAMES
     ]
     for node in nodes:
         node.join(None)

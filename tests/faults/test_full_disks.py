@@ -119,7 +119,7 @@ def test_p1_a_site_begins_anew_only_if_what_it_gets_has_room(disk, rng):
     begun, peer = [], Marked(large(rng, 400))
 
     def check(count, size):
-        limits.check_room_for(store.engine, count, size)
+        limits.check_free_space(store.engine, count, size)
 
     with pytest.raises(errors.DiskFull, match='--export'):
         bootstrap.run(store, peer, begun.append, folder=str(folder))

@@ -166,7 +166,7 @@ def test_p4_a_disk_that_was_put_back_while_the_host_was_down(
         write(store, f'i{number}')
     store.engine.close()
     put_back_in_place(folder, kept)
-    for path in os.scandir(fence.FOLDER):
+    for path in os.scandir(fence.DEFAULT_DIRECTORY):
         os.unlink(path)
     monkeypatch.setattr(fence, 'boot_id', lambda: 'next-boot')
     again = opened(folder)
@@ -250,7 +250,7 @@ def test_p4_a_redis_that_was_put_back(tmp_path, while_open):
 def test_p4_without_a_place_for_the_fence_each_start_takes_a_new_name(
     tmp_path, monkeypatch, caplog
 ):
-    monkeypatch.setattr(fence, 'FOLDER', str(tmp_path / 'missing'))
+    monkeypatch.setattr(fence, 'DEFAULT_DIRECTORY', str(tmp_path / 'missing'))
     monkeypatch.setattr(fence, '_SHARED_MEMORY', str(tmp_path / 'none'))
     store = opened(tmp_path)
     write(store)

@@ -8,7 +8,7 @@ from glance.common import exception
 from webob import exc
 
 from glance_geo.core.records import codec, limits
-from glance_geo.db.records.limits import Bounds
+from glance_geo.db.records.limits import WriteLimiter
 from tests.histories.world import World, user
 
 GREEDY, MODEST = 'greedy', 'modest'
@@ -30,7 +30,7 @@ def running(seed=0, names=SITES):
 
 def bound(site, given):
     """Give a site other limits than the defaults."""
-    site.records._bounds = Bounds(site.records.engine, given)
+    site.records._bounds = WriteLimiter(site.records.engine, given)
 
 
 @contextlib.contextmanager

@@ -266,7 +266,7 @@ def test_p4_what_many_sites_wrote_at_once_is_made_smaller_and_kept(scaled):
 def test_what_made_way_does_not_fill_the_disk(monkeypatch):
     from glance_geo.db.records import quarantine
 
-    monkeypatch.setattr(quarantine, '_TAKEN_MAXIMUM', 3)
+    monkeypatch.setattr(quarantine, '_MAX_PRUNED_ENTRIES', 3)
     with greedy.running() as world:
         records = world.sites['paris'].records
         for n in range(10):

@@ -110,7 +110,10 @@ class Convergence(RuleBasedStateMachine):
         site = self.at(site)
         self.wall += 7
         before = self.sites[site].get(kind, id)
-        if before is not None and index_terms.gone_since(before) is not None:
+        if (
+            before is not None
+            and index_terms.deletion_time(before) is not None
+        ):
             return  # the data API answers 404
         # Deletions say what they have seen, as it does.
         if change.get('deletion') not in (None, REMOVED):

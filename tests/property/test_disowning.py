@@ -114,7 +114,7 @@ class Disowning(RuleBasedStateMachine):
             and self.shut_out
             or (
                 before is not None
-                and index_terms.gone_since(before) is not None
+                and index_terms.deletion_time(before) is not None
             )
         ):
             return

@@ -10,7 +10,7 @@ from geolab import uploads
 from glance_geo.core.topology import Address, node_name
 from glance_geo.core.transfer import hedges, provider, stragglers
 from glance_geo.db.backends.memory import MemoryEngine
-from glance_geo.db.records.node_registry import Heartbeat, Roster
+from glance_geo.db.records.node_registry import BackendNodeRegistry, Heartbeat
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
 from glance_geo.replication.cluster import admission
@@ -109,7 +109,9 @@ class Site:
                 else None
             ),
             nodes=(
-                Roster(self.records.local_state, node, node, Heartbeat(0.2))
+                BackendNodeRegistry(
+                    self.records.local_state, node, node, Heartbeat(0.2)
+                )
                 if self.shares
                 else None
             ),

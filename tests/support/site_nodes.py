@@ -6,8 +6,8 @@ import itertools
 
 from glance_geo.core.interfaces.backend import Entry, PutResult, Trait
 from glance_geo.core.topology import Address, node_name
-from glance_geo.db.records.local_state import Notes
-from glance_geo.db.records.node_registry import Roster
+from glance_geo.db.records.local_state import LocalStateStore
+from glance_geo.db.records.node_registry import BackendNodeRegistry
 
 NAMES = [node_name('paris', node) for node in ('a', 'b', 'c')]
 
@@ -65,7 +65,7 @@ class Nodes:
 
     def __init__(self, engine):
         self.engine = Interrupted(engine)
-        self.notes = Notes(self.engine, 'paris')
+        self.notes = LocalStateStore(self.engine, 'paris')
         self.now = 0.0
         self.behind = {}
         self.nodes = {}
@@ -73,7 +73,7 @@ class Nodes:
     def start(self, name, place=None):
         """Start a node, again if it runs."""
         self.behind[name] = 1000.0 * len(self.behind)
-        node = Roster(
+        node = BackendNodeRegistry(
             self.notes,
             name,
             place or f'host of {name}',

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from glance_geo.db.backends.memory import MemoryEngine
-from glance_geo.db.records.local_state import Notes
+from glance_geo.db.records.local_state import LocalStateStore
 from glance_geo.replication.cluster import dead_sites
 from glance_geo.replication.cluster.dead_sites import AbsentSites
 
@@ -46,7 +46,7 @@ class Watch:
         clock = SimpleNamespace(monotonic=lambda: self.now)
         monkeypatch.setattr(dead_sites, 'time', clock)
         self.syncs = Syncs()
-        self.notes = Notes(MemoryEngine(), 'paris')
+        self.notes = LocalStateStore(MemoryEngine(), 'paris')
         self.start()
 
     def start(self):

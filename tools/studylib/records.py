@@ -45,8 +45,8 @@ class SimulatedRecords(RecordStore):
     def vector(self) -> Context:
         return Vector(self._once('vector', None, super().vector))
 
-    def _newer_of(self, than: Mapping[str, int]) -> list[str]:
-        find = super()._newer_of
+    def _incarnations_newer_than(self, than: Mapping[str, int]) -> list[str]:
+        find = super()._incarnations_newer_than
         return self._once('newer', than, lambda: find(than))
 
     def _beyond(self) -> dict[str, bytes]:

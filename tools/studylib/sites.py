@@ -10,7 +10,7 @@ from typing import Any
 from glance_geo.core.records.record import Context, Record, Unreadable
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.topology import Address, NodeName
-from glance_geo.db.records.node_registry import Roster
+from glance_geo.db.records.node_registry import BackendNodeRegistry
 from glance_geo.replication.cluster import admission, leader_tasks, site_keys
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.cluster.leader import (
@@ -99,7 +99,7 @@ class Node:
         # Who is alone says nothing of its address: all know it.
         address = nodes[name] if len(nodes) > 1 else None
         self.presence = Presence(
-            Roster(
+            BackendNodeRegistry(
                 self.records.local_state,
                 name,
                 self._host,

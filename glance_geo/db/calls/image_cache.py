@@ -116,7 +116,7 @@ class ImageCacheCalls(DataAPICalls):
                 [f'image/{image_id}' for image_id in images]
             )
             if isinstance(record, Record)
-            and index_terms.gone_since(record) is not None
+            and index_terms.deletion_time(record) is not None
         }
 
     def get_hit_count(self, context, image_id, node_reference_url):

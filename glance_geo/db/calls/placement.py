@@ -255,6 +255,6 @@ class ImagePlacement:
         return sum(
             counter.bytes(quota.from_term(term))
             for term, _ in self._records.engine.scan(
-                index_terms.copies_index(owner)
+                index_terms.replica_demand_index(owner)
             )
         )

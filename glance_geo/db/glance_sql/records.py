@@ -25,7 +25,7 @@ from glance_geo.db.glance_sql.source import SQLSource
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.change_feed import PASS_SECONDS
 from glance_geo.db.records.local_state import wall_ms
-from glance_geo.db.records.record_store import OF_AGENTS, RecordStore
+from glance_geo.db.records.record_store import AGENT_KINDS, RecordStore
 
 _CHANGED = 'sql'
 # Polls overlap because Glance sets an image's timestamps from the clock of
@@ -43,7 +43,7 @@ def _check_agent_kind(kind: str) -> None:
 
     :raises ConfigurationInvalid: Glance's tables store this kind of record
     """
-    if kind not in OF_AGENTS:
+    if kind not in AGENT_KINDS:
         raise errors.ConfigurationInvalid(
             f'cannot access {kind} records: with metadata_backend = sql they '
             "are stored in Glance's own database, which only Glance may "

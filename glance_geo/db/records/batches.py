@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The records of a site in pieces: what one request of a peer costs is
-bounded, whatever there is, and who was cut off goes on where it was."""
+"""Paged access to a site's records, for replication and anti-entropy.
+
+Paging bounds the cost of one request from a peer, and lets the peer resume an
+interrupted sync.
+"""
 
 import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,7 +17,7 @@ from glance_geo.core.records.record import Context, Record, Unreadable, join
 from glance_geo.core.records.vectors import Vector
 from glance_geo.core.topology import incarnation_site, pruned_key
 from glance_geo.db.records import index_terms
-from glance_geo.db.records.change_feed import Followed
+from glance_geo.db.records.change_feed import ChangeIndexPoller
 from glance_geo.db.records.stability_rounds import Rounds
 from glance_geo.db.records.vectors import CHANGED
 
@@ -22,21 +25,22 @@ _BATCH = 200
 
 
 class RecordPages(Rounds):
-    """Gives records in pieces."""
+    """Record store layer that returns records and their digests in pages."""
 
     def __init__(
-        self, engine: MetadataBackend, site: str, fence_dir: str | None = None
+        self, backend: MetadataBackend, site: str, fence_dir: str | None = None
     ):
-        super().__init__(engine, site, fence_dir)
-        self._followed = Followed()
+        super().__init__(backend, site, fence_dir)
+        self._followed = ChangeIndexPoller()
 
-    # -- what is newer ----------------------------------------------------
+    # -- incremental replication --
     def newer(self, than: Mapping[str, int]) -> Iterator[Record | Unreadable]:
-        """Yield the records with writes that a vector has not seen.
+        """Yield the records with writes that the version vector ``than``
+        lacks.
 
-        Per incarnation in the order of the writes; a record that is newer in
-        several is yielded once. In the place of one that can't be read comes
-        word of it, once for each of its newer writes.
+        Records are yielded once each, by incarnation and in write order. A
+        record that cannot be decoded is reported as ``Unreadable``, once for
+        each of its newer writes.
         """
         sent: set[str] = set()
         if not self.numbered:
@@ -44,9 +48,9 @@ class RecordPages(Rounds):
                 yield from self._states(keys)
             return
         for index in self.engine.indexes(index_terms.SEEN):
-            known = than.get(index[len(index_terms.SEEN) :], 0)
-            for _, found in self._of_index(index, known + 1, sent):
-                yield found
+            peer_counter = than.get(index[len(index_terms.SEEN) :], 0)
+            for _, record in self._of_index(index, peer_counter + 1, sent):
+                yield record
 
     def _of_index(
         self, index: str, position: int, sent: set[str]
@@ -54,44 +58,46 @@ class RecordPages(Rounds):
         start = b'%016x' % position
         incarnation = index.removeprefix(index_terms.SEEN)
         batch = _BATCH
-        ended: set[str] = set()
+        boundary_keys: set[str] = set()
         while True:
             page = self.engine.scan(index, start, None, False, batch)
             counters = {
                 key: int(term[:16], 16)
                 for term, key in page
-                if key not in sent and key not in ended
+                if key not in sent and key not in boundary_keys
             }
-            for found in self._states(list(counters)):
-                if isinstance(found, Unreadable):
-                    found = dataclasses.replace(
-                        found, dot=(incarnation, counters[found.key])
+            for record in self._states(list(counters)):
+                if isinstance(record, Unreadable):
+                    record = dataclasses.replace(
+                        record, dot=(incarnation, counters[record.key])
                     )
-                elif len(found.seen) > 1:  # it is in other indexes, too
-                    sent.add(found.key)
-                yield counters[found.key], found
+                elif len(record.seen) > 1:  # other indexes list it too
+                    sent.add(record.key)
+                yield counters[record.key], record
             if len(page) < batch:
                 return
-            # Not past it: two records may have seen the same write. Of a site
-            # that means harm, more of them than are read at a time.
+            # Resume at the last term, not after it: two records can contain
+            # the same write. A malicious site can create more such records
+            # than fit in one batch.
             last = page[-1][0]
-            ended = {key for term, key in page if term == last}
+            boundary_keys = {key for term, key in page if term == last}
             batch = 2 * batch if last == start else _BATCH
             start = last
 
     def newer_page(
         self, than: Mapping[str, int], limit: int, marked: bytes | None = None
     ) -> RecordPage:
-        """Begin a page of what is newer than a vector.
+        """Return a lazy page of the records that a peer has not seen yet.
 
-        :param limit: of records, about
-        :param marked: where to go on among the markers, which come first;
-            None: none of them
+        :param than: the peer's version vector
+        :param limit: approximate maximum number of records
+        :param marked: position at which to resume among the deletion markers,
+            which are sent first; None to send no markers
         """
-        # Read before the records: what is written meanwhile is sent, and
-        # then sent once more; the other order would skip it.
-        mine = self.vector() if than else self.whole_vector()
-        page = RecordPage(mine)
+        # Read the vector before the records. A concurrent write is then sent
+        # twice, whereas the opposite order would skip it.
+        local_vector = self.vector() if than else self.whole_vector()
+        page = RecordPage(local_vector)
         if self.numbered:
             page.records = self._page(page, Vector(than), limit, marked)
         else:
@@ -104,44 +110,55 @@ class RecordPages(Rounds):
         sent: set[str] = set()
         count = 0
         if marked is not None:
-            for term, found in self._marked(marked):
+            for term, record in self._markers_after(marked):
                 if count >= limit:
                     page.stop(than, marked)
                     return
-                yield found
+                yield record
                 count, marked = count + 1, term
         done: Context = {}
-        newer = self._newer_of(than)
+        newer = self._incarnations_newer_than(than)
         for name in newer:
-            number = known = than.get(name, 0)
+            number = peer_counter = than.get(name, 0)
             index = index_terms.SEEN + name
-            for number, found in self._of_index(index, known + 1, sent):
+            for number, record in self._of_index(
+                index, peer_counter + 1, sent
+            ):
                 # All writes before this one were sent.
-                if count >= limit and number - 1 > known:
+                if count >= limit and number - 1 > peer_counter:
                     done[name] = number - 1
-                    rest = {each: than.get(each, 0) for each in newer}
+                    rest = {
+                        incarnation: than.get(incarnation, 0)
+                        for incarnation in newer
+                    }
                     page.stop(
-                        _through(than, page.vector, {**rest, **done}), None
+                        _partial_page_vector(
+                            than, page.vector, {**rest, **done}
+                        ),
+                        None,
                     )
                     return
-                yield found
+                yield record
                 count += 1
-            whole = page.vector.get(name, 0)
+            local_counter = page.vector.get(name, 0)
             done[name] = (
-                number if whole == vectors.PRUNED else max(number, whole)
+                number
+                if local_counter == vectors.PRUNED
+                else max(number, local_counter)
             )
 
-    def _newer_of(self, than: Mapping[str, int]) -> list[str]:
-        """Return the incarnations of which there is something newer: of
-        hundreds mostly none, so that they are asked for all at once.
+    def _incarnations_newer_than(self, than: Mapping[str, int]) -> list[str]:
+        """Return the incarnations with local writes that ``than`` lacks.
 
-        Beyond what this site vouches for, too: it is sent all the same.
+        There can be hundreds of incarnations, mostly unchanged, so all are
+        queried in one request. Writes beyond the local version vector count
+        too, because they are also sent.
         """
         names = [
             index.removeprefix(index_terms.SEEN)
             for index in self.engine.indexes(index_terms.SEEN)
         ]
-        found, _ = self.engine.scan_and_get(
+        first_positions, _ = self.engine.scan_and_get(
             [
                 Range(
                     index_terms.SEEN + name,
@@ -153,11 +170,11 @@ class RecordPages(Rounds):
         )
         return [
             name
-            for name, any_newer in zip(names, found, strict=True)
+            for name, any_newer in zip(names, first_positions, strict=True)
             if any_newer
         ]
 
-    def _marked(
+    def _markers_after(
         self, after: bytes
     ) -> Iterator[tuple[bytes, Record | Unreadable]]:
         for place, index in enumerate(
@@ -166,14 +183,16 @@ class RecordPages(Rounds):
             mark = bytes([place])
             if mark < after[:1]:
                 continue
-            start = _behind(after[1:]) if mark == after[:1] else b''
+            start = _position_after(after[1:]) if mark == after[:1] else b''
             for term, key, entry in self._positions(index, start):
-                for found in self._decoded([(key, entry)]):
-                    yield mark + term, found
+                for record in self._decoded([(key, entry)]):
+                    yield mark + term, record
 
-    # -- comparing --------------------------------------------------------
+    # -- anti-entropy --
     def kind_indexes(self) -> list[str]:
-        """Return the indexes that each record is in one of."""
+        """Return the names of a set of indexes that together list every
+        record.
+        """
         return (
             [index_terms.CHANGED]
             if not self.numbered
@@ -183,32 +202,34 @@ class RecordPages(Rounds):
     def list_digests(
         self, index: str, after: bytes, until: bytes | None, limit: int
     ) -> tuple[list[RecordDigest], bytes | None]:
-        """Return the digests of an index's records after one position and
-        up to another, at most so many; reads these records.
+        """Read a range of an index and return a digest of each record in it.
 
-        :param until: the last position; None: to the end
-        :returns: (what was found, the last position that was looked at:
-            ``until``, if that were all)
+        :param after: index position after which the range starts
+        :param until: last position of the range; None for the end of the index
+        :param limit: maximum number of records to read
+        :returns: the digests and the last position examined, which is
+            ``until`` if the range is exhausted
         """
-        asked = (
+        scan_args = (
             index,
-            _behind(after),
-            None if until is None else _behind(until),
+            _position_after(after),
+            None if until is None else _position_after(until),
             False,
             limit,
         )
-        batch: Sequence[Any] = self.engine.fetch(*asked)
-        found = [
-            RecordDigest(term, each.key, digests.digest(each))
+        batch: Sequence[Any] = self.engine.fetch(*scan_args)
+        record_digests = [
+            RecordDigest(term, item.key, digests.digest(item))
             for (term, key, entry) in batch
-            for each in self._decoded([(key, entry)])
+            for item in self._decoded([(key, entry)])
         ]
         if len(batch) < limit:
-            # An entry that was lost must not end it early.
-            batch = self.engine.scan(*asked)
+            # A missing entry shortens the batch, but must not end the range
+            # early.
+            batch = self.engine.scan(*scan_args)
         last = until if len(batch) < limit else batch[-1][0]
-        met = {each.key for each in found}
-        for key in set(self.unreadable) - met:
+        listed_keys = {item.key for item in record_digests}
+        for key in set(self.unreadable) - listed_keys:
             kind, _, id = key.partition('/')
             if (
                 index_terms.kind_index(kind) == index
@@ -217,35 +238,42 @@ class RecordPages(Rounds):
                 and self.engine.get(key) is None
             ):
                 del self.unreadable[key]
-        return found, last
+        return record_digests, last
 
     def count_records(
         self, index: str, after: bytes, limit: int
     ) -> tuple[int, bytes | None]:
-        """Count an index's records after a position, up to so many.
+        """Count up to ``limit`` records after position ``after`` of an index.
 
-        :returns: (how many, where to go on; None: these were all)
+        :returns: the count and the position at which to resume, which is None
+            at the end of the index
         """
-        found = self.engine.scan(index, _behind(after), None, False, limit)
-        return len(found), found[-1][0] if len(found) == limit else None
+        positions = self.engine.scan(
+            index, _position_after(after), None, False, limit
+        )
+        return len(positions), positions[-1][0] if len(
+            positions
+        ) == limit else None
 
 
-def _behind(position: bytes) -> bytes:
-    """Return the first position after one; b'' is before all."""
+def _position_after(position: bytes) -> bytes:
+    """Return the first position after ``position``; b'' precedes all others."""
     return position + b'\0' if position else b''
 
 
-def _through(than: Context, mine: Context, newer: Context) -> Context:
-    """Return up to where a page goes that others follow.
+def _partial_page_vector(
+    than: Context, local_vector: Context, newer: Context
+) -> Context:
+    """Return the version vector that a peer reaches with a non-final page.
 
-    :param than: what the other site had
-    :param mine: what this one has
-    :param newer: up to where that has come of which there is something newer
+    :param than: the peer's vector before the page
+    :param local_vector: this site's vector
+    :param newer: the last counter sent for each incarnation with newer writes
     """
-    # What is settled here counts once all of it has come.
-    singly = {
+    # The entries for pruned incarnations apply only after the final page.
+    unpruned = {
         name: number
-        for name, number in mine.items()
+        for name, number in local_vector.items()
         if name != pruned_key(incarnation_site(name))
     }
-    return Vector({**join(than, singly), **newer}).compact()
+    return Vector({**join(than, unpruned), **newer}).compact()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Following changes on an engine that does not number its writes."""
+"""Change detection for metadata backends that do not number their writes."""
 
 import time
 from collections.abc import Iterator
@@ -11,78 +11,81 @@ from glance_geo.db.records.local_state import wall_ms
 
 _OVERLAP_MS = 60_000
 PASS_SECONDS = 300.0
-"""Between looks at all that there is."""
+"""Seconds between full scans of the change index."""
 SPREAD_SECONDS = 10.0
-"""Between attempts to bring what changed to all copies."""
+"""Seconds between attempts to propagate changes to all backend replicas."""
 _SPREAD_MS = 3_600_000
 _BATCH = 200
 
 
-class Followed:
-    """What the one follower of a store was shown.
+class ChangeIndexPoller:
+    """Polls the index of changed records on behalf of a single consumer.
 
-    The index of changes goes by the writers' clocks. A write may come to it
-    late: made while nodes were cut off and handed off after, or by a clock
-    that is behind. So the last minute is looked at each time, and all of it
-    now and then; what was shown is not shown again.
+    The index is ordered by the writers' clocks, so a write can appear late:
+    after a network partition, or from a slow clock. Each poll therefore
+    rescans the last minute, and the whole index is scanned periodically. A
+    change is reported only once.
 
-    Lists are answered from one copy, which lacks what was written while it was
-    away until the product has handed that off. So what changed within the last
-    hour is spread by us as well, as soon as all copies are in reach.
+    The backend serves listings from one replica, which lacks the writes made
+    during its downtime until hinted handoff completes. This class therefore
+    also propagates the last hour's changes as soon as all replicas are
+    reachable.
     """
 
     def __init__(self) -> None:
-        self._shown: set[int] = set()
+        self._reported: set[int] = set()
         self._next_pass = 0.0
-        self._unspread: dict[str, None] = {}
-        self._next_spread = 0.0
+        self._unpropagated: dict[str, None] = {}
+        self._next_propagation = 0.0
 
     def pages(
-        self, engine: MetadataBackend, since: int | None
+        self, backend: MetadataBackend, since: int | None
     ) -> Iterator[list[str]]:
-        """Yield keys of changed records, some at a time.
+        """Yield the keys of changed records in batches.
 
-        :param since: when the follower looked last, in ms since 1970; None:
-            never
+        :param since: time of the previous poll in milliseconds since 1970, or
+            None for the first poll
         """
         now = time.monotonic()
-        whole = since is None or now >= self._next_pass
+        full_scan = since is None or now >= self._next_pass
         if since is None:
-            self._shown = set()
+            self._reported = set()
         start = b'%016x' % (
-            0 if since is None or whole else max(0, since - _OVERLAP_MS)
+            0 if since is None or full_scan else max(0, since - _OVERLAP_MS)
         )
         recent = b'%016x' % (wall_ms() - _SPREAD_MS)
         present: set[int] = set()
         while True:
-            page = engine.scan(index_terms.CHANGED, start, None, False, _BATCH)
-            places = {hash(place): place for place in page}
-            present |= places.keys()
-            fresh = places.keys() - self._shown
+            page = backend.scan(
+                index_terms.CHANGED, start, None, False, _BATCH
+            )
+            positions = {hash(position): position for position in page}
+            present |= positions.keys()
+            fresh = positions.keys() - self._reported
             if fresh:
-                yield sorted({places[place][1] for place in fresh})
-                self._unspread |= {
-                    places[place][1]: None
-                    for place in fresh
-                    if places[place][0] >= recent
+                yield sorted({positions[position][1] for position in fresh})
+                self._unpropagated |= {
+                    positions[position][1]: None
+                    for position in fresh
+                    if positions[position][0] >= recent
                 }
-                # By now the follower has dealt with them.
-                self._shown |= fresh
+                # The consumer has processed the batch by now.
+                self._reported |= fresh
             if len(page) < _BATCH:
                 break
             start = page[-1][0]
-        if whole:
-            self._shown = present
+        if full_scan:
+            self._reported = present
             self._next_pass = now + PASS_SECONDS
-        self._spread(engine)
+        self._propagate(backend)
 
-    def _spread(self, engine: MetadataBackend) -> None:
-        if time.monotonic() < self._next_spread:
+    def _propagate(self, backend: MetadataBackend) -> None:
+        if time.monotonic() < self._next_propagation:
             return
         try:
-            self._unspread = dict.fromkeys(
-                engine.propagate(list(self._unspread))
+            self._unpropagated = dict.fromkeys(
+                backend.propagate(list(self._unpropagated))
             )
         except errors.BackendUnavailable:
-            pass  # there is another attempt
-        self._next_spread = time.monotonic() + SPREAD_SECONDS
+            pass  # retried after SPREAD_SECONDS
+        self._next_propagation = time.monotonic() + SPREAD_SECONDS

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The records of a site, read through a metadata engine."""
+"""The read layer of the record store: decodes backend entries into records."""
 
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -21,8 +21,8 @@ from glance_geo.core.records.record import (
     includes,
 )
 from glance_geo.db.records import incarnations, index_terms
-from glance_geo.db.records.local_state import Notes
-from glance_geo.db.records.quarantine import SetAside
+from glance_geo.db.records.local_state import LocalStateStore
+from glance_geo.db.records.quarantine import QuarantineStore
 
 LOG = logging.getLogger(__name__)
 
@@ -31,10 +31,10 @@ UNREADABLE = (errors.RecordCorrupt, errors.RecordTooNew)
 
 
 def key_of(kind: str, id: str) -> str:
-    """Return the key of a record.
+    """Return the backend key of a record, ``<kind>/<id>``.
 
-    :raises UnicodeEncodeError: the id holds half a character, which an
-        engine's client would take for a failure of its server
+    :raises UnicodeEncodeError: the ID contains a lone surrogate, which a
+        backend client would misreport as a server failure
     """
     key = f'{kind}/{id}'
     key.encode()
@@ -42,56 +42,68 @@ def key_of(kind: str, id: str) -> str:
 
 
 class RecordEntries:
-    """Finds records, and says what can't be read.
+    """Reads records from a metadata backend and tracks unreadable ones.
 
-    :ivar numbered: whether the engine numbers writes; if not, it keeps
-        siblings
-    :ivar local_state: what the site keeps for itself
-    :ivar unreadable: key -> why, of the records that were found unreadable
-        here since this process began, or by the last audit
-    :ivar large: keys of the records that this process met, and that are
-        larger than a write may make one
+    :ivar numbered: True if the backend assigns sequence numbers to writes,
+        False if it keeps concurrent values (siblings) instead
+    :ivar local_state: the site's unreplicated documents
+    :ivar unreadable: error text by key, for the records that this process or
+        the last audit could not decode
+    :ivar large: keys of the records seen by this process that exceed the size
+        limit for writes
     """
 
-    def __init__(self, engine: MetadataBackend, site: str):
-        self.engine = engine
+    def __init__(self, backend: MetadataBackend, site: str):
+        self.engine = backend
         self.site = site
-        self.numbered = Trait.SIBLINGS not in engine.traits
-        self.local_state = Notes(engine, site)
+        self.numbered = Trait.SIBLINGS not in backend.traits
+        self.local_state = LocalStateStore(backend, site)
         self.unreadable: dict[str, str] = {}
         self.large: set[str] = set()
-        self._aside = SetAside(engine, site, self.local_state)
-        self._touched: Callable[[str], None] = lambda key: None
+        self._quarantine = QuarantineStore(backend, site, self.local_state)
+        self._on_change: Callable[[str], None] = lambda key: None
 
-    def watch(self, touched: Callable[[str], None]) -> None:
-        """Have the keys told of records that change here without a write of
-        this site; for one watcher."""
-        self._touched = touched
+    def watch(self, on_change: Callable[[str], None]) -> None:
+        """Register a callback for record changes other than local writes.
+
+        The callback receives the key of each record that is merged from a peer
+        or garbage-collected. It replaces any previous callback.
+        """
+        self._on_change = on_change
 
     @property
     def replicates(self) -> bool:
-        """Whether the engine itself brings records to the other sites."""
+        """Whether the metadata backend itself replicates records between
+        sites.
+        """
         return Trait.REPLICATES in self.engine.traits
 
     # -- one record -------------------------------------------------------
     def state(self, key: str, entry: Entry) -> Record:
-        """Return the record of an entry, and unite its siblings.
+        """Decode a backend entry into a record, merging any concurrent values.
 
-        :raises RecordCorrupt, RecordTooNew: it can't be read
+        :raises RecordCorrupt, RecordTooNew: the entry cannot be decoded
         """
-        record, *aside = incarnations.decode(entry)
+        record, *displaced = incarnations.decode(entry)
         if record.key != key:
-            raise errors.RecordCorrupt(f'it is a record of {record.key}')
+            raise errors.RecordCorrupt(
+                f'the stored value belongs to a different key, {record.key}'
+            )
         if sum(map(len, entry.values)) > codec.MAX_RECORD_BYTES:
             self.large.add(key)
         if len(entry.values) > 1:
-            self._unite(record, aside, entry)
+            self._store_merged(record, displaced, entry)
         return record
 
     def read(self, key: str, entry: Entry) -> Record:
-        """Like ``state``, for callers that need all of the record.
+        """Decode a backend entry, and require that all of the record is
+        readable.
 
-        :raises RecordCorrupt, RecordTooNew: naming the record
+        Unlike ``state``, this rejects a record with parts from a newer
+        release.
+
+        :raises RecordCorrupt, RecordTooNew: with the record's key in the
+            message
         """
         try:
             record = self.state(key, entry)
@@ -107,15 +119,17 @@ class RecordEntries:
             )
         return record
 
-    def _unite(
-        self, record: Record, aside: Sequence[Record], entry: Entry
+    def _store_merged(
+        self, record: Record, displaced: Sequence[Record], entry: Entry
     ) -> None:
-        """Store what siblings merge to, where records are written."""
+        """Store the result of merging siblings; overridden by writable stores."""
 
     def get(self, kind: str, id: str) -> Record | None:
-        """Return a record, tombstones included; None where a marker is.
+        """Return a record by kind and ID, even if it is a tombstone.
 
-        :raises RecordCorrupt, RecordTooNew: it can't be read
+        :returns: None if the record is absent or only its deletion marker
+            remains
+        :raises RecordCorrupt, RecordTooNew: the record cannot be decoded
         """
         key = key_of(kind, id)
         entry = self.engine.get(key)
@@ -123,8 +137,10 @@ class RecordEntries:
         return None if record is None or record.is_marker else record
 
     def seen_at(self, key: str) -> Context:
-        """Return the writes that are in a record here; none, if it is not
-        here or can't be read."""
+        """Return the version vector of the local record at ``key``.
+
+        The vector is empty if the record is absent or unreadable.
+        """
         entry = self.engine.get(key)
         try:
             return {} if entry is None else self.state(key, entry).seen
@@ -132,8 +148,12 @@ class RecordEntries:
             return {}
 
     def is_marked(self, key: str, creation: Creation | None) -> bool:
-        """Say whether the record of this creation is known to be gone from a
-        key for good."""
+        """Return True if the entry at ``key`` proves that a record was
+        deleted.
+
+        :param creation: identifies the record among those that have used the
+            key
+        """
         entry = self.engine.get(key)
         try:
             return entry is not None and deletion_markers.proves_deletion(
@@ -142,7 +162,7 @@ class RecordEntries:
         except UNREADABLE:
             return False
 
-    # -- several ----------------------------------------------------------
+    # -- multiple records --
     def _positions(
         self,
         index: str,
@@ -151,8 +171,9 @@ class RecordEntries:
         reverse: bool = False,
         batch: int = _BATCH,
     ) -> Iterator[tuple[bytes, str, Entry]]:
-        """Yield what an index has, batch by batch: one round trip each, on
-        engines that fetch in one."""
+        """Yield (term, key, entry) for a range of an index, fetched in
+        batches.
+        """
         while True:
             page = self.engine.fetch(index, start, stop, reverse, batch)
             yield from page
@@ -165,15 +186,18 @@ class RecordEntries:
                 start = last + b'\0'
 
     def _states(self, keys: Sequence[str]) -> Iterator[Record | Unreadable]:
-        """Yield the records at some keys, also what can't be read of them:
-        it is passed on."""
-        found = self.engine.get_many(keys)
-        return self._decoded((key, found[key]) for key in keys if key in found)
+        """Yield the records at ``keys``, including parts from newer releases,
+        which replication must forward.
+        """
+        entries = self.engine.get_many(keys)
+        return self._decoded(
+            (key, entries[key]) for key in keys if key in entries
+        )
 
     def _decoded(
-        self, found: Iterable[tuple[str, Entry]]
+        self, entries: Iterable[tuple[str, Entry]]
     ) -> Iterator[Record | Unreadable]:
-        for key, entry in found:
+        for key, entry in entries:
             try:
                 record = self.state(key, entry)
             except UNREADABLE as error:
@@ -183,15 +207,22 @@ class RecordEntries:
             self.unreadable.pop(key, None)
             yield record
 
-    def _note_unreadable(self, key: str, why: str) -> None:
-        if self.unreadable.get(key) != why:
-            LOG.error('%s at site %s can not be read: %s', key, self.site, why)
-        self.unreadable[key] = why
+    def _note_unreadable(self, key: str, reason: str) -> None:
+        if self.unreadable.get(key) != reason:
+            LOG.error(
+                'Cannot read record %s at site %s: %s', key, self.site, reason
+            )
+        self.unreadable[key] = reason
 
-    def readable(self, found: Iterable[tuple[str, Entry]]) -> Iterator[Record]:
-        """Yield the records of entries, but for markers; one that can't be
-        read is said, and hides no other."""
-        for key, entry in found:
+    def readable(
+        self, entries: Iterable[tuple[str, Entry]]
+    ) -> Iterator[Record]:
+        """Decode (key, entry) pairs and yield the records.
+
+        Deletion markers are skipped. Unreadable records are logged and
+        skipped.
+        """
+        for key, entry in entries:
             try:
                 record = self.read(key, entry)
                 if not record.is_marker:
@@ -200,12 +231,16 @@ class RecordEntries:
                 self._note_unreadable(key, str(error))
 
     def get_keys(self, keys: Sequence[str]) -> Iterator[Record]:
-        """Yield the readable records at those of the keys that exist."""
-        found = self.engine.get_many(keys)
-        return self.readable((key, found[key]) for key in keys if key in found)
+        """Yield the records at ``keys``, skipping absent and unreadable ones."""
+        entries = self.engine.get_many(keys)
+        return self.readable(
+            (key, entries[key]) for key in keys if key in entries
+        )
 
     def found(self, index: str, prefix: bytes) -> list[tuple[Entry, Record]]:
-        """Return what an index has under terms that begin with a prefix."""
+        """Return (entry, record) for each index term that starts with
+        ``prefix``.
+        """
         return [
             (entry, record)
             for term, key, entry in self.engine.fetch(
@@ -215,8 +250,11 @@ class RecordEntries:
         ]
 
     def states(self, keys: Sequence[str]) -> Iterator[Record | Unreadable]:
-        """Yield the records at some keys, tombstones included, and word of
-        those that can't be read."""
+        """Yield the records at ``keys``, including tombstones.
+
+        A record that cannot be decoded is yielded as ``Unreadable``. Absent
+        keys and keys of site-local state are skipped.
+        """
         return self._states(
             [key for key in keys if not key.startswith('local/')]
         )
@@ -229,13 +267,18 @@ class RecordEntries:
         reverse: bool = False,
         batch: int = _BATCH,
     ) -> Iterator[Record]:
-        """Yield the records of an index in its order, batch by batch."""
+        """Yield the readable records of an index in index order.
+
+        :param start: first index term, inclusive
+        :param stop: last index term, exclusive
+        :param batch: number of records fetched per backend request
+        """
         for term, key, entry in self._positions(
             index, start, stop, reverse, batch
         ):
             for record in self.readable([(key, entry)]):
-                # Of siblings, each left its terms: only those of the record
-                # that they merge to count.
+                # Each sibling has its own index terms. Only the terms of the
+                # merged record are valid.
                 if self.numbered or index_terms.has(record, (index,), term):
                     yield record
 
@@ -244,10 +287,12 @@ class RecordEntries:
         yield from self.walk(index_terms.kind_index(kind))
 
     def list_strict(self, kind: str) -> Iterator[Record]:
-        """Like ``list``, for decisions that rest on having all: also what
-        the index lost.
+        """Yield all records of a kind by a full scan that bypasses the index.
 
-        :raises RecordCorrupt, RecordTooNew: one can't be read
+        Use this instead of ``list`` when a missing record would cause a wrong
+        decision.
+
+        :raises RecordCorrupt, RecordTooNew: a record cannot be decoded
         """
         for key, entry in self.engine.entries():
             if key.startswith(f'{kind}/'):
@@ -256,31 +301,35 @@ class RecordEntries:
                     yield record
 
     def all_states(self) -> Iterator[Record | Unreadable]:
-        """Yield every record, tombstones included, and word of those that
-        can't be read. What an index lost hides none."""
-        gone = set(self.unreadable)
-        for found in self._decoded(
+        """Yield every record, including tombstones, without using the index.
+
+        A record that cannot be decoded is yielded as ``Unreadable``.
+        """
+        unvisited = set(self.unreadable)
+        for record in self._decoded(
             (key, entry)
             for key, entry in self.engine.entries()
             if not key.startswith('local/')
         ):
-            gone.discard(found.key)
-            yield found
-        for key in gone:
+            unvisited.discard(record.key)
+            yield record
+        for key in unvisited:
             self.unreadable.pop(key, None)
 
     def everything(self) -> Iterator[Record]:
         """Yield every record that can be read, tombstones included."""
-        for found in self.all_states():
-            if isinstance(found, Record):
-                yield found
+        for record in self.all_states():
+            if isinstance(record, Record):
+                yield record
 
     def digests(self) -> digests.Digests:
-        """Return digests over all records; reads all of them."""
+        """Read all records and return summary hashes for comparing sites."""
         return digests.summarize(self.all_states())
 
     def markers(self) -> Iterator[Record | Unreadable]:
-        """Yield what is left of the records that all sites forgot."""
+        """Yield the deletion markers: the remains of garbage-collected
+        records.
+        """
         return self._decoded(
             (key, entry)
             for index in (index_terms.MARKERS, index_terms.MARKERS_UNTIL)
@@ -288,7 +337,7 @@ class RecordEntries:
         )
 
     def images_with_field_tombstones(self) -> Iterator[Record]:
-        """Yield the images with markers of what was removed from them."""
+        """Yield the images that contain tombstones of removed fields."""
         for _, key, entry in self._positions(index_terms.REMOVED):
             try:
                 yield self.state(key, entry)
@@ -297,13 +346,13 @@ class RecordEntries:
 
     # -- images -----------------------------------------------------------
     def images_of(self, id: str) -> Sequence[Record]:
-        """Return the images whose locations may name an image id.
+        """Return the image records whose locations may contain an image ID.
 
-        The image itself, and those that moved aside from its id: their
-        locations were issued under it.
+        These are the image with that ID, and any images that received a new ID
+        after an ID collision but keep locations issued under the old one.
 
-        :raises RecordCorrupt, RecordTooNew: one can't be read: what it lists
-            is not known, and nothing that it may list can go
+        :raises RecordCorrupt, RecordTooNew: a record cannot be decoded, so the
+            caller must not delete any image data that it might reference
         """
         present = self.get('image', id)
         prefix = index_terms.ordered(id)
@@ -313,20 +362,23 @@ class RecordEntries:
                 'image.moved_from', prefix, index_terms.after(prefix)
             )
         }
-        if present is None or index_terms.gone_since(present) is not None:
-            # Nothing is given up because an index lost it.
+        if present is None or index_terms.deletion_time(present) is not None:
+            # A missing index entry must not cause image data to be deleted.
             moved |= self.engine.get_many(
                 self.local_state.get('moved').get(id, [])
             )
-        found = (self.read(key, entry) for key, entry in moved.items())
+        moved_records = (self.read(key, entry) for key, entry in moved.items())
         return [
             *([] if present is None else [present]),
-            *(record for record in found if not record.is_marker),
+            *(record for record in moved_records if not record.is_marker),
         ]
 
     def is_displaced(self, id: str) -> bool:
-        """Say whether an image is known that had to leave an id to another,
-        of which nothing else may have come here."""
+        """Return True if a local image lost ``id`` in an ID collision.
+
+        The image that kept the ID may not have been replicated here yet.
+        Always False if the backend itself replicates records.
+        """
         prefix = index_terms.ordered(id)
         return not self.replicates and bool(
             self.engine.scan(
@@ -334,7 +386,7 @@ class RecordEntries:
             )
         )
 
-    # -- set aside --------------------------------------------------------
+    # -- quarantine --
     def add_to_quarantine(
         self,
         kind: str,
@@ -343,32 +395,40 @@ class RecordEntries:
         value: bytes,
         peer: str | None = None,
     ) -> bool:
-        """Keep something for people to look at; may be repeated.
+        """Quarantine a stored value for an operator to inspect. Idempotent.
 
-        :returns: whether replication should still wait for the record
+        :param kind: category of the entry, such as ``REFUSED`` or ``DAMAGED``
+        :param peer: the site that sent the value, if any
+        :returns: whether replication should still wait for a valid copy of the
+            record
         """
-        return self._aside.keep(kind, key, reason, value, peer)
+        return self._quarantine.add(kind, key, reason, value, peer)
 
     def quarantine_pruned(self, key: str, reason: str, value: bytes) -> None:
-        """Keep what made a record too large. Of very many the oldest go."""
-        self._aside.quarantine_pruned(key, reason, value)
+        """Quarantine values that were removed to shrink an oversized record.
 
-    def pass_over(self, found: QuarantineEntry) -> None:
-        """Let go of something that was set aside."""
-        self._aside.pass_over(found)
+        The oldest such entries are discarded when there are too many.
+        """
+        self._quarantine.quarantine_pruned(key, reason, value)
+
+    def pass_over(self, entry: QuarantineEntry) -> None:
+        """Discard an entry from the quarantine."""
+        self._quarantine.pass_over(entry)
 
     def list_quarantine(
         self, limit: int | None = None
     ) -> Iterator[QuarantineEntry]:
-        """Yield what is set aside and waits for somebody; not what came
-        from elsewhere since."""
-        for found in self._aside.all(limit):
-            if found.kind != REFUSED or not self._has_come(found):
-                yield found
+        """Yield the quarantine entries that await an operator's decision.
 
-    def _has_come(self, found: QuarantineEntry) -> bool:
+        A rejected record is omitted if a valid copy has since been received.
+        """
+        for entry in self._quarantine.all(limit):
+            if entry.kind != REFUSED or not self._was_received(entry):
+                yield entry
+
+    def _was_received(self, entry: QuarantineEntry) -> bool:
         try:
-            record = codec.decode(found.value or b'')
+            record = codec.decode(entry.value or b'')
         except UNREADABLE:
             return False
         return validation.is_key(record.key) and includes(

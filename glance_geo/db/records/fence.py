@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node remembers of the numbers that it saw given out.
+"""Rollback detection: records the highest sequence number that a node has
+seen.
 
-Kept outside of the data: in a folder of this boot's (a tmpfs), which nothing
-that puts a disk back takes back with it, and, where the data is a file, in a
-second file beside it, which outlives the boot. A number is noted before the
-write that has it is acknowledged, so that data whose last number is lower is
-an older copy, whatever else it looks like.
+The number is stored outside the database, in a tmpfs directory that a disk
+restore does not affect. If the database is a file, a second copy is stored
+next to it and survives a reboot. The number is recorded before its write is
+acknowledged, so a database with a lower last number must have been rolled
+back.
 """
 
 import contextlib
@@ -20,16 +21,16 @@ from glance_geo.disk import ownership
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
-_NOTING = 'Noting the numbers that are given out'
+_UPDATE_ACTIVITY = 'Updating the fence file (the last write sequence number)'
 
-FOLDER = '/run/glance-geo'
+DEFAULT_DIRECTORY = '/run/glance-geo'
 _SHARED_MEMORY = '/dev/shm'  # noqa: S108, the folder in it is our own
 _BOOT = '/proc/sys/kernel/random/boot_id'
 _BYTES = 80
 
 
 def boot_id() -> str:
-    """Return the name of this boot of the host."""
+    """Return the kernel's ID of the current boot, or 'unknown'."""
     try:
         with open(_BOOT) as file:
             return file.read().strip()
@@ -37,25 +38,25 @@ def boot_id() -> str:
         return 'unknown'
 
 
-def _folder(wanted: str) -> str:
-    """Return the folder for this boot's files; the wanted one, if it can be
-    written to."""
-    if os.access(wanted, os.W_OK | os.X_OK):
-        return wanted
-    made = f'{_SHARED_MEMORY}/glance-geo-{os.geteuid()}'
-    os.stat(_SHARED_MEMORY)  # made here, it would be on a disk
-    ownership.make_directory(made, 0o700)
-    found = os.lstat(made)
-    if found.st_uid != os.geteuid() or not os.path.isdir(made):
-        raise PermissionError(f"{made} is another user's")
-    return made
+def _fence_directory(preferred: str) -> str:
+    """Return ``preferred`` if it is writable, else a directory in /dev/shm."""
+    if os.access(preferred, os.W_OK | os.X_OK):
+        return preferred
+    fallback = f'{_SHARED_MEMORY}/glance-geo-{os.geteuid()}'
+    os.stat(_SHARED_MEMORY)  # must exist: a new one would be on disk
+    ownership.make_directory(fallback, 0o700)
+    status = os.lstat(fallback)
+    if status.st_uid != os.geteuid() or not os.path.isdir(fallback):
+        raise PermissionError(
+            f'{fallback} is not a directory owned by the current user'
+        )
+    return fallback
 
 
 class _File:
-    """One number in one file, of which the highest counts.
+    """A text file with a boot ID and a number that never decreases.
 
-    Text: the boot in which it was noted, and the number. Repeatable; other
-    processes may do the same at once.
+    Writes are idempotent, and safe across processes.
     """
 
     def __init__(self, path: str):
@@ -63,8 +64,8 @@ class _File:
 
     @contextlib.contextmanager
     def _locked(self) -> Iterator[int]:
-        # Opened for each use: threads share no lock then, and a file that was
-        # removed is made again.
+        # Open the file for each use, so that threads do not share a lock and a
+        # deleted file is recreated.
         with forks.FORK_GUARD:
             descriptor = ownership.opener(
                 self._path,
@@ -77,15 +78,15 @@ class _File:
             try:
                 yield descriptor
             finally:
-                # Closing would leave the lock with a process that was forked
-                # meanwhile, and untold, for as long as that lives.
+                # Unlock explicitly. A child forked without the fork hooks
+                # would otherwise hold the lock until it exits.
                 fcntl.flock(descriptor, fcntl.LOCK_UN)
         finally:
             forks.CLOSE_ON_FORK.discard(descriptor)
             os.close(descriptor)
 
     def read(self) -> tuple[str, int]:
-        """Return the boot and the number; ('', 0) if there is none."""
+        """Return the stored boot ID and number, or ('', 0) if there are none."""
         try:
             with open(self._path, 'rb') as file:
                 return _parse(file.read(_BYTES))
@@ -93,7 +94,9 @@ class _File:
             return '', 0
 
     def write(self, boot: str, number: int) -> None:
-        """Note a number, unless a higher one is there."""
+        """Store the boot ID and the higher of ``number`` and the stored
+        number.
+        """
         with self._locked() as descriptor:
             number = max(number, _parse(os.pread(descriptor, _BYTES, 0))[1])
             os.pwrite(descriptor, f'{boot} {number}'.ljust(_BYTES).encode(), 0)
@@ -105,63 +108,73 @@ def _parse(text: bytes) -> tuple[str, int]:
 
 
 class Fence:
-    """The highest number that this node saw given out in some data.
+    """Tracks a database's highest write sequence number to detect rollbacks.
 
-    :param place: names the data; None: data that can't be put back
-    :param beside: a path beside the data, where it is a file
-    :param folder: for this boot's file
+    :param data_location: identifies the database; None if it cannot be rolled
+        back
+    :param sidecar_path: path of a persistent fence file next to the database
+        file
+    :param directory: tmpfs directory for the fence file of the current boot
     """
 
     def __init__(
         self,
-        place: str | None,
-        beside: str | None = None,
-        folder: str | None = None,
+        data_location: str | None,
+        sidecar_path: str | None = None,
+        directory: str | None = None,
     ):
         self._boot = boot_id()
-        self._here: _File | None = None
-        self._files = [_File(beside)] if beside else []
-        self._needed = place is not None
-        if place is None:
+        self._boot_file: _File | None = None
+        self._files = [_File(sidecar_path)] if sidecar_path else []
+        self._needed = data_location is not None
+        if data_location is None:
             return
-        name = hashlib.blake2b(place.encode(), digest_size=12).hexdigest()
+        name = hashlib.blake2b(
+            data_location.encode(), digest_size=12
+        ).hexdigest()
         try:
-            self._here = _File(f'{_folder(folder or FOLDER)}/{name}.number')
-            self._files.append(self._here)
+            self._boot_file = _File(
+                f'{_fence_directory(directory or DEFAULT_DIRECTORY)}/{name}.number'
+            )
+            self._files.append(self._boot_file)
         except OSError as error:
             LOG.warning(
-                'There is no folder for what must not be put back with the '
-                'metadata (%s): set [glance_geo] fence_dir to one on a '
-                'tmpfs. Until then this process numbers writes under a name '
-                'of its own',
+                'No usable directory for the fence file, which detects '
+                'metadata rollbacks (%s): set [glance_geo] fence_dir to a '
+                'directory on a tmpfs. Until then this process starts a new '
+                'incarnation for its writes',
                 error,
             )
 
     def is_of_this_boot(self) -> bool:
-        """Say whether numbers that were given out since the host came up are
-        known here."""
+        """Return True if the fence was written since the host last booted.
+
+        Always True for a database that cannot be rolled back.
+        """
         if not self._needed:
             return True
         try:
             return (
-                self._here is not None and self._here.read()[0] == self._boot
+                self._boot_file is not None
+                and self._boot_file.read()[0] == self._boot
             )
         except OSError:
             return False
 
     def number(self) -> int:
-        """Return the highest number that was noted."""
-        found = 0
+        """Return the highest recorded sequence number, or 0 if there is none."""
+        highest = 0
         for file in self._files:
             with contextlib.suppress(OSError):
-                found = max(found, file.read()[1])
-        return found
+                highest = max(highest, file.read()[1])
+        return highest
 
     def note(self, number: int) -> None:
-        """Note a number that is given out, and durable.
+        """Record the sequence number of a durable write. I/O errors are
+        logged.
 
-        It is never taken back: data that was put back goes on above it, or
-        the same copy could be put back once more unnoticed.
+        The recorded number never decreases. A restored database continues
+        above it, so that a second restore of the same backup is also detected.
         """
         failed = ''
         for file in self._files:
@@ -170,6 +183,6 @@ class Fence:
             except OSError as error:
                 failed = str(error)
         if failed:
-            INCIDENTS.failed(_NOTING, failed)
+            INCIDENTS.failed(_UPDATE_ACTIVITY, failed)
         else:
-            INCIDENTS.succeeded(_NOTING)
+            INCIDENTS.succeeded(_UPDATE_ACTIVITY)

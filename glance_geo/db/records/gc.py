@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Forgetting records that every site has passed, and the index's upkeep."""
+"""Garbage collection of tombstones, and maintenance of the record index."""
 
 import dataclasses
 import itertools
@@ -25,35 +25,43 @@ from glance_geo.db.records.local_state import wall_ms
 from glance_geo.disk import free_space
 
 PAGE = 'page'
-"""Begins the names of notes of what pages are about."""
+"""Name prefix of the local documents that list a replica index page's images.
+"""
 
 
 def _is_past(at: int | None) -> bool:
     return at is not None and at <= wall_ms() * 1000
 
 
-class RecordUpkeep(RecordPages):
-    """Removes what must not be kept for ever; what must not come back leaves
-    a marker."""
+class RecordCollector(RecordPages):
+    """Record store layer that garbage-collects deleted and expired records.
+
+    A record that replication must never resurrect leaves a small deletion
+    marker.
+    """
 
     @property
     def free_bytes(self) -> int | None:
-        """What is left of the disk that the records are on; None where they
-        are not in a file."""
+        """Free bytes on the database's disk; None if the backend is not a
+        file.
+        """
         file = self.engine.file
         return None if file is None else free_space.free(file)
 
-    # -- forgetting -------------------------------------------------------
+    # -- garbage collection --
     def is_deleted_or_expired(self, record: Record) -> bool:
-        """Say whether a record is deleted, or expired."""
-        return index_terms.gone_since(record) is not None or _is_past(
+        """Return True if a record is deleted or its expiry time has passed."""
+        return index_terms.deletion_time(record) is not None or _is_past(
             lifetimes.expiry(record)
         )
 
     def is_dead(self, record: Record) -> bool:
-        """Say whether what is here tells that a record counts no more: its own
-        marker, or that of the image of which it is a holding, or a decision,
-        or the page that has taken it in."""
+        """Return True if local metadata proves that a record is obsolete.
+
+        The proof is the record's own deletion marker, the marker of the image
+        that a replica report or placement refers to, or a replica index page
+        that includes the report.
+        """
         if self.is_marked(record.key, record.creation):
             return True
         if record.kind == 'placement':
@@ -70,7 +78,7 @@ class RecordUpkeep(RecordPages):
         return isinstance(image, str) and self._has_marker(image)
 
     def _has_marker(self, image: str) -> bool:
-        """Say whether nothing but a marker is left of an image."""
+        """Return True if only a deletion marker remains of an image."""
         entry = self.engine.get(f'image/{image}')
         try:
             return (
@@ -80,86 +88,108 @@ class RecordUpkeep(RecordPages):
         except UNREADABLE:
             return False
 
-    def _has_left(self, record: Record) -> bool:
-        """Say whether a record is of what a site held that is retired: if it
-        comes back it tells anew."""
+    def _is_report_of_retired_site(self, record: Record) -> bool:
+        """Return True for a replica report of a retired site, which reports
+        again if it rejoins.
+        """
         if record.kind != 'holding':
             return False
         site = replica_index.site_of(replica_index.owner_of(record.id))
         return any(
-            bool(resolved_values(found).get('retired'))
-            for found in self._states([f'site/{site}'])
-            if isinstance(found, Record)
+            bool(resolved_values(site_record).get('retired'))
+            for site_record in self._states([f'site/{site}'])
+            if isinstance(site_record, Record)
         )
 
-    def _is_of_nothing(self, record: Record) -> bool:
-        """Say whether a record is a decision that ended, on an image of which
-        nothing is known: without it all is the same."""
+    def _is_orphaned_placement(self, record: Record) -> bool:
+        """Return True for an ended placement of an unknown image; it has no
+        effect.
+        """
         return (
             record.kind == 'placement'
             and self.is_deleted_or_expired(record)
             and self.engine.get(f'image/{record.id}') is None
         )
 
-    def _page_of(self, single: Record) -> replica_index.IndexPage | None:
-        """Return the page that may have taken a holding in."""
-        owner = replica_index.owner_of(single.id)
-        image = replica_index.image_of(single.id)
+    def _page_of(self, report: Record) -> replica_index.IndexPage | None:
+        """Return the replica index page that may include a replica report."""
+        owner = replica_index.owner_of(report.id)
+        image = replica_index.image_of(report.id)
         return self._latest_page(replica_index.keys(owner, image))
 
     def _latest_page(
         self, keys: Sequence[str]
     ) -> replica_index.IndexPage | None:
         return replica_index.authoritative_page(
-            found for found in self._states(keys) if isinstance(found, Record)
+            record
+            for record in self._states(keys)
+            if isinstance(record, Record)
         )
 
     def drop_compacted_reports(
         self, page: replica_index.IndexPage
     ) -> set[str]:
-        """Remove the single holdings that a page took in last.
+        """Delete the replica reports that were last compacted into an index
+        page.
 
-        :returns: the images that have one still: it was written since
+        :returns: IDs of the images whose report was kept because it has
+            changed since
         """
         images = {
             f'holding/{image}.{page.owner}': image
             for image in page.compacted_images
         }
-        left = set()
+        remaining = set()
         for key, entry in self.engine.get_many(list(images)).items():
             try:
-                taken = page.includes_report(self.state(key, entry))
+                compacted = page.includes_report(self.state(key, entry))
             except UNREADABLE:
-                taken = False
-            if not taken or not self.purge(key, entry.token):
-                left.add(images[key])
-        return left
+                compacted = False
+            if not compacted or not self.purge(key, entry.token):
+                remaining.add(images[key])
+        return remaining
 
     def save_page_images(self, id: str, images: Mapping[str, bytes]) -> None:
-        """Keep for this site which images a page of it is about."""
+        """Store locally which images a replica index page covers.
+
+        :param id: ID of the page's record
+        :param images: manifest ID by image ID
+        """
         self.local_state.change(f'{PAGE}/{id}', lambda present: dict(images))
 
     def load_page_images(self, id: str) -> dict[str, bytes]:
-        """Return what was kept of a page: image -> manifest."""
+        """Return the manifest IDs by image ID that ``save_page_images``
+        stored.
+        """
         return self.local_state.get(f'{PAGE}/{id}')
 
     def may_have_been_purged(self, record: Record) -> bool:
-        """Say whether a record, or a marker, may have been here and have
-        been forgotten without a trace."""
+        """Return True if garbage collection may have deleted a record without
+        leaving a marker.
+
+        The local absence of such a record does not indicate missed
+        replication.
+        """
         if record.is_marker:
             return _is_past(lifetimes.final_expiry(record))
         return (
             self.is_dead(record)
-            or self._has_left(record)
-            or self._is_of_nothing(record)
+            or self._is_report_of_retired_site(record)
+            or self._is_orphaned_placement(record)
             or _is_past(lifetimes.expiry(record))
             and _is_past(lifetimes.final_expiry(record))
         )
 
     def tombstones(self, before_us: int) -> Iterator[tuple[Record, Any]]:
-        """Yield the records deleted before a time, the tasks that had
-        expired, and the markers that are not needed any more, with their
-        tokens."""
+        """Yield (record, compare-and-set token) for garbage collection
+        candidates.
+
+        Candidates are deleted records, expired tasks and expired deletion
+        markers.
+
+        :param before_us: cutoff for deletion or expiry, in microseconds since
+            1970
+        """
         before_us = max(0, before_us)
         for _, key, entry in itertools.chain(
             self._positions(index_terms.GONE, stop=b'%016x' % before_us),
@@ -173,49 +203,54 @@ class RecordUpkeep(RecordPages):
                 self._note_unreadable(key, str(error))
 
     def purge(self, key: str, token: Any) -> bool:
-        """Remove a record without a trace.
+        """Delete a record from the backend without leaving a deletion marker.
 
-        :returns: False if it changed since it was read
+        :param token: compare-and-set token from reading the record
+        :returns: False if the record has changed since it was read
         """
         try:
             self.engine.delete(key, token)
         except errors.StaleToken:
             return False
-        self._touched(key)
+        self._on_change(key)
         return True
 
     def compact_tombstone(self, record: Record, token: Any) -> bool:
-        """Leave of a tombstone, or of a marker, what is still needed.
+        """Replace a tombstone by a deletion marker, or delete it if no marker
+        is needed.
 
-        :returns: False if all of it is, or it changed since it was read
+        :param token: compare-and-set token from reading the record
+        :returns: False if the record is still needed, or has changed since it
+            was read
         """
         if record.kind in deletion_markers.IMAGE_DEPENDENT_KINDS and not (
             self.is_dead(record)
-            or self._has_left(record)
-            or self._is_of_nothing(record)
+            or self._is_report_of_retired_site(record)
+            or self._is_orphaned_placement(record)
         ):
             return False
-        left = deletion_markers.remainder_after_gc(record, wall_ms() * 1000)
-        if left is None:
+        marker = deletion_markers.remainder_after_gc(record, wall_ms() * 1000)
+        if marker is None:
             return self.purge(record.key, token)
         try:
             self.engine.put(
-                left.key,
-                codec.encode(left),
+                marker.key,
+                codec.encode(marker),
                 token,
-                index_terms.of(left, self.numbered),
+                index_terms.of(marker, self.numbered),
             )
         except errors.StaleToken:
             return False
-        self._touched(left.key)
+        self._on_change(marker.key)
         return True
 
     def drop(self, key: str) -> bool:
-        """Remove a record of which a marker tells that it is gone for good.
+        """Delete the record at ``key`` if a deletion marker proves it
+        obsolete.
 
-        A live one is kept aside for review.
+        A live record is quarantined first.
 
-        :returns: whether it was removed
+        :returns: whether the record was deleted
         """
         entry = self.engine.get(key)
         if entry is None:
@@ -223,12 +258,13 @@ class RecordUpkeep(RecordPages):
         record = self.state(key, entry)
         if record.is_marker or not self.is_dead(record):
             return False
-        self._keep_for_review(record)
+        self._quarantine_if_live(record)
         return self.purge(key, entry.token)
 
-    def _keep_for_review(self, record: Record) -> None:
-        """Keep a record aside that goes, if it is no tombstone. What an agent
-        says it says again, if it is so."""
+    def _quarantine_if_live(self, record: Record) -> None:
+        """Quarantine a live record before its removal. Replica reports and
+        placements are exempt, because agents recreate them.
+        """
         if (
             not self.is_deleted_or_expired(record)
             and record.kind not in deletion_markers.IMAGE_DEPENDENT_KINDS
@@ -236,40 +272,46 @@ class RecordUpkeep(RecordPages):
             self.add_to_quarantine(
                 DROPPED,
                 record.key,
-                'it was deleted for good at other sites',
+                'the record was permanently deleted at other sites',
                 codec.encode(record),
             )
 
     # -- index ------------------------------------------------------------
     def check_index(self) -> IndexCheckResult:
-        """Hold the index against the entries, and bring it in line."""
+        """Compare the index with the stored entries and repair any
+        differences.
+        """
         return index_check.check(self)
 
     def terms_at(self, key: str, entry: Entry) -> tuple[Term, ...] | None:
-        """Return the terms of what is at a key; None: they are not known, of
-        what can't be read, or not by this release, or not by this site.
+        """Return the index terms that a backend entry should have.
 
-        A write got its terms before the engine gave it a number, and they
-        tell the size that it had then: they are made as they were then.
+        Terms include the record's size before the backend assigned its
+        sequence number, so they are computed from the record in that form.
+
+        :returns: None if the entry is unreadable, has siblings, is from a
+            newer release, or is another site's local state
         """
         if key.startswith('local/'):
-            return self._aside.terms(key, entry)
+            return self._quarantine.terms(key, entry)
         if len(entry.values) > 1:
             return None
-        found = next(
+        decoded = next(
             self._decoded([(key, dataclasses.replace(entry, stamp=PENDING))])
         )
-        record = found if isinstance(found, Record) else None
+        record = decoded if isinstance(decoded, Record) else None
         if record is None or codec.unknown_parts(record):
             return None
-        self._note_moved(record)
+        self._record_former_id(record)
         return tuple(self._terms(record))
 
     def _terms(self, record: Record) -> list[Term]:
-        return index_terms.possible(record, self.numbered)
+        return index_terms.best_effort_terms(record, self.numbered)
 
-    def _note_moved(self, record: Record) -> None:
-        """Note an image that moved aside from its id, beside the index."""
+    def _record_former_id(self, record: Record) -> None:
+        """Record an image's former ID in local state, as a backup of the
+        index.
+        """
         id = record.extra.get(collisions.MOVED_FROM)
         if id is not None and record.kind == 'image' and (self.numbered):
             self.local_state.change(

@@ -1,21 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a site's processes share, through the engine, of how they write."""
+"""The writer identity that a site's processes share through the backend."""
 
 from __future__ import annotations
 
 import dataclasses
 
-_INSISTS = '!'
+_FORCED_PREFIX = '!'
 
 
 @dataclasses.dataclass(frozen=True)
 class Identity:
-    """The name under which a site numbers its writes in one generation of its
-    data.
+    """A site's current incarnation (writer name) and its catch-up state.
 
-    :ivar behind: why the site must take in what others have before it
-        writes; '' if it need not
-    :ivar insists: an operator let it write without
+    :ivar generation: the database generation for which the incarnation is
+        valid; a restore or failover starts a new generation
+    :ivar stale_reason: why the site must catch up with its peers before it
+        writes; empty if it is up to date
+    :ivar writes_forced: an operator has allowed writes before the catch-up
     """
 
     incarnation: str
@@ -25,22 +26,24 @@ class Identity:
 
     @classmethod
     def decode(cls, value: bytes) -> Identity:
+        """Parse the stored form; raise ValueError if it is malformed."""
         parts = (*value.decode().split(' ', 2), '')
-        incarnation, generation, behind = parts[:3]
+        incarnation, generation, stale_reason = parts[:3]
         return cls(
             incarnation,
             generation,
-            behind.removeprefix(_INSISTS),
-            behind.startswith(_INSISTS),
+            stale_reason.removeprefix(_FORCED_PREFIX),
+            stale_reason.startswith(_FORCED_PREFIX),
         )
 
     def encode(self) -> bytes:
-        mark = _INSISTS if self.insists else ''
+        """Return the stored form: space-separated fields in UTF-8."""
+        mark = _FORCED_PREFIX if self.insists else ''
         return (
             f'{self.incarnation} {self.generation} {mark}{self.behind}'
         ).encode()
 
     @property
     def waits(self) -> bool:
-        """Whether the site must not write."""
+        """Whether writes are blocked until the site catches up with a peer."""
         return bool(self.behind) and not self.insists

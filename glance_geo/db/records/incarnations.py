@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The names under which writes are numbered, and reading what they made."""
+"""Incarnation names for new writes, and decoding of entries with siblings."""
 
 from __future__ import annotations
 
@@ -14,12 +14,13 @@ from glance_geo.core.records.record import PENDING, Record
 
 
 @dataclasses.dataclass(frozen=True)
-class Name:
-    """Under what one write is numbered: taken when the write is built, and
-    valid for it alone.
+class WriteName:
+    """The incarnation (writer name) and sequence number for a single write.
 
-    :ivar generation: of the engine's data; None: the engine has none
-    :ivar counter: the write's number; ``PENDING``: the engine gives it
+    :ivar generation: the database generation in which the write is valid; None
+        if the backend has no generations
+    :ivar counter: the sequence number, or ``PENDING`` if the backend assigns
+        it
     """
 
     incarnation: str
@@ -28,23 +29,24 @@ class Name:
 
 
 def fresh_incarnation(site: str) -> str:
-    """Return the name under which a process writes that shares none."""
+    """Return a random incarnation (writer name) for use by a single process."""
     return f'{site}.{uuid.uuid4().hex[:12]}'
 
 
 def decode(entry: Entry) -> Sequence[Record]:
-    """Return what is at a key: the record that keeps it, then those that
-    move aside from it.
+    """Decode and merge all concurrent values of a backend entry.
 
-    :raises RecordCorrupt, RecordTooNew: it can't be read
+    :returns: the record that keeps the key, followed by any records that lost
+        the key in a collision
+    :raises RecordCorrupt, RecordTooNew: a value cannot be decoded
     """
     if not entry.values:
-        raise errors.RecordCorrupt('there is no value')
+        raise errors.RecordCorrupt('the backend entry has no value')
     first, *others = (
         codec.decode(value, entry.stamp) for value in entry.values
     )
-    found = [first]
+    records = [first]
     for other in others:
-        kept, *aside = collisions.reconcile(found[0], other)
-        found = [kept, *found[1:], *aside]
-    return found
+        winner, *displaced = collisions.reconcile(records[0], other)
+        records = [winner, *records[1:], *displaced]
+    return records

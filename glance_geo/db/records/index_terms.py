@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Index terms of records: pure functions from a record to its positions.
+"""Pure functions that compute the index terms (sort keys) of a record.
 
-Terms order bytewise as their values do, with None first, and no two records
-share one (they end in the record's id), so that a page can go on behind the
-last term of the one before. Image sort terms
-carry ``created_at`` and ``id`` behind the value, which is how Glance breaks
-ties, so that one walk of an index yields a list in its final order.
+Terms sort bytewise in the order of their values, with None first. They end in
+the record's ID, so a page can resume after the last term of the previous page.
+Image sort terms append ``created_at`` and ``id`` to the value, as Glance does
+to break ties, so one index scan yields a list in its final order.
 """
 
 import hashlib
@@ -36,9 +35,9 @@ SEEN = 'seen/'
 CHANGED = 'changed'
 EQUAL = 'image.equal'
 GONE = 'gone'
-ASIDE = 'aside'
+QUARANTINE = 'aside'
 REMOVED = 'removed'
-"""Index of the images that hold markers of what was removed from them."""
+"""Index of the images that contain tombstones of removed fields."""
 IMAGE_SORT_KEYS = (
     'created_at',
     'name',
@@ -49,22 +48,23 @@ IMAGE_SORT_KEYS = (
     'id',
     'updated_at',
 )
-"""By what lists are sorted; that of most lists is first, for ``has``."""
+"""Sort keys of image lists. The most common is first, to speed up ``has``."""
 _SIGN = 1 << 63
 
 
 def ordered(*values: Any) -> bytes:
-    """Return bytes that order as the values do, compared left to right.
+    """Encode values as bytes that sort in the same order as their tuple.
 
-    Integers beyond 64 bits, which only a filter can name, are at the ends.
+    None sorts first. Integers beyond 64 bits, which occur only in filters, are
+    clamped.
     """
     parts = []
     for value in values:
         if value is None:
             parts.append(b'\0')
         elif isinstance(value, int):
-            place = min(max(value + _SIGN, 0), 2 * _SIGN - 1)
-            parts.append(b'\1' + place.to_bytes(8, 'big'))
+            biased = min(max(value + _SIGN, 0), 2 * _SIGN - 1)
+            parts.append(b'\1' + biased.to_bytes(8, 'big'))
         else:
             text = str(value).encode().replace(b'\0', b'\0\1')
             parts.append(b'\1' + text + b'\0\0')
@@ -72,28 +72,35 @@ def ordered(*values: Any) -> bytes:
 
 
 def after(prefix: bytes) -> bytes:
-    """Return the first term past all those that begin with a prefix."""
+    """Return an upper bound for all index terms that start with ``prefix``."""
     return prefix + b'\xff' * 24
 
 
 def kind_index(kind: str) -> str:
+    """Return the name of the index that lists all records of a kind."""
     return f'kind/{kind}'
 
 
-def aside_index(what: str, peer: str | None) -> str:
-    """Return the index of what is set aside for one reason, of one peer."""
-    return f'{ASIDE}/{what}/{peer or ""}'
+def quarantine_index(category: str, peer: str | None) -> str:
+    """Return the name of the quarantine index for one category and peer site."""
+    return f'{QUARANTINE}/{category}/{peer or ""}'
 
 
 def project_index(owner: str) -> str:
-    """Return the index of what a project has, deleted records too; its terms
-    say how large each is."""
+    """Return the name of the index of a project's records, including deleted
+    ones.
+
+    Each term in this index ends with the record's size.
+    """
     return f'project/{owner}'
 
 
-def copies_index(owner: str) -> str:
-    """Return the index of a project's images that ask for copies at other
-    sites; see ``allowance.of_term``."""
+def replica_demand_index(owner: str) -> str:
+    """Return the name of the index of a project's images that request
+    replicas.
+
+    The terms of this index are used to enforce the project's replica quota.
+    """
     return f'copies/{owner}'
 
 
@@ -104,25 +111,28 @@ _OWNED = ('image', 'namespace', 'task')
 
 
 def live_index(kind: str) -> str:
-    """Return the index of those records of a kind that are not deleted."""
+    """Return the name of the index of a kind's records that are not deleted."""
     return f'live/{kind}'
 
 
 def until(at_us: int) -> bytes:
-    """Return how the term of a marker begins that goes at a time."""
+    """Return the index term prefix for deletion markers that expire at a time.
+
+    :param at_us: microseconds since 1970
+    """
     return at_us.to_bytes(8, 'big')
 
 
 def of(record: Record, numbered: bool = True) -> Iterator[Term]:
     """Yield every term under which a record is indexed.
 
-    :param numbered: by the writes that it has seen, for the sync between
-        sites; otherwise by the clock reading of its last change
+    :param numbered: if True, index the record by the sequence numbers of its
+        writes, for replication; if False, by the time of its last change
     """
-    yield from least(record, numbered)
+    yield from minimal_terms(record, numbered)
     if record.is_marker:
         return
-    gone = gone_since(record) or lifetimes.expiry(record)
+    gone = deletion_time(record) or lifetimes.expiry(record)
     if gone is not None:
         if record.kind not in deletion_markers.KINDS_WITHOUT_MARKERS:
             yield Term(GONE, b'%016x/%s' % (gone, record.key.encode()))
@@ -145,33 +155,38 @@ def _of_project(record: Record) -> Iterator[Term]:
             )
 
 
-def possible(record: Record, numbered: bool = True) -> list[Term]:
-    """Return a record's terms; of one with fields that can't be meant, which
-    was stored all the same, those by which it is passed on: it can be
-    written, and so be mended."""
+def best_effort_terms(record: Record, numbered: bool = True) -> list[Term]:
+    """Return a record's index terms, tolerating malformed fields.
+
+    For a malformed record, log an error and return only the terms that
+    replication needs, so that the record can still be written and repaired.
+    """
     try:
         return list(of(record, numbered))
-    except Exception as error:  # whatever a malformed field trips
+    except Exception as error:  # malformed fields can raise anything
         INCIDENTS.failed(
-            f'{record.key} is kept, but shown nowhere',
+            f'Indexing {record.key} (the record is stored but not listed)',
             repr(error),
             logging.ERROR,
         )
-        return list(least(record, numbered))
+        return list(minimal_terms(record, numbered))
 
 
 def size_in(term: bytes) -> int:
-    """Return the size of a record, in bytes, that a project's term says."""
+    """Return the record size in bytes from a term of a project's index."""
     return int(term[-8:], 16)
 
 
-def gone_since(record: Record) -> int | None:
-    """Return when a record was deleted, in microseconds since 1970; None if
-    it lives. Of a marker nobody knows any more: 0."""
+def deletion_time(record: Record) -> int | None:
+    """Return the deletion time of a record in microseconds since 1970.
+
+    :returns: None for a live record, and 0 for a deletion marker, which does
+        not store the time
+    """
     if record.is_marker:
         return 0
     if record.sealed or record.kind == 'site':
-        return None  # nobody deletes a site, whatever its fields say
+        return None  # site records are never deleted
     values = resolved_values(record)
     if record.kind == 'image':
         deletion = values.get('deletion') or {}
@@ -181,15 +196,16 @@ def gone_since(record: Record) -> int | None:
         )
         return deletion.get('deleted_at') if final else None
     if record.kind in deletion_markers.IMAGE_DEPENDENT_KINDS:
-        holding = values.get('holding') or {}
+        report = values.get('holding') or {}
         if (
-            holding.get('total')
+            report.get('total')
             or values.get(replica_index.FIELD)
             or values.get(replica_set.FIELD)
             or any(map(PREFETCHES.has, values))
         ):
             return None
-        # One without any field is as old as can be: it is found, too.
+        # A record without fields gets the oldest time, so that it is collected
+        # too.
         return 1000 * max(
             (
                 clock.milliseconds(value.hlc)
@@ -203,10 +219,11 @@ def gone_since(record: Record) -> int | None:
     return None
 
 
-def least(record: Record, numbered: bool) -> Iterator[Term]:
-    """Yield the terms that do not depend on what the fields say."""
+def minimal_terms(record: Record, numbered: bool) -> Iterator[Term]:
+    """Yield the index terms that do not depend on a record's field values."""
     if record.is_marker and numbered:
-        # Short, there are many. Lists of a kind don't meet them.
+        # Markers are numerous, so their terms are short. The index of their
+        # kind omits them.
         name = hashlib.blake2b(record.key.encode(), digest_size=8).digest()
         end = lifetimes.final_expiry(record)
         yield (
@@ -228,7 +245,7 @@ def least(record: Record, numbered: bool) -> Iterator[Term]:
             ),
             default=0,
         )
-        # With the key: many records may change within a millisecond.
+        # Include the key, because many records can change in one millisecond.
         yield Term(
             CHANGED,
             b'%016x/%s' % (clock.milliseconds(last), record.key.encode()),
@@ -236,10 +253,10 @@ def least(record: Record, numbered: bool) -> Iterator[Term]:
 
 
 def has(record: Record, indexes: Collection[str], term: bytes) -> bool:
-    """Say whether a record is to be found at a position of some index."""
+    """Return True if a record has ``term`` in any of the named indexes."""
     return any(
-        found.value == term and found.index in indexes
-        for found in of(record, numbered=False)
+        candidate.value == term and candidate.index in indexes
+        for candidate in of(record, numbered=False)
     )
 
 
@@ -252,29 +269,35 @@ def _seen(record: Record) -> Iterator[Term]:
 
 
 def digest(field: str, value: Any) -> bytes:
-    """Return what stands for a field's value where only equality matters."""
+    """Return a 12-byte hash of a field and its value, for equality lookups."""
     return hashlib.blake2b(
         f'{field}\0{value}'.encode(), digest_size=12
     ).digest()
 
 
 def visibility_scope(visibility: str) -> str:
+    """Return the index name suffix for images with a given visibility."""
     return f'visibility={visibility}'
 
 
 def owner_scope(owner: str) -> str:
+    """Return the index name suffix for the images that a project owns."""
     return f'owner={owner}'
 
 
 def member_scope(member: str | None, status: str) -> str:
+    """Return the index name suffix for images shared with a project.
+
+    :param status: membership status, such as ``accepted``
+    """
     return f'member={member}={status}'
 
 
 def _image(record: Record) -> Iterator[Term]:
     if record.sealed:
-        return  # not shown before it can be read
-    shows = resolved_values(record)
-    values = image_fields.image_columns(record.id, shows)
+        return  # not listed until this release can read it
+    resolved = resolved_values(record)
+    values = image_fields.image_columns(record.id, resolved)
     members = list(image_fields.memberships(record))
     if values['deleted']:
         yield Term('image.deleted', record.id.encode())
@@ -282,12 +305,15 @@ def _image(record: Record) -> Iterator[Term]:
         if field_gc.has_field_tombstones(record):
             yield Term(REMOVED, record.id.encode())
         yield from _listed(record.id, values, members)
-        asked = decisions.replica_demand(shows) if values['owner'] else None
-        if asked is not None:
+        demand = (
+            decisions.replica_demand(resolved) if values['owner'] else None
+        )
+        if demand is not None:
             yield Term(
-                copies_index(values['owner']), quota.to_term(asked, record.id)
+                replica_demand_index(values['owner']),
+                quota.to_term(demand, record.id),
             )
-        for field, value in _equal(values, shows):
+        for field, value in _equal(values, resolved):
             yield Term(
                 EQUAL,
                 digest(field, value)
@@ -306,8 +332,7 @@ def _image(record: Record) -> Iterator[Term]:
 def _listed(
     id: str, values: dict[str, Any], members: list[Any]
 ) -> Iterator[Term]:
-    """Yield the positions of an image in lists: per sort key, one among all
-    images and one in each scope."""
+    """Yield an image's list terms: per sort key, one global and one per scope."""
     scopes = ['', '/' + visibility_scope(values['visibility'])]
     if values['owner'] is not None:
         scopes.append('/' + owner_scope(values['owner']))
@@ -324,14 +349,14 @@ def _listed(
 
 
 def _equal(
-    values: dict[str, Any], shows: dict[str, Any]
+    values: dict[str, Any], resolved: dict[str, Any]
 ) -> Iterator[tuple[str, Any]]:
-    """Yield what an image is found by, beside the columns that sort."""
+    """Yield the (field, value) pairs that equality filters can look up."""
     for name in ('checksum', 'os_hash_value'):
         yield name, values[name]
     if values['os_hidden']:
         yield 'os_hidden', True
-    for field, data in shows.items():
+    for field, data in resolved.items():
         if TAGS.has(field):
             yield 'tag', TAGS.name(field)
         elif PROPERTIES.has(field) and not data['removed']:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps what users write within bounds: one value, one record, one project."""
+"""Size limits for one value, one record and one project's metadata."""
 
 import os
 import time
@@ -16,61 +16,61 @@ from glance_geo.db.records import index_terms
 from glance_geo.db.records.usage import Tally
 from glance_geo.disk import free_space
 
-# Of the disk that an engine's file is on: what is kept for what ends things or
-# moves them on, and of that for what is done here.
+# Bytes of the database's disk reserved for deletions and status changes.
+# Replication may use the first half of the reserve.
 RESERVE = 16 * 1024 * 1024
 _OWN_RESERVE = RESERVE // 2
-# What the indexes of a record take, whatever it holds, as measured.
+# Measured index overhead per record, independent of its content.
 _INDEX_BYTES = 6 * 1024
 
 
-def check_room_for(engine: MetadataBackend, count: int, size: int) -> None:
-    """Return if a site that begins anew has room for what it gets.
+def check_free_space(backend: MetadataBackend, count: int, size: int) -> None:
+    """Check that the database's disk can hold a full copy of a peer's records.
 
-    :param count: of the records
-    :param size: theirs, in bytes
-    :raises DiskFull: with the figures
+    :param count: number of records to receive
+    :param size: their total size in bytes
+    :raises DiskFull: there is not enough free space
     """
-    if engine.file is None:
+    if backend.file is None:
         return
-    # What is there makes room for it.
+    # The new records reuse the space of the existing database.
     need = (
         2 * size
         + count * _INDEX_BYTES
         + RESERVE
-        - os.path.getsize(engine.file)
+        - os.path.getsize(backend.file)
     )
-    if need > free_space.free(engine.file):
+    if need > free_space.free(backend.file):
         raise errors.DiskFull(
-            f'{count} records are to come, which take {units.size(need)} more '
-            f'than there are, and the disk of {engine.file} has '
-            f'{units.size(free_space.free(engine.file))} left. Nothing was '
-            f'changed'
+            f'receiving {count} records requires {units.size(need)} of '
+            f'additional space, but the disk of {backend.file} has only '
+            f'{units.size(free_space.free(backend.file))} free. Nothing was '
+            'changed'
         )
 
 
-def _full(reserve: int) -> errors.BackendUnavailable:
+def _disk_full_error(reserve: int) -> errors.BackendUnavailable:
     return errors.BackendUnavailable(
-        f'the disk that it is on has less than {units.size(reserve)} left, '
-        f'which are kept for deletions',
-        'there is only room for deletions',
+        f'the metadata disk has less than {units.size(reserve)} free, which '
+        'is reserved for deletions',
+        'the remaining disk space is reserved for deletions',
     )
 
 
-class Bounds:
-    """Checks the writes of one process.
+class WriteLimiter:
+    """Enforces metadata size limits and the disk reserve on record writes.
 
     :param now: a monotonic clock, in seconds
     """
 
     def __init__(
         self,
-        engine: MetadataBackend,
-        given: Limits,
+        backend: MetadataBackend,
+        size_limits: Limits,
         now: Callable[[], float] = time.monotonic,
     ):
-        self._engine = engine
-        self._limits = given
+        self._backend = backend
+        self._limits = size_limits
         self._projects = Tally(self._count, now)
 
     def check(
@@ -80,77 +80,75 @@ class Bounds:
         changes: Mapping[str, Any],
         entry: Entry | None,
     ) -> None:
-        """Refuse what could not be sent to other sites, or is more than may
-        be had.
+        """Reject a write that exceeds a value, record or project size limit.
 
-        A record that merging made too large may still be made smaller.
+        A record that became oversized through merging may still be made
+        smaller.
 
-        :param present: the record before the write
-        :param changes: the write's, to its fields
-        :raises RecordTooLarge: naming what is, and the option
-        :raises EngineUnavailable: the disk is full but for a reserve
+        :param present: the record before the write, or None
+        :param after: the record after the write
+        :param changes: the new field values
+        :raises RecordTooLarge: a value or the record is too large
+        :raises MetadataQuotaExceeded: the project would exceed its quota
+        :raises BackendUnavailable: only the reserved disk space remains
         """
         if limits.is_exempt(changes):
             return
         if self._is_low(RESERVE):
-            raise _full(RESERVE)
-        what = after.key.replace('/', ' ', 1)
+            raise _disk_full_error(RESERVE)
+        label = after.key.replace('/', ' ', 1)
         try:
-            shows = resolved_values(present) if present is not None else {}
+            resolved = resolved_values(present) if present is not None else {}
         except (TypeError, AttributeError, LookupError):
-            shows = {}  # what can't be meant makes way
-        limits.check_values(what, shows, changes, self._limits.value)
+            resolved = {}  # malformed fields may be overwritten
+        limits.check_values(label, resolved, changes, self._limits.value)
         size = len(codec.encode(after))
         before = max(map(len, entry.values)) if entry is not None else 0
         if size > max(self._limits.record, before):
             raise errors.RecordTooLarge.public(
-                f'{what} would take {size} bytes with all that it holds; at '
-                f'most {self._limits.record} can be stored. What was removed '
-                f'counts until every site has heard of it'
+                f'{label} would take {size} bytes in total; at most '
+                f'{self._limits.record} can be stored. Removed values count '
+                'until the removal has reached every site'
             )
         owner = resolved_values(after).get('owner')
-        if owner != shows.get('owner'):
+        if owner != resolved.get('owner'):
             before = 0
         if owner and self._limits.project:
             self._check_project(owner, size - before)
 
-    def check_coming(self, incoming: Record) -> None:
-        """Refuse what another site sent once little room is left.
+    def check_incoming(self, incoming: Record) -> None:
+        """Reject a replicated record if the disk is almost full, unless it is
+        a deletion.
 
-        Deletions are taken in, as long as there is any.
-
-        :raises EngineUnavailable: the disk is full but for a reserve
+        :raises BackendUnavailable: only the reserved disk space remains
         """
         if (
             self._is_low(_OWN_RESERVE)
-            and index_terms.gone_since(incoming) is None
+            and index_terms.deletion_time(incoming) is None
         ):
-            raise _full(_OWN_RESERVE)
+            raise _disk_full_error(_OWN_RESERVE)
 
     def _is_low(self, reserve: int) -> bool:
         return (
-            self._engine.file is not None
-            and free_space.free(self._engine.file) < reserve
+            self._backend.file is not None
+            and free_space.free(self._backend.file) < reserve
         )
 
-    def _check_project(self, owner: str, more: int) -> None:
-        """Refuse what makes a project's metadata too much.
-
-        :raises ProjectFull: saying how much it has
-        """
-        if more <= 0:
+    def _check_project(self, owner: str, added_bytes: int) -> None:
+        """Add bytes to a project's usage, or raise MetadataQuotaExceeded."""
+        if added_bytes <= 0:
             return
-        used = self._projects.add(owner, more, self._limits.project)
+        used = self._projects.add(owner, added_bytes, self._limits.project)
         if used is not None:
             raise errors.MetadataQuotaExceeded.public(
-                f'project {owner} has {used} bytes of metadata here; at most '
-                f'{self._limits.project} can be stored. What was deleted '
-                f'counts until it is forgotten'
+                f'project {owner} has {used} bytes of metadata at this site; '
+                f'at most {self._limits.project} can be stored. Deleted '
+                'records count until they are garbage-collected'
             )
 
     def _count(self, owner: str) -> int:
-        """Return the bytes that a project has."""
+        """Return the total size of a project's records in bytes."""
         return sum(
             index_terms.size_in(term)
-            for term, _ in self._engine.scan(index_terms.project_index(owner))
+            for term, _ in self._backend.scan(index_terms.project_index(owner))
         )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Small documents that a site keeps for itself, beside its records."""
+"""Small site-local documents, stored in the backend but never replicated."""
 
 import hashlib
 import logging
@@ -23,8 +23,8 @@ _ATTEMPTS = 100
 _CHECK_BYTES = 16
 
 Document = dict[str, Any]
-Unite = Callable[[Sequence[Document]], Document]
-"""Makes one document of several, in whatever order they come."""
+DocumentMerger = Callable[[Sequence[Document]], Document]
+"""Merges concurrent versions of a document, independently of their order."""
 
 
 def wall_ms() -> int:
@@ -42,106 +42,120 @@ def _check(body: bytes) -> bytes:
 
 
 def unpack(value: bytes) -> Document:
-    """Return a document; early ones have no checksum.
+    """Decode a stored local document and verify its checksum, if it has one.
 
-    :raises RecordCorrupt: it is damaged
+    :raises RecordCorrupt: the value is malformed or the checksum is wrong
     """
     try:
         document = msgpack.unpackb(value)
         if isinstance(document, list):
             body, check = document
             if _check(body) != check:
-                raise ValueError('its checksum is wrong')
+                raise ValueError('checksum mismatch')
             document = msgpack.unpackb(body)
         if not isinstance(document, dict):
-            raise ValueError('it is no map')
-    except Exception as error:  # any damage, whatever it trips over
-        raise errors.RecordCorrupt(f'does not parse: {error}') from error
+            raise ValueError('the document is not a map')
+    except Exception as error:  # corrupt data can raise anything
+        raise errors.RecordCorrupt(f'cannot be parsed: {error}') from error
     return document
 
 
-def _first(found: Sequence[Document]) -> Document:
-    return found[0]
+def _first(documents: Sequence[Document]) -> Document:
+    return documents[0]
 
 
-class Notes:
-    """The documents of one site. Other sites never see them.
+class LocalStateStore:
+    """Stores named documents that are private to one site.
 
-    An engine that keeps siblings may have several at a name, written at once:
-    ``unite`` makes one of them. Without it the first one counts.
+    Some backends keep concurrent versions (siblings) of a document. The
+    ``unite`` argument of the methods merges them; by default the first version
+    is used.
     """
 
-    def __init__(self, engine: MetadataBackend, site: str):
-        self._engine = engine
+    def __init__(self, backend: MetadataBackend, site: str):
+        self._backend = backend
         self._site = site
 
     @property
     def keeps_siblings(self) -> bool:
-        """Whether of two changes at once neither sees the other."""
-        return Trait.SIBLINGS in self._engine.traits
+        """Whether the backend keeps both of two concurrent writes as siblings."""
+        return Trait.SIBLINGS in self._backend.traits
 
     def key(self, name: str) -> str:
-        """Return where a document is."""
+        """Return the backend key of the named document."""
         return f'local/{self._site}/{name}'
 
-    def get(self, name: str, unite: Unite = _first) -> Document:
-        """Return a document.
+    def get(self, name: str, unite: DocumentMerger = _first) -> Document:
+        """Return the named document, or an empty one if it is absent or
+        corrupt.
 
-        A damaged one counts as empty: each says what is known, and is
-        learnt again.
+        Corruption is tolerated because the content can be learnt again.
+
+        :param unite: merges concurrent versions of the document
         """
-        return self.opened(name, self._engine.get(self.key(name)), unite)
+        return self.decode_entry(
+            name, self._backend.get(self.key(name)), unite
+        )
 
-    def opened(
-        self, name: str, entry: Entry | None, unite: Unite = _first
+    def decode_entry(
+        self, name: str, entry: Entry | None, unite: DocumentMerger = _first
     ) -> Document:
-        """Return the document that is in an entry, as ``get`` does."""
-        found = []
+        """Decode a document from a backend entry that was already fetched.
+
+        :param name: the document's name, for log messages
+        :param unite: merges concurrent versions of the document
+        :returns: an empty document if the entry is None or corrupt
+        """
+        documents = []
         for value in () if entry is None else entry.values:
             try:
-                found.append(unpack(value))
+                documents.append(unpack(value))
             except errors.RecordCorrupt as error:
                 LOG.error(
-                    '%s of site %s is made anew: it %s',
+                    'Local state %s of site %s will be rebuilt because it %s',
                     name,
                     self._site,
                     error,
                 )
-        if len(found) > 1:
-            return unite(found)
-        return found[0] if found else {}
+        if len(documents) > 1:
+            return unite(documents)
+        return documents[0] if documents else {}
 
     def change(
         self,
         name: str,
         change: Callable[[Any], Any],
-        found_by: tuple[Term, ...] = (),
-        unite: Unite = _first,
+        terms: tuple[Term, ...] = (),
+        unite: DocumentMerger = _first,
     ) -> Document:
-        """Change a document in one atomic step.
+        """Update a document atomically and return its new content.
 
-        :param change: gets it, and returns it as it is to be; called again
-            when somebody else wrote in between
-        :returns: the document as it is now
+        :param change: maps the current document to the new one; called again
+            after a concurrent write
+        :param terms: index terms to store with the document
+        :param unite: merges concurrent versions of the document
+        :raises BackendUnavailable: too many concurrent writes
         """
         for _ in range(_ATTEMPTS):
-            entry = self._engine.get(self.key(name))
-            present = self.opened(name, entry, unite)
+            entry = self._backend.get(self.key(name))
+            present = self.decode_entry(name, entry, unite)
             changed = change(present)
             if changed == present:
                 return changed
             try:
-                done = self._engine.put(
+                result = self._backend.put(
                     self.key(name),
                     _pack(changed),
                     entry.token if entry else None,
-                    found_by,
+                    terms,
                 )
             except errors.StaleToken:
                 continue
             return (
                 changed
-                if done.entry is None
-                else self.opened(name, done.entry, unite)
+                if result.entry is None
+                else self.decode_entry(name, result.entry, unite)
             )
-        raise errors.BackendUnavailable(f'{name} is contended')
+        raise errors.BackendUnavailable(
+            f'cannot update local state {name}: too many concurrent writes'
+        )

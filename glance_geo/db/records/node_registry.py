@@ -1,22 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The nodes of a site that share a metadata engine, and the lease by which one
-of them leads.
+"""Node registry and leader election for nodes that share a metadata backend.
 
-Each agent counts up a number in one document of the engine, every two seconds.
-The others see it change, each by its own clock: no two clocks are compared.
-Whose number stands still for eight seconds is gone, and if it led, the first
-that notices takes the lease, with the next number. Where the engine has
-compare-and-set, two never take it at once.
+Each agent increments its heartbeat counter in a shared document every 2
+seconds. The other agents time the changes with their own clocks, so clocks are
+never compared. A node whose counter is unchanged for 8 seconds is down. If it
+was the leader, the first node to notice takes the lease with the next lease
+number. With compare-and-set, only one node can succeed.
 
-An engine that keeps siblings lets several take it at once. United, these name
-one of them, which leads only when it has seen itself named for as long as any
-other one may have believed to lead. There too one leads at a time, as long as
-reads meet the last write: majorities do.
+On a backend that keeps siblings, several nodes can take the lease at once.
+Merging selects one of them, which waits a full lease period before it acts as
+leader. There is still only one leader, provided that reads see the last write,
+as quorum reads do.
 
-A leader stops to believe that it leads two seconds before anybody can take the
-lease from it, also if its host slept. Only where a whole virtual machine stood
-still, clocks and all, does it believe so until it tells next: what a leader
-does bears to be done by two.
+A leader steps down 2 seconds before another node can take its lease, even if
+its host was suspended. Only a virtual machine that was paused with its clocks
+can act as leader until its next heartbeat, so a leader's tasks must be safe to
+run twice.
 """
 
 import logging
@@ -28,18 +27,19 @@ from typing import Any, NamedTuple
 from glance_geo.core import errors, topology
 from glance_geo.core.interfaces.nodes import Node
 from glance_geo.core.topology import Address, NodeName
-from glance_geo.db.records.local_state import Document, Notes
+from glance_geo.db.records.local_state import Document, LocalStateStore
 
 LOG = logging.getLogger(__name__)
 
-NOTE = 'nodes'
+DOCUMENT_NAME = 'nodes'
 
 
 class Heartbeat(NamedTuple):
-    """How often nodes tell that they run; the same for all of a site.
+    """Heartbeat timing, which must be the same on all nodes of a site.
 
-    :ivar interval: seconds between two signs of a node
-    :ivar timeout: seconds without one, after which another node may lead
+    :ivar interval: seconds between a node's heartbeats
+    :ivar timeout: seconds without a heartbeat after which a node is considered
+        down
     """
 
     interval: float = 2.0
@@ -47,222 +47,258 @@ class Heartbeat(NamedTuple):
 
     @property
     def lease(self) -> float:
-        """Seconds for which a leader believes in one sign that it gave."""
+        """Seconds for which one heartbeat extends the leader's lease."""
         return self.timeout - self.interval
 
 
 AT_SITE = Heartbeat()
 ACROSS_SITES = Heartbeat(10.0, 40.0)
-"""Where each write crosses the links, and little waits for who leads."""
+"""Slower timing for backends in which every write crosses the WAN."""
 
 
 def awake_clock() -> float:
-    """Return seconds that go on while the host sleeps."""
+    """Return monotonic time in seconds, including time spent suspended."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-def united(found: Sequence[Document]) -> Document:
-    """Make one document of several that were written at once: the last that
-    each node told, and the lease that was given last."""
+def merge_documents(documents: Sequence[Document]) -> Document:
+    """Merge concurrent versions of the node registry document.
+
+    The result has each node's latest heartbeat and the latest leader lease.
+    """
     nodes: dict[str, Any] = {}
-    for document in found:
-        for name, its in document['nodes'].items():
+    for document in documents:
+        for name, node_entry in document['nodes'].items():
             nodes[name] = max(
-                nodes.get(name, its),
-                its,
-                key=lambda its: (its['count'], its['session']),
+                nodes.get(name, node_entry),
+                node_entry,
+                key=lambda node_entry: (
+                    node_entry['count'],
+                    node_entry['session'],
+                ),
             )
     lease = max(
-        (document['lease'] for document in found),
+        (document['lease'] for document in documents),
         key=lambda lease: (lease['number'], lease['session']),
     )
     return {'nodes': nodes, 'lease': lease}
 
 
-class _Sign(NamedTuple):
-    """What a node counted up last, and when it was seen here first."""
+class _ObservedHeartbeat(NamedTuple):
+    """A node's latest heartbeat, and the local time when it was first seen."""
 
     session: str
     number: int
     at: float
 
 
-class Roster:
-    """One node's part in it. For one thread; ``leads`` and ``known`` for all.
+class BackendNodeRegistry:
+    """Sends one node's heartbeats and takes part in its site's leader
+    election.
 
-    :param place: what tells this agent's host and socket from others: two
-        agents can't run at one place
-    :param clock: returns seconds, which go on while this process is stopped
-    :ivar number: of the lease that this node had last
+    Only ``is_leader`` and ``list_nodes`` may be called from other threads.
+
+    :param place: identifies this agent's host and socket, which two running
+        agents cannot share
+    :param clock: returns seconds, and keeps running while the process is
+        suspended
+    :ivar number: number of the last leader lease that this node held
     """
 
     def __init__(
         self,
-        notes: Notes,
+        local_state: LocalStateStore,
         node: NodeName,
         place: str,
         heartbeat: Heartbeat = AT_SITE,
         clock: Callable[[], float] = awake_clock,
         sleep: Callable[[float], None] = time.sleep,
     ):
-        self._notes = notes
+        self._local_state = local_state
         self._node = node
         self._place = place
         self._heartbeat = heartbeat
         self._clock = clock
         self._sleep = sleep
         self._session = uuid.uuid4().hex[:12]
-        self._signs: dict[str, _Sign] = {}
+        self._heartbeats: dict[str, _ObservedHeartbeat] = {}
         self._leads_until = float('-inf')
-        # The lease that was taken last, and since when it counts.
+        # The latest lease number, and the time at which that lease takes
+        # effect.
         self._taken = 0, float('-inf')
-        self._known: Mapping[NodeName, Node] = {}
+        self._nodes: Mapping[NodeName, Node] = {}
         self.number = 0
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node has the lease, by its own clock."""
+        """Whether this node holds an unexpired leader lease, by its own clock."""
         return self._clock() < self._leads_until
 
     def list_nodes(self) -> Mapping[NodeName, Node]:
-        """Return the nodes as they were when this one told last."""
-        return self._known
+        """Return the site's nodes by name, as of this node's last heartbeat."""
+        return self._nodes
 
-    # -- taking part ------------------------------------------------------
+    # -- membership --
     def join(self, address: Address | None) -> None:
-        """Begin to take part; see ``SiteNodes``."""
+        """Register this node, waiting for a previous agent's entry to time
+        out.
+
+        :raises ConfigurationInvalid: a running agent has the same node name
+        """
         first = None
-        while not self._tell(address, joins=True):
-            sign = self._signs[self._node]
-            first = first or sign
-            if sign[:2] != first[:2]:
+        while not self._write_heartbeat(address, joins=True):
+            heartbeat = self._heartbeats[self._node]
+            first = first or heartbeat
+            if heartbeat[:2] != first[:2]:
                 raise errors.ConfigurationInvalid(
                     f'[glance_geo] node_name: an agent of node {self._node} '
-                    f'runs already ({self._place_of_other()}): give each node '
-                    f'of a site a name of its own, and a certificate for it '
-                    f'("glance-geo site init --node")'
+                    f'is already running ({self._describe_other_agent()}): give '
+                    'each node of a site a unique name and a certificate '
+                    'for that name ("glance-geo site init --node")'
                 )
             self._sleep(self._heartbeat.interval / 4)
 
     def send_heartbeat(self, address: Address | None) -> float:
-        """Tell the others that this node runs; see ``SiteNodes``."""
-        if not self._tell(address):
+        """Record a heartbeat and return the seconds until the next one is due.
+
+        :raises ConfigurationInvalid: another agent has taken over the node
+            name
+        """
+        if not self._write_heartbeat(address):
             raise errors.ConfigurationInvalid(
-                f'another agent took the place of node {self._node} while '
-                f'this one stood still ({self._place_of_other()}): stop one '
-                f'of them'
+                f'another agent took over the node name {self._node} while '
+                f'this agent was unresponsive ({self._describe_other_agent()}): '
+                'stop one of the two agents'
             )
         return self._heartbeat.interval
 
     def leave(self) -> None:
-        """Say that this node stops."""
+        """Mark this node as stopped, which releases its leader lease."""
 
         def change(present: Document) -> Document:
-            its = present.get('nodes', {}).get(self._node, {})
-            if its.get('session') != self._session:
+            node_entry = present.get('nodes', {}).get(self._node, {})
+            if node_entry.get('session') != self._session:
                 return present
-            return _ended(present, self._node)
+            return _mark_stopped(present, self._node)
 
         self._leads_until = float('-inf')
-        self._notes.change(NOTE, change, unite=united)
+        self._local_state.change(DOCUMENT_NAME, change, unite=merge_documents)
 
-    # -- one sign ---------------------------------------------------------
-    def _tell(self, address: Address | None, joins: bool = False) -> bool:
-        """Count up, and lead if nobody does; False: the name is another's."""
-        began = self._clock()
-        after = self._notes.change(
-            NOTE,
-            lambda present: self._after(present, address, joins),
-            unite=united,
+    # -- heartbeats --
+    def _write_heartbeat(
+        self, address: Address | None, joins: bool = False
+    ) -> bool:
+        """Write a heartbeat and take the lease if it is free.
+
+        :returns: False if another agent is using this node's name
+        """
+        started = self._clock()
+        after = self._local_state.change(
+            DOCUMENT_NAME,
+            lambda present: self._with_heartbeat(present, address, joins),
+            unite=merge_documents,
         )
         lease = after['lease']
         own = after['nodes'][self._node]['session'] == self._session
         if (
             own
             and lease['session'] == self._session
-            and began >= self._counts_since(after)
+            and started >= self._lease_start(after)
         ):
             if self.number != lease['number']:
-                LOG.info('Node %s leads its site', self._node)
+                LOG.info('Node %s is now the leader of its site', self._node)
             self.number = lease['number']
-            self._leads_until = began + self._heartbeat.lease
+            self._leads_until = started + self._heartbeat.lease
         else:
             self._leads_until = float('-inf')
-        self._known = {
+        self._nodes = {
             NodeName(name): Node(
-                topology.parse_address(its.get('address')),
-                self._runs(name, its),
+                topology.parse_address(node_entry.get('address')),
+                self._is_alive(name, node_entry),
                 self.is_leader
                 if name == self._node
-                else its['session'] == lease['session'],
+                else node_entry['session'] == lease['session'],
             )
-            for name, its in sorted(after['nodes'].items())
-            if not its.get('removed')
+            for name, node_entry in sorted(after['nodes'].items())
+            if not node_entry.get('removed')
         }
         return own
 
-    def _counts_since(self, after: Document) -> float:
-        """Return when the lease that this node has begins, or began, to count:
-        where others may have taken one at the same time, when they know."""
+    def _lease_start(self, after: Document) -> float:
+        """Return the time at which this node's lease takes effect.
+
+        If other nodes may have taken a lease concurrently, this is when theirs
+        expire.
+        """
         number, since = self._taken
         if after['lease']['number'] != number:
             is_alone = not any(
-                its['session']
-                for name, its in after['nodes'].items()
+                node_entry['session']
+                for name, node_entry in after['nodes'].items()
                 if name != self._node
             )
             since = (
                 self._clock() + self._heartbeat.lease
-                if self._notes.keeps_siblings and not is_alone
+                if self._local_state.keeps_siblings and not is_alone
                 else float('-inf')
             )
             self._taken = after['lease']['number'], since
         return since
 
-    def _after(
+    def _with_heartbeat(
         self, present: Document, address: Address | None, joins: bool
     ) -> Document:
-        """Return the document after this node's sign."""
+        """Return the registry document with this node's heartbeat applied."""
         nodes = dict(present.get('nodes', {}))
-        mine = nodes.get(self._node, {'session': '', 'count': 0})
-        if mine['session'] != self._session and self._runs(self._node, mine):
-            if not joins or mine.get('place') != self._place:
+        own_entry = nodes.get(self._node, {'session': '', 'count': 0})
+        if own_entry['session'] != self._session and self._is_alive(
+            self._node, own_entry
+        ):
+            if not joins or own_entry.get('place') != self._place:
                 return present
         nodes[self._node] = {
             'session': self._session,
-            'count': mine['count'] + 1,
+            'count': own_entry['count'] + 1,
             'place': self._place,
             'address': None if address is None else str(address),
         }
         lease = present.get('lease', {'session': '', 'number': 0})
         if not any(
-            its['session'] == lease['session'] and self._runs(name, its)
-            for name, its in nodes.items()
+            node_entry['session'] == lease['session']
+            and self._is_alive(name, node_entry)
+            for name, node_entry in nodes.items()
         ):
             lease = {'session': self._session, 'number': lease['number'] + 1}
         return {**present, 'nodes': nodes, 'lease': lease}
 
-    def _runs(self, name: str, its: Mapping[str, Any]) -> bool:
-        """Say whether a node's number has changed of late."""
-        if its['session'] in ('', self._session):
-            return bool(its['session'])
-        now, seen = self._clock(), self._signs.get(name)
-        if seen is None or seen[:2] != (its['session'], its['count']):
-            seen = _Sign(its['session'], its['count'], now)
-            self._signs[name] = seen
+    def _is_alive(self, name: str, node_entry: Mapping[str, Any]) -> bool:
+        """Return True if a node's heartbeat changed within the timeout."""
+        if node_entry['session'] in ('', self._session):
+            return bool(node_entry['session'])
+        now, seen = self._clock(), self._heartbeats.get(name)
+        if seen is None or seen[:2] != (
+            node_entry['session'],
+            node_entry['count'],
+        ):
+            seen = _ObservedHeartbeat(
+                node_entry['session'], node_entry['count'], now
+            )
+            self._heartbeats[name] = seen
         return now - seen.at < self._heartbeat.timeout
 
-    def _place_of_other(self) -> str:
-        found = (
-            self._notes.get(NOTE, united).get('nodes', {}).get(self._node, {})
+    def _describe_other_agent(self) -> str:
+        node_entry = (
+            self._local_state.get(DOCUMENT_NAME, merge_documents)
+            .get('nodes', {})
+            .get(self._node, {})
         )
-        return f'{found.get("place")}, reached at {found.get("address")}'
+        return f'{node_entry.get("place")}, reached at {node_entry.get("address")}'
 
 
-def _ended(present: Document, node: str, **more: Any) -> Document:
-    """Return the document after one that a node does not run any more."""
+def _mark_stopped(present: Document, node: str, **more: Any) -> Document:
+    """Return the registry document with a node marked as stopped."""
     nodes = present['nodes']
-    count = nodes[node]['count'] + 1  # or what it told at last would count
+    count = nodes[node]['count'] + 1  # must supersede the last heartbeat
     return {
         **present,
         'nodes': {
@@ -272,16 +308,18 @@ def _ended(present: Document, node: str, **more: Any) -> Document:
     }
 
 
-def forget(notes: Notes, node: str) -> None:
-    """Strike out a node that will not return. May be repeated; one that runs
-    comes back by itself."""
-    notes.change(
-        NOTE,
+def remove_node(local_state: LocalStateStore, node: str) -> None:
+    """Remove a node from the site's registry. Idempotent.
+
+    A node that is still running registers again with its next heartbeat.
+    """
+    local_state.change(
+        DOCUMENT_NAME,
         lambda present: (
-            _ended(present, node, removed=True)
+            _mark_stopped(present, node, removed=True)
             if node in present.get('nodes', {})
             and not present['nodes'][node].get('removed')
             else present
         ),
-        unite=united,
+        unite=merge_documents,
     )

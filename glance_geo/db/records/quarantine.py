@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a site set aside, for people to decide on.
+"""The quarantine: values that a site keeps for an operator to inspect.
 
-With peer, key and reason: what a peer sent and this site does not take in;
-what was damaged here before something readable took its place; what an audit
-removed. Each stays until somebody looks at it (``review``).
+It holds records rejected from peers, corrupt values that were replaced, and
+records that an audit removed, each with its peer, key and reason. Operators
+manage the entries with the ``quarantine`` commands.
 """
 
 import hashlib
@@ -21,163 +21,188 @@ from glance_geo.core.records.quarantine import (
     QuarantineEntry,
 )
 from glance_geo.db.records import index_terms
-from glance_geo.db.records.local_state import Notes, unpack, wall_ms
+from glance_geo.db.records.local_state import LocalStateStore, unpack, wall_ms
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
 
-_SHOWN = 1024
-_LONGEST = 64 * 1024 * 1024
-_LONGEST_OF_PEERS = 256 * 1024
+_MAX_TEXT_LENGTH = 1024
+_MAX_VALUE_BYTES = 64 * 1024 * 1024
+_MAX_PEER_VALUE_BYTES = 256 * 1024
 _MAXIMUM = 1000
-"""So many things are kept of one peer: it must not fill the disk."""
+"""Maximum entries per peer and category, so that a peer cannot fill the disk.
+"""
 HOLD_MS = 60_000
 """How long a rejected record holds back the version vector, so that another
 peer can deliver a valid copy. After that, anti-entropy would find such a copy.
 Without a limit, every later write would be sent again at every sync."""
-_TAKEN_MAXIMUM = 100
-"""So many of the values that made way are kept: users must not fill it."""
+_MAX_PRUNED_ENTRIES = 100
+"""Maximum entries for pruned values, so that users cannot fill the disk."""
 
 
-def _found_by(id: str, what: str, peer: str | None) -> tuple[Term, ...]:
+def _index_terms(id: str, kind: str, peer: str | None) -> tuple[Term, ...]:
     return (
-        Term(index_terms.ASIDE, id.encode()),
-        Term(index_terms.aside_index(what, peer), id.encode()),
+        Term(index_terms.QUARANTINE, id.encode()),
+        Term(index_terms.quarantine_index(kind, peer), id.encode()),
     )
 
 
-def _is_awaited(note: Mapping[str, Any]) -> bool:
-    if note.get('passed'):
+def _is_awaited(document: Mapping[str, Any]) -> bool:
+    if document.get('passed'):
         return False
-    return 'at' not in note or abs(wall_ms() - note['at']) < HOLD_MS
+    return 'at' not in document or abs(wall_ms() - document['at']) < HOLD_MS
 
 
-class SetAside:
-    """The part of a site's notes that people look at."""
+class QuarantineStore:
+    """Stores rejected, corrupt and removed records in a site's local state."""
 
-    def __init__(self, engine: MetadataBackend, site: str, notes: Notes):
-        self._engine = engine
+    def __init__(
+        self, backend: MetadataBackend, site: str, local_state: LocalStateStore
+    ):
+        self._backend = backend
         self._site = site
-        self._notes = notes
+        self._local_state = local_state
 
-    def keep(
+    def add(
         self,
-        what: str,
+        kind: str,
         key: str,
-        why: str,
+        reason: str,
         value: bytes,
         peer: str | None = None,
     ) -> bool:
-        """Keep something for people to look at; may be repeated.
+        """Quarantine a stored value for an operator to inspect. Idempotent.
 
+        :param kind: category of the entry, such as ``REFUSED`` or ``DAMAGED``
+        :param peer: the site that sent the value, if any
         :returns: whether replication should still wait for the record; False
             once it was discarded or has been kept for ``HOLD_MS``
         """
         id = hashlib.blake2b(
-            f'{what} {peer} {key} '.encode() + value, digest_size=6
+            f'{kind} {peer} {key} '.encode() + value, digest_size=6
         ).hexdigest()
-        here = self._engine.get(self._notes.key(f'aside/{id}'))
-        if here is not None:
-            return _is_awaited(self._notes.opened('aside', here))
-        if peer:
-            kept = self._engine.scan(
-                index_terms.aside_index(what, peer), limit=_MAXIMUM
+        existing = self._backend.get(self._local_state.key(f'aside/{id}'))
+        if existing is not None:
+            return _is_awaited(
+                self._local_state.decode_entry('aside', existing)
             )
-            if len(kept) >= _MAXIMUM:
+        if peer:
+            entries = self._backend.scan(
+                index_terms.quarantine_index(kind, peer), limit=_MAXIMUM
+            )
+            if len(entries) >= _MAXIMUM:
                 # This record has no entry, so an earlier one gives the time.
-                earlier = kept[0][1].rpartition('/')[2]
-                return _is_awaited(self._notes.get(f'aside/{earlier}'))
-        # Status has all of them; a peer may send very many.
+                earlier = entries[0][1].rpartition('/')[2]
+                return _is_awaited(self._local_state.get(f'aside/{earlier}'))
+        # Rate-limit the log: a peer can send many, and the status lists them
+        # all.
         INCIDENTS.failed(
-            f'Set aside at site {self._site}'
+            f'Record quarantined at site {self._site}'
             + (f', from site {peer}' if peer else ''),
-            f'{shorten(key)}: {shorten(why)}',
+            f'{shorten(key)}: {shorten(reason)}',
             logging.ERROR,
         )
-        longest = _LONGEST_OF_PEERS if what == REFUSED else _LONGEST
-        self._notes.change(
+        max_bytes = (
+            _MAX_PEER_VALUE_BYTES if kind == REFUSED else _MAX_VALUE_BYTES
+        )
+        self._local_state.change(
             f'aside/{id}',
             lambda present: (
                 present
                 or {
-                    'what': what,
+                    'what': kind,
                     'peer': peer,
-                    'key': key[:_SHOWN],
-                    'why': why[:_SHOWN],
+                    'key': key[:_MAX_TEXT_LENGTH],
+                    'why': reason[:_MAX_TEXT_LENGTH],
                     'at': wall_ms(),
-                    'value': value if len(value) <= longest else None,
+                    'value': value if len(value) <= max_bytes else None,
                 }
             ),
-            _found_by(id, what, peer),
+            _index_terms(id, kind, peer),
         )
         return True
 
     def terms(self, key: str, entry: Entry) -> tuple[Term, ...] | None:
-        """Return the terms of what a site keeps for itself; None, where it
-        can't be read, or is another site's."""
-        name = key.removeprefix(self._notes.key(''))
+        """Return the index terms that an entry of local state should have.
+
+        :returns: None if the entry is unreadable or belongs to another site
+        """
+        name = key.removeprefix(self._local_state.key(''))
         if name == key:
             return None
         if not name.startswith('aside/'):
             return ()
         try:
-            found = unpack(entry.values[0])
+            document = unpack(entry.values[0])
             return (
                 ()
-                if found.get('passed')
-                else _found_by(
-                    name.removeprefix('aside/'), found['what'], found['peer']
+                if document.get('passed')
+                else _index_terms(
+                    name.removeprefix('aside/'),
+                    document['what'],
+                    document['peer'],
                 )
             )
         except (errors.RecordCorrupt, LookupError):
             return None
 
-    def quarantine_pruned(self, key: str, why: str, value: bytes) -> None:
-        """Keep what made a record too large. Of very many the oldest go."""
-        kept = [
-            found
-            for _, place in self._engine.scan(
-                index_terms.aside_index(TAKEN_OUT, None)
+    def quarantine_pruned(self, key: str, reason: str, value: bytes) -> None:
+        """Quarantine values that were removed to shrink an oversized record.
+
+        The oldest such entries are discarded when there are too many.
+        """
+        entries = [
+            entry
+            for _, entry_key in self._backend.scan(
+                index_terms.quarantine_index(TAKEN_OUT, None)
             )
-            if (found := self.get(place.rpartition('/')[2]))
+            if (entry := self.get(entry_key.rpartition('/')[2]))
         ]
-        kept.sort(key=lambda found: found.at)
-        for found in kept[: max(0, len(kept) - _TAKEN_MAXIMUM + 1)]:
+        entries.sort(key=lambda entry: entry.at)
+        for entry in entries[: max(0, len(entries) - _MAX_PRUNED_ENTRIES + 1)]:
             LOG.warning(
-                '%s, taken out of %s, is kept no longer', found.id, found.key
+                'Discarding old quarantine entry %s (values pruned from '
+                '%s): too many entries',
+                entry.id,
+                entry.key,
             )
-            self.pass_over(found)
-        self.keep(TAKEN_OUT, key, why, value)
+            self.pass_over(entry)
+        self.add(TAKEN_OUT, key, reason, value)
 
     def all(self, limit: int | None = None) -> Iterator[QuarantineEntry]:
-        """Yield what is set aside and nobody has passed over."""
-        for _, key in self._engine.scan(index_terms.ASIDE, limit=limit):
-            found = self.get(key.rpartition('/')[2])
-            if found is not None:
-                yield found
+        """Yield the quarantine entries that have not been discarded."""
+        for _, key in self._backend.scan(index_terms.QUARANTINE, limit=limit):
+            entry = self.get(key.rpartition('/')[2])
+            if entry is not None:
+                yield entry
 
     def get(self, id: str) -> QuarantineEntry | None:
-        """Return what is set aside under an id."""
-        found: Mapping = self._notes.get(f'aside/{id}')
+        """Return a quarantine entry by ID, or None if it is absent or
+        discarded.
+        """
+        document: Mapping = self._local_state.get(f'aside/{id}')
         return (
             None
-            if not found or found.get('passed')
+            if not document or document.get('passed')
             else QuarantineEntry(
                 id,
                 *(
-                    found[name]
+                    document[name]
                     for name in ('what', 'peer', 'key', 'why', 'at', 'value')
                 ),
             )
         )
 
-    def pass_over(self, found: QuarantineEntry) -> None:
-        """Let go of something that was set aside. What a peer sent may come
-        again: that it does is not held against it."""
-        if found.kind != REFUSED:
-            self._engine.delete(self._notes.key(f'aside/{found.id}'))
+    def pass_over(self, entry: QuarantineEntry) -> None:
+        """Discard a quarantine entry.
+
+        A record rejected from a peer is remembered, so that it is not
+        quarantined again if the peer resends it.
+        """
+        if entry.kind != REFUSED:
+            self._backend.delete(self._local_state.key(f'aside/{entry.id}'))
             return
-        self._notes.change(
-            f'aside/{found.id}',
+        self._local_state.change(
+            f'aside/{entry.id}',
             lambda present: {**present, 'passed': True, 'value': None},
         )

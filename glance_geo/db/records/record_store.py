@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The records of a site: what users write, and what other sites wrote.
+"""The record store: applies local writes and merges records from other sites.
 
-How writes get their dots is in ``writers``. Reading, and what the sync between
-sites asks, is below: ``upkeep``, ``stretches``, ``closing``, ``restores``,
-``vectors``, ``entries``, each of which knows only the next.
+``writers`` assigns dots to writes. Reads and replication queries are in a
+chain of base classes: ``gc``, ``batches``, ``stability_rounds``, ``restores``,
+``vectors`` and ``entries``.
 """
 
 import logging
@@ -27,34 +27,35 @@ from glance_geo.core.records.quarantine import DAMAGED, REFUSED
 from glance_geo.core.records.record import Creation, Record, join_extra, write
 from glance_geo.db.records import incarnations
 from glance_geo.db.records.entries import key_of
-from glance_geo.db.records.gc import RecordUpkeep
-from glance_geo.db.records.limits import Bounds
+from glance_geo.db.records.gc import RecordCollector
+from glance_geo.db.records.limits import WriteLimiter
 from glance_geo.db.records.local_state import wall_ms
 
 LOG = logging.getLogger(__name__)
 
 _ATTEMPTS = 100
-# What agents write, also at a site that was retired, about themselves.
-OF_AGENTS = ('site', 'holding', 'placement')
-# Gets the record, or None; typed loosely since most callers know which.
+# Record kinds that agents write, even at a retired site.
+AGENT_KINDS = ('site', 'holding', 'placement')
+# Receives the record or None. Loosely typed, because most callers know which.
 Change = Callable[[Any], Mapping[str, Any] | None]
 
 
-class RecordStore(RecordUpkeep):
-    """The records of one site.
+class RecordStore(RecordCollector):
+    """Reads, writes and merges the metadata records of one site.
 
     :param changed: called after each local write; must not block
-    :param fence_dir: for what must not be put back with the data
-    :param check: called before each local write of what users have; raises
-        SiteRetired where it must not be
-    :param has_peers: whether this site is to have what others have
-    :param limits: of what users write; None: those that a site has if its
-        operator says nothing
+    :param fence_dir: tmpfs directory for the file that detects database
+        rollbacks
+    :param check: called before each local write of user data; raises
+        SiteRetired to forbid the write
+    :param has_peers: whether this site is configured to replicate with other
+        sites
+    :param limits: size limits for user writes; None for the defaults
     """
 
     def __init__(
         self,
-        engine: MetadataBackend,
+        backend: MetadataBackend,
         site: str,
         changed: Callable[[], None] = lambda: None,
         clock: HybridClock | None = None,
@@ -63,20 +64,26 @@ class RecordStore(RecordUpkeep):
         has_peers: bool = False,
         limits: Limits | None = None,
     ):
-        super().__init__(engine, site, fence_dir)
+        super().__init__(backend, site, fence_dir)
         self.clock = clock or HybridClock(wall_ms)
         self.changed = changed
         self._check = check
-        self._may_be_unmet = has_peers
-        self._bounds = Bounds(engine, limits or Limits())
+        self._may_be_isolated = has_peers
+        self._bounds = WriteLimiter(backend, limits or Limits())
 
     @property
     def has_change_feed(self) -> bool:
-        """Whether other nodes write here too, and ``wait`` tells of it."""
+        """Whether other nodes share the backend and ``wait`` reports their
+        writes.
+        """
         return {Trait.SHARED, Trait.CHANGE_FEED} <= self.engine.traits
 
     def wait(self, number: int, timeout: float) -> int:
-        """Wait for a write after this one; see the engine's method."""
+        """Block until a write after sequence number ``number``, or for
+        ``timeout`` seconds.
+
+        :returns: the backend's latest sequence number
+        """
         return self.engine.wait(number, timeout)
 
     # -- writing ----------------------------------------------------------
@@ -88,19 +95,20 @@ class RecordStore(RecordUpkeep):
         entry: Entry | None = None,
         extra: Mapping[str, Any] | None = None,
     ) -> Any:
-        """Change a record in one atomic step: one read and one put.
+        """Update a record atomically, with one read and one conditional write.
 
-        :param change: gets the record (None: there is none) and returns the
-            field changes, or None to write nothing; may be called again when
-            someone else wrote in between
-        :param entry: what the caller has just read at the record's key,
-            which saves the read
-        :param extra: entries beside its fields; they join those that it has
-        :returns: the record as it is now; None if there is none still
-        :raises RecordTooLarge: it would become so
+        :param change: receives the record (or None) and returns the field
+            changes, or None to write nothing; called again after a concurrent
+            write
+        :param entry: the record's backend entry if the caller has just read
+            it, which saves the read
+        :param extra: metadata to merge into the record's ``extra`` mapping
+        :returns: the updated record, or None if it still does not exist
+        :raises RecordTooLarge: the record would exceed a size limit
         :raises RecordInvalid: other sites would reject a new value
-        :raises IdTaken: an image, or a task, had the id once
-        :raises SiteBehind: the site syncs in before it writes
+        :raises IdTaken: the ID belonged to a deleted image or task
+        :raises SiteStale: the site must catch up with its peers before it
+            writes
         """
         return self._write(kind, id, change, None, entry, extra or {})
 
@@ -111,12 +119,13 @@ class RecordStore(RecordUpkeep):
         change: Change,
         extra: Mapping[str, Any] | None = None,
     ) -> Record:
-        """Like ``update``, but the record starts anew.
+        """Create a record, replacing any tombstone at the same key.
 
-        What was there under the same key (a tombstone) is replaced: the new
-        record has seen it.
+        Raises the same errors as ``update``.
 
-        :param extra: entries of the record beside its fields
+        :param change: receives the existing record (or None) and returns the
+            new record's fields
+        :param extra: initial content of the record's ``extra`` mapping
         """
         return self._write(kind, id, change, dict(extra or {}), None, {})
 
@@ -130,10 +139,10 @@ class RecordStore(RecordUpkeep):
         extra: Mapping[str, Any],
     ) -> Any:
         key = key_of(kind, id)
-        if kind not in OF_AGENTS:
+        if kind not in AGENT_KINDS:
             self._check()
-        # What is created is hardly ever there: the put itself finds out, in
-        # one round trip.
+        # A new record's key is rarely in use, so skip the read and let the
+        # conditional write detect a conflict.
         blind = create is not None and self.numbered
         with self._writer.writing(key):
             for attempt in range(_ATTEMPTS):
@@ -143,27 +152,30 @@ class RecordStore(RecordUpkeep):
                 present = self._writer.seen(
                     key, None if entry is None else self.read(key, entry)
                 )
-                gone = present is not None and present.is_marker
-                changes = change(None if gone else present)
+                is_marker = present is not None and present.is_marker
+                changes = change(None if is_marker else present)
                 if changes is None:
-                    return None if gone else present
-                if gone and kind in deletion_markers.KINDS_WITH_UNIQUE_IDS:
+                    return None if is_marker else present
+                if (
+                    is_marker
+                    and kind in deletion_markers.KINDS_WITH_UNIQUE_IDS
+                ):
                     raise errors.IdTaken(
-                        f'{kind} {id} was deleted; its id is not given again'
+                        f'{kind} {id} was deleted, and its ID cannot be reused'
                     )
                 self._writer.check()
                 name = self._writer.name()
-                after = self._after(
+                after = self._apply_changes(
                     kind,
                     id,
                     present,
                     changes,
-                    {} if gone and create is None else create,
+                    {} if is_marker and create is None else create,
                     name,
                 )
                 after.extra = join_extra(after.extra, extra)
                 try:
-                    if kind not in OF_AGENTS:
+                    if kind not in AGENT_KINDS:
                         self._bounds.check(present, after, changes, entry)
                     validation.check_write(after, changes)
                 except (errors.GeoError, ValueError, OverflowError):
@@ -172,7 +184,7 @@ class RecordStore(RecordUpkeep):
                     # Read the key before rejecting the content: a duplicate
                     # id is reported first, as Glance's SQL backend does.
                     continue
-                self._note_moved(after)
+                self._record_former_id(after)
                 try:
                     stored = self._writer.put(after, entry, name)
                 except errors.StaleToken:
@@ -184,17 +196,18 @@ class RecordStore(RecordUpkeep):
                 self.changed()
                 return stored
         raise errors.BackendUnavailable(
-            f'{key}: {_ATTEMPTS} concurrent writers got in between'
+            f'cannot write {key}: {_ATTEMPTS} attempts conflicted with '
+            'concurrent writers'
         )
 
-    def _after(
+    def _apply_changes(
         self,
         kind: str,
         id: str,
         present: Record | None,
         changes: Mapping[str, Any],
         create: dict[str, Any] | None,
-        name: incarnations.Name,
+        name: incarnations.WriteName,
     ) -> Record:
         hlc = self.clock.next()
         base = present
@@ -214,17 +227,18 @@ class RecordStore(RecordUpkeep):
                 },
             )
             if collisions.MOVED_FROM in base.extra:
-                # Whoever creates it knows the key that it has.
+                # The creator already knows the record's new key.
                 changes = {**changes, 'accepted': True}
         return write(base, name.incarnation, hlc, changes, name.counter)
 
     def _creation(self, hlc: int) -> Creation:
-        # Once it has heard of others it has, for as long as its data is here.
-        self._may_be_unmet = self._may_be_unmet and not (
+        # Cache the result: a site that has synced once stays synced while its
+        # data exists.
+        self._may_be_isolated = self._may_be_isolated and not (
             self.replicates or self._has_met()
         )
         return Creation(
-            hlc + collisions.ISOLATED_OFFSET if self._may_be_unmet else hlc,
+            hlc + collisions.ISOLATED_OFFSET if self._may_be_isolated else hlc,
             self.site,
             uuid.uuid4().hex[:12],
         )
@@ -233,7 +247,7 @@ class RecordStore(RecordUpkeep):
     def import_record(self, incoming: Record) -> bool:
         """Validate and merge a record from a file or another database.
 
-        :returns: whether anything here changed
+        :returns: whether local data changed
         :raises RecordInvalid: peers would reject the record; it is quarantined
         """
         try:
@@ -246,13 +260,13 @@ class RecordStore(RecordUpkeep):
             raise
 
     def merge(self, incoming: Record) -> bool:
-        """Merge in a record that the caller has validated.
+        """Merge a validated record from another site into the local one.
 
-        :returns: whether anything here changed
-        :raises EngineUnavailable: nothing did
-        :raises RecordInvalid: it can't be united with what is here
+        :returns: whether local data changed
+        :raises BackendUnavailable: the record could not be stored
+        :raises RecordInvalid: the merged record would be invalid
         """
-        self._bounds.check_coming(incoming)
+        self._bounds.check_incoming(incoming)
         for siblings in incoming.fields.values():
             for value in siblings.values():
                 self.clock.observe(value.hlc)
@@ -268,14 +282,15 @@ class RecordStore(RecordUpkeep):
             except errors.StaleToken:
                 continue
         raise errors.BackendUnavailable(
-            f'{incoming.key}: {_ATTEMPTS} writers got in between'
+            f'cannot merge {incoming.key}: {_ATTEMPTS} attempts conflicted '
+            'with concurrent writers'
         )
 
     def _resolve(self, incoming: Record) -> bool:
-        """Bring a record that arrived in, once.
+        """Make one attempt to merge a record; return whether local data
+        changed.
 
-        :returns: whether anything here changed
-        :raises StaleToken: something else was written meanwhile
+        :raises StaleToken: there was a concurrent write
         """
         entries: dict[str, Entry | None] = {}
         before: dict[str, Record | None] = {}
@@ -288,33 +303,38 @@ class RecordStore(RecordUpkeep):
             return before[key]
 
         changed = False
-        for key, kept in collisions.resolve(incoming, present).items():
-            was = before[key]
-            if kept == was:
+        for key, merged in collisions.resolve(incoming, present).items():
+            previous = before[key]
+            if merged == previous:
                 continue
-            if len(kept.context) > validation.INCARNATIONS_MAXIMUM:
+            if len(merged.context) > validation.INCARNATIONS_MAXIMUM:
                 raise errors.RecordInvalid(
-                    f'with it, {key} would have been written in '
-                    f'{len(kept.context)} incarnations of sites'
+                    f'after the merge, {key} would contain writes from '
+                    f'{len(merged.context)} incarnations of sites, which '
+                    'exceeds the limit'
                 )
-            if kept.is_marker and was is not None:
-                self._keep_for_review(was)
-            self._note_moved(kept)
-            encoded = codec.encode(kept)
+            if merged.is_marker and previous is not None:
+                self._quarantine_if_live(previous)
+            self._record_former_id(merged)
+            encoded = codec.encode(merged)
             if len(encoded) > codec.MAX_RECORD_BYTES:
                 self.large.add(key)
             entry = entries[key]
             self.engine.put(
-                key, encoded, entry.token if entry else None, self._terms(kept)
+                key,
+                encoded,
+                entry.token if entry else None,
+                self._terms(merged),
             )
             self.unreadable.pop(key, None)
-            self._touched(key)
+            self._on_change(key)
             changed = True
         return changed
 
     def _mergeable(self, key: str, entry: Entry | None) -> Record | None:
-        """Return the record to merge with; one that can't be read gives way,
-        and is kept aside."""
+        """Return the local record to merge with; quarantine it and return None
+        if it is unreadable.
+        """
         if entry is None:
             return None
         try:
@@ -324,12 +344,14 @@ class RecordStore(RecordUpkeep):
                 self.add_to_quarantine(DAMAGED, key, str(error), value)
             return None
 
-    def _unite(
-        self, record: Record, aside: Sequence[Record], entry: Entry
+    def _store_merged(
+        self, record: Record, displaced: Sequence[Record], entry: Entry
     ) -> None:
-        """Store what siblings merge to; those that lost the key first."""
+        """Store the result of merging siblings, starting with displaced
+        records.
+        """
         try:
-            for loser in aside:
+            for loser in displaced:
                 self.merge(loser)
             self.engine.put(
                 record.key,
@@ -337,7 +359,12 @@ class RecordStore(RecordUpkeep):
                 entry.token,
                 self._terms(record),
             )
-            self._touched(record.key)
+            self._on_change(record.key)
         except (errors.StaleToken, errors.BackendUnavailable) as error:
-            # The read has its answer; the next one tries again.
-            LOG.info('%s: siblings stay for now: %s', record.key, error)
+            # The read has succeeded, and the next read retries the write.
+            LOG.info(
+                'Cannot store the merged siblings of %s; the next read will '
+                'retry: %s',
+                record.key,
+                error,
+            )

@@ -17,7 +17,11 @@ from glance_geo.core.records import codec, collisions
 from glance_geo.core.records.record import Record, merge
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.identity import Identity
-from glance_geo.db.records.incarnations import Name, decode, fresh_incarnation
+from glance_geo.db.records.incarnations import (
+    WriteName,
+    decode,
+    fresh_incarnation,
+)
 
 _ATTEMPTS = 20
 
@@ -37,7 +41,7 @@ class _Memory:
             self._counter = 0
             self.written: dict[str, Record] = {}
 
-    def next(self, remember: int) -> Name:
+    def next(self, remember: int) -> WriteName:
         """Return a name and its next number, in one step: a number of one
         name given under another would be given twice.
 
@@ -47,7 +51,7 @@ class _Memory:
             if len(self.written) >= remember:
                 self.rename()
             self._counter += 1
-            return Name(self.name, counter=self._counter)
+            return WriteName(self.name, counter=self._counter)
 
 
 class SiblingWriter:
@@ -97,18 +101,20 @@ class SiblingWriter:
             return collisions.reconcile(record, mine)[0]
         return merge(record, mine)
 
-    def name(self) -> Name:
+    def name(self) -> WriteName:
         """Return the name and the number of the next write."""
         return self._memories.get().next(self.remember)
 
-    def put(self, after: Record, entry: Entry | None, name: Name) -> Record:
+    def put(
+        self, after: Record, entry: Entry | None, name: WriteName
+    ) -> Record:
         # Remembered first: a put that fails may have been stored.
         self._memories.get().written[after.key] = after
         done = self._engine.put(
             after.key,
             codec.encode(after),
             entry.token if entry else None,
-            index_terms.possible(after, numbered=False),
+            index_terms.best_effort_terms(after, numbered=False),
         )
         return self.repair(after.key, done, after)
 
@@ -125,6 +131,6 @@ class SiblingWriter:
                 key,
                 codec.encode(after),
                 done.entry.token,
-                index_terms.possible(after, numbered=False),
+                index_terms.best_effort_terms(after, numbered=False),
             )
         return after

@@ -17,7 +17,7 @@ from glance_geo.core.records.record import Record, assign_counter, renumber
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.fence import Fence
 from glance_geo.db.records.identity import Identity
-from glance_geo.db.records.incarnations import Name
+from glance_geo.db.records.incarnations import WriteName
 from glance_geo.db.records.sibling_writer import SiblingWriter
 
 LOG = logging.getLogger(__name__)
@@ -227,10 +227,10 @@ class NumberingWriter:
     def seen(self, key: str, record: Record | None) -> Record | None:
         return record
 
-    def name(self) -> Name:
+    def name(self) -> WriteName:
         """Return the name under which the next write is built."""
         identity = self._identity
-        return Name(identity.incarnation, identity.generation)
+        return WriteName(identity.incarnation, identity.generation)
 
     def check(self) -> None:
         """Make sure that the site may write.
@@ -251,7 +251,9 @@ class NumberingWriter:
                 f'resume" lets it write without'
             )
 
-    def put(self, after: Record, entry: Entry | None, name: Name) -> Record:
+    def put(
+        self, after: Record, entry: Entry | None, name: WriteName
+    ) -> Record:
         """Store a record after one write.
 
         :param name: under which the write was built: in another generation of
@@ -264,7 +266,7 @@ class NumberingWriter:
             after.key,
             codec.encode(after),
             entry.token if entry else None,
-            index_terms.possible(after),
+            index_terms.best_effort_terms(after),
             numbered=True,
             generation=name.generation,
         )
