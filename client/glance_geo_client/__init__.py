@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The ``openstack`` plugin for geo-distributed Glance.
+"""The ``openstack`` command plugin for geo-distributed Glance.
 
-- ``plugin``: what OpenStackClient loads
-- ``commands``: the new commands; ``scope``: ``--os-scope`` on all of them, and
-  on the stock image commands
-- ``api``: requests to one site; ``errors``: what fails, and exit codes
-- ``cells``: values in tables; ``terminal``: messages and progress
+- ``plugin``: the entry point that OpenStackClient loads
+- ``commands``: the commands that the plugin adds
+- ``scope``: the ``--os-scope`` option, which selects the sites where an image
+  command runs
+- ``api``: the HTTP client for one site
+- ``errors``: exceptions and exit statuses
+- ``cells``: formatting of table values
+- ``terminal``: messages and progress bars
 """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Requests to one site's image endpoint: ``/v2/geo``, and Glance's own API."""
+"""HTTP client for one site's Glance API and its ``/v2/geo`` extension."""
 
 import html
 import re
@@ -19,48 +19,58 @@ _PAGE = 1000
 _MESSAGE_LENGTH = 1000
 
 
-def quoted(name: str) -> str:
-    """Return a name as one segment of a path."""
+def quote_segment(name: str) -> str:
+    """Percent-encode a name for use as one segment of a URL path."""
     return parse.quote(name, safe='')
 
 
-def _message(answer: Any) -> str:
-    """Return the text of an error of ours, Keystone's, Glance's or a proxy."""
+def _message(response: Any) -> str:
+    """Extract a one-line message from an HTTP error response.
+
+    The response may come from the geo API, Keystone, Glance or a proxy.
+    """
     try:
-        body = answer.json()
+        body = response.json()
         text = str(body.get('error', body)['message'])
     except (ValueError, KeyError, TypeError, AttributeError):
-        text = answer.text
-    if _VERSION_HEADER not in answer.headers:
+        text = response.text
+    if _VERSION_HEADER not in response.headers:
         text = html.unescape(re.sub(r'<[^<>]*>', ' ', text))
     text = ' '.join(text.split())[:_MESSAGE_LENGTH]
-    return f'{text} (HTTP {answer.status_code})'
+    return f'{text} (HTTP {response.status_code})'
 
 
-def error_of(answer: Any) -> errors.ClientError:
-    """Return the error that a response with a status from 400 on means."""
-    if answer.status_code >= 500 and answer.status_code != 501:
-        return errors.Unavailable(_message(answer))
-    return errors.Refused(_message(answer), answer.status_code)
+def error_from_response(response: Any) -> errors.ClientError:
+    """Convert an HTTP error response (status 400 or above) to an exception.
+
+    :returns: ``Unavailable`` for a server error other than 501, otherwise
+        ``RequestRejected``
+    """
+    if response.status_code >= 500 and response.status_code != 501:
+        return errors.Unavailable(_message(response))
+    return errors.RequestRejected(_message(response), response.status_code)
 
 
-def _why_silent(error: Exception, timeout: float) -> str:
+def _describe_connection_error(error: Exception, timeout: float) -> str:
     if isinstance(error, exceptions.SSLError):
-        return 'TLS failed; see --os-cacert'
+        return 'TLS handshake failed; check --os-cacert'
     if isinstance(error, exceptions.ConnectTimeout):
-        return f'silent for {timeout:g} s'
-    # The system's reason is wrapped in the texts of three libraries.
-    found = re.search(r'\[Errno -?\d+\] ([\w ]+)', str(error))
-    return found[1].lower() if found else 'the connection broke'
+        return f'timed out after {timeout:g} s'
+    # Three libraries wrap the operating system's error in their own text.
+    match = re.search(r'\[Errno -?\d+\] ([\w ]+)', str(error))
+    return match[1].lower() if match else 'the connection was lost'
 
 
 class Api:
-    """One site's endpoint. No request is repeated here.
+    """HTTP client for the image endpoint of one site. It never retries.
 
-    All methods raise ``Unavailable`` or ``Refused``. Paths are below ``/v2``.
+    Paths are relative to ``/v2``. All methods raise ``Unavailable`` if the
+    site is unreachable or has a server error, and ``RequestRejected`` if it
+    rejects the request.
 
-    :param session: keystoneauth's, with the user's credentials
-    :param timeout: seconds for which the site may be silent
+    :param session: keystoneauth session with the user's credentials
+    :param endpoint: URL of the site's image service
+    :param timeout: maximum wait for a response, in seconds
     """
 
     def __init__(self, session: Any, endpoint: str, timeout: float = 120):
@@ -68,51 +78,66 @@ class Api:
         self._root = re.sub(r'(/v2(\.\d+)?)?/*$', '', endpoint)
         self._timeout = timeout
 
-    def request(self, method: str, path: str, **more: Any) -> Any:
-        """Return the ``requests.Response`` of a request that succeeded."""
-        is_ours = path.startswith('/geo')
-        more.setdefault('timeout', self._timeout)
-        if is_ours:
-            more['headers'] = {_VERSION_HEADER: _VERSION}
+    def request(self, method: str, path: str, **kwargs: Any) -> Any:
+        """Send an HTTP request and return the successful
+        ``requests.Response``.
+
+        :param path: path relative to ``/v2``
+        :param kwargs: passed to the keystoneauth session
+        :raises ClientError: the site is unreachable or returned an error
+            status
+        """
+        is_geo_api = path.startswith('/geo')
+        kwargs.setdefault('timeout', self._timeout)
+        if is_geo_api:
+            kwargs['headers'] = {_VERSION_HEADER: _VERSION}
         try:
-            answer = self._session.request(
-                f'{self._root}/v2{path}', method, raise_exc=False, **more
+            response = self._session.request(
+                f'{self._root}/v2{path}', method, raise_exc=False, **kwargs
             )
         except exceptions.ConnectionError as error:
             raise errors.Unavailable(
-                f'{self._root} does not answer '
-                f'({_why_silent(error, more["timeout"])})'
+                f'{self._root} is not responding '
+                f'({_describe_connection_error(error, kwargs["timeout"])})'
             ) from error
-        status = answer.status_code
-        if status == 404 and is_ours and _VERSION_HEADER not in answer.headers:
-            raise errors.Refused(
+        status = response.status_code
+        if (
+            status == 404
+            and is_geo_api
+            and _VERSION_HEADER not in response.headers
+        ):
+            raise errors.RequestRejected(
                 f'{self._root} does not serve /v2/geo: ask its operator to '
                 f'add egg:glance_geo#geo to the pipeline of glance-api',
                 501,
             )
         if status >= 400:
-            raise error_of(answer)
-        return answer
+            raise error_from_response(response)
+        return response
 
-    def call(self, method: str, path: str, **more: Any) -> Document:
-        """Return the JSON object that a request is answered with."""
-        answer = self.request(method, path, **more)
+    def call(self, method: str, path: str, **kwargs: Any) -> Document:
+        """Send a request as ``request`` does, and return the parsed JSON body."""
+        response = self.request(method, path, **kwargs)
         try:
-            return dict(answer.json())
+            return dict(response.json())
         except (ValueError, TypeError) as error:
             raise errors.Unavailable(
-                f'{self._root} does not answer with JSON, as Glance would'
+                f'{self._root} returned a response that is not a JSON '
+                'object; it may not be a Glance endpoint'
             ) from error
 
     def get(self, path: str, **query: Any) -> Document:
-        """Return a document; parameters that are None are left out."""
+        """Send a GET request and return the parsed JSON body.
+
+        :param query: query parameters; None values are omitted
+        """
         return self.call('GET', path, params=query)
 
     def find(self, path: str) -> Document | None:
-        """Return a document; None if there is none."""
+        """Send a GET request and return the JSON body, or None on HTTP 404."""
         try:
             return self.get(path)
-        except errors.Refused as error:
+        except errors.RequestRejected as error:
             if error.status != 404:
                 raise
             return None
@@ -126,13 +151,20 @@ class Api:
             yield page
             if not page.get('next'):
                 return
-            # Only the marker is taken, so that no link leads a token away.
+            # Use only the marker of the link, so that a hostile link cannot
+            # send the token to another host.
             link = parse.urlsplit(page['next'])
             marker = dict(parse.parse_qsl(link.query)).get('marker')
-        raise errors.Unavailable(f'{self._root} repeats the pages of {path}')
+        raise errors.Unavailable(
+            f'cannot list {path}: {self._root} returned the same page twice'
+        )
 
-    def whole(self, path: str, key: str, **query: Any) -> Document:
-        """Return a list's last page, with all pages' items under ``key``."""
+    def get_all_pages(self, path: str, key: str, **query: Any) -> Document:
+        """Fetch all pages of a paginated list and combine them.
+
+        :param key: the JSON key that holds the items of each page
+        :returns: the last page, with the items of all pages under ``key``
+        """
         pages = list(self._pages(path, query))
         return {
             **pages[-1],
@@ -140,11 +172,14 @@ class Api:
         }
 
     def items(self, path: str, key: str, **query: Any) -> list[Document]:
-        """Return the items of all pages of a list."""
-        return self.whole(path, key, **query)[key]
+        """Fetch all pages of a list and return the items stored under ``key``."""
+        return self.get_all_pages(path, key, **query)[key]
 
     def image(self, name: str) -> Document:
-        """Return the image that has an id, or the only one with a name."""
+        """Look up an image by ID or name, and return its Glance JSON document.
+
+        :raises RequestRejected: no image matches, or several have that name
+        """
         if re.fullmatch(IMAGE_ID, name):
             if image := self.find(f'/images/{name}'):
                 return image
@@ -152,21 +187,23 @@ class Api:
             listed = self.items(
                 '/images', 'images', name=name, os_hidden=hidden
             )
-            found = [each for each in listed if each['name'] == name]
-            if len(found) > 1:
-                raise errors.Refused(
-                    f'{len(found)} images are named {name}: use the ID, '
+            matches = [
+                candidate for candidate in listed if candidate['name'] == name
+            ]
+            if len(matches) > 1:
+                raise errors.RequestRejected(
+                    f'{len(matches)} images are named {name}: use the ID, '
                     f'which "openstack image list" shows',
                     409,
                 )
-            if found:
-                return found[0]
-        raise errors.Refused(
-            f'no image that you may see has the name or ID {name}: see '
-            f'"openstack image list"',
+            if matches:
+                return matches[0]
+        raise errors.RequestRejected(
+            f'no image with the name or ID {name} is visible to you: see '
+            '"openstack image list"',
             404,
         )
 
     def image_id(self, name: str) -> str:
-        """Return an image's id; an id is not looked up."""
+        """Resolve an image name to its ID. An ID is returned without a lookup."""
         return name if re.fullmatch(IMAGE_ID, name) else self.image(name)['id']

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Values in tables: words for people, the plain value for programs."""
+"""Table cells with a formatted value for people and a raw one for scripts."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -15,21 +15,23 @@ _COLOURS = {
 
 
 def printable(text: str) -> str:
-    """Return others' text without what would command a terminal."""
+    """Replace control characters, except newlines, in untrusted text by "?"."""
     return ''.join(c if c.isprintable() or c == '\n' else '?' for c in text)
 
 
-def words(value: Any) -> str:
-    """Return any value without brackets and quotes."""
+def format_value(value: Any) -> str:
+    """Format a value for display, joining lists and mappings with commas."""
     if isinstance(value, Mapping):
-        return ', '.join(f'{key}={words(its)}' for key, its in value.items())
+        return ', '.join(
+            f'{key}={format_value(item)}' for key, item in value.items()
+        )
     if isinstance(value, list | tuple):
-        return ', '.join(map(words, value))
+        return ', '.join(map(format_value, value))
     return '' if value is None else str(value)
 
 
 def size(count: float) -> str:
-    """Return a number of bytes such as "1.5 GiB"."""
+    """Format a number of bytes, for example as "1.5 GiB"."""
     for unit in ('B', 'KiB', 'MiB', 'GiB'):
         if count < 1024:
             return f'{count:.{int(unit != "B")}f} {unit}'
@@ -38,50 +40,51 @@ def size(count: float) -> str:
 
 
 def rate(count: float) -> str:
-    """Return bytes per second such as "1.5 MiB/s"."""
+    """Format a rate in bytes per second, for example as "1.5 MiB/s"."""
     return f'{size(count)}/s'
 
 
 def duration(seconds: float) -> str:
-    """Return seconds such as "1:02:03"."""
+    """Format seconds as hours, minutes and seconds, for example "1:02:03"."""
     minutes, seconds = divmod(round(seconds), 60)
     return f'{minutes // 60}:{minutes % 60:02}:{seconds:02}'
 
 
 def bar(percent: float) -> str:
-    """Return a percentage with a bar."""
+    """Format a percentage (0 to 100) as a text progress bar."""
     return f'[{"#" * int(percent // 10):<10}] {int(percent):3}%'
 
 
-def plain(value: Any) -> Any:
-    """Return what programs get of a value in any command's table."""
+def raw_value(value: Any) -> Any:
+    """Return the raw value of a table cell; other values are unchanged."""
     if isinstance(value, columns.FormattableColumn):
         return value.machine_readable()
     return value
 
 
 class Cell(columns.FormattableColumn):
-    """A value, and how people see it.
+    """A table cell that holds a raw value and formats it for display.
 
-    :param coloured: the value is a state, and the table is for a terminal
+    :param formatter: converts the value to text
+    :param coloured: colour the text if the value is a site or replica state
     """
 
     def __init__(
         self,
         value: Any,
-        shown: Callable[[Any], str] = words,
+        formatter: Callable[[Any], str] = format_value,
         coloured: bool = False,
     ):
         super().__init__(value)
-        self._shown = shown
+        self._formatter = formatter
         self._colour = _COLOURS.get(value) if coloured else None
 
     def human_readable(self) -> str:
         if self._value is None:
             return ''
-        text = printable(self._shown(self._value))
+        text = printable(self._formatter(self._value))
         return f'\x1b[{self._colour}m{text}\x1b[0m' if self._colour else text
 
     def __lt__(self, other: Any) -> bool:
-        ours, its = self._value, plain(other)
-        return (ours is None, ours) < (its is None, its)
+        value, other_value = self._value, raw_value(other)
+        return (value is None, value) < (other_value is None, other_value)

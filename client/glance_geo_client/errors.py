@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What can fail, and the exit codes; scripts rely on their numbers."""
+"""Exceptions and exit statuses. Scripts rely on the numeric values."""
 
 import enum
 
 
 class Exit(enum.IntEnum):
-    """How a command ended; ``doc/source/scope.rst`` explains each."""
+    """Exit status of a command; ``doc/source/scope.rst`` explains each value."""
 
     DONE = 0
     FAILED = 1
@@ -16,23 +16,23 @@ class Exit(enum.IntEnum):
 
 
 class ClientError(Exception):
-    """Base of what the plugin raises on purpose; its text is for users."""
+    """Base class of the plugin's errors. The message is shown to the user."""
 
     code = Exit.FAILED
 
 
 class UsageInvalid(ClientError):
-    """The scope or the arguments are wrong; nothing has been done."""
+    """The ``--os-scope`` or the arguments are invalid; nothing was changed."""
 
     code = Exit.USAGE
 
 
 class Unavailable(ClientError):
-    """A site does not answer, or says that it can't serve at present."""
+    """A site is unreachable or returned a server error; a retry may succeed."""
 
 
-class Refused(ClientError):
-    """A site answered with an error that asking again will not end.
+class RequestRejected(ClientError):
+    """A site rejected a request with an error that a retry will not fix.
 
     :ivar status: the HTTP status code
     """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What OpenStackClient loads; it prescribes the names in this module."""
+"""The OpenStackClient entry point. Its plugin API prescribes these names."""
 
 import argparse
 from typing import Any
@@ -14,9 +14,10 @@ API_VERSIONS = {'1': 'glance_geo_client.api.Api'}
 
 
 def make_client(manager: Any) -> api.Api:
-    """Return the API of the user's own site.
+    """Create the HTTP client for the image endpoint of the user's region.
 
-    :raises UsageInvalid: no endpoint is configured
+    :param manager: OpenStackClient's client manager
+    :raises UsageInvalid: no image endpoint is configured
     """
     endpoint = manager.get_endpoint_for_service_type(
         'image', manager.region_name, manager.interface
@@ -31,28 +32,32 @@ def make_client(manager: Any) -> api.Api:
 def build_option_parser(
     parser: argparse.ArgumentParser,
 ) -> argparse.ArgumentParser:
-    """Add the global options, and have the shell obey them."""
-    # openstacksdk takes options as it takes variables (see hook.variables), so
-    # this one has another name there, and is a list instead of a text.
+    """Add the global ``--os-scope`` options to the ``openstack`` parser.
+
+    Also installs the hook that runs image commands at the selected sites.
+    """
+    # openstacksdk treats options as cloud settings, like environment variables
+    # (see hook.scope_environment). To avoid that, the option is stored under
+    # another name, and as a list instead of a string.
     parser.add_argument(
         '--os-scope',
         dest='geo_scope',
         nargs=1,
         metavar='<scope>',
-        help="Sites at which an image command runs: 'paris', "
-        "'paris & rennes' (all), 'paris | rennes' (the first that can), "
-        "'paris %% rennes' (spread), 'eu-*', 'around(paris, 50ms)'. With a "
-        'scope, commands that write take --wait and --wait-timeout <seconds> '
-        '(Env: OS_SCOPE_IMAGE, OS_SCOPE)',
+        help="Sites at which an image command runs: 'paris', 'paris & "
+        "rennes' (both), 'paris | rennes' (the first available), 'paris "
+        "%% rennes' (spread the data), 'eu-*', 'around(paris, 50ms)'. "
+        'With a scope, commands that write also accept --wait and '
+        '--wait-timeout <seconds> (Env: OS_SCOPE_IMAGE, OS_SCOPE)',
     )
     parser.add_argument(
         '--os-scope-timeout',
         dest='geo_scope_patience',
         metavar='<seconds>',
-        type=hook.seconds,
-        default=hook.variables().get('OS_SCOPE_TIMEOUT') or 10,
-        help='Time after which a silent site of the scope counts as down, '
-        'default=10 (Env: OS_SCOPE_TIMEOUT)',
+        type=hook.parse_seconds,
+        default=hook.scope_environment().get('OS_SCOPE_TIMEOUT') or 10,
+        help='Seconds to wait for a site in the scope before it is '
+        'considered down, default=10 (Env: OS_SCOPE_TIMEOUT)',
     )
     hook.install()
     return parser

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What people are told beside a command's result: errors and progress."""
+"""Error messages and progress indicators on standard error."""
 
 import contextlib
 import os
@@ -12,62 +12,65 @@ from tqdm import tqdm
 
 from glance_geo_client import cells, errors
 
-PATIENCE = 2.0
-"""Seconds after which a command shows that it is at work."""
+PROGRESS_DELAY = 2.0
+"""Seconds before a running command shows a progress indicator."""
 _TICK = 0.5
-_NAMED = 10
+_MAX_NAMES = 10
 
 
 def can_draw(stream: TextIO) -> bool:
-    """Say whether a stream is a terminal that takes escape sequences."""
+    """Return True if a stream is a terminal that supports escape sequences."""
     return stream.isatty() and os.environ.get('TERM', 'dumb') != 'dumb'
 
 
 def can_colour(stream: TextIO) -> bool:
-    """Say whether colours may be written to a stream."""
+    """Return True if a stream supports colours and ``NO_COLOR`` is not set."""
     return can_draw(stream) and not os.environ.get('NO_COLOR')
 
 
-def named(names: Sequence[str]) -> str:
-    """Return the first of some names, for a sentence."""
-    more = len(names) - _NAMED
-    return ', '.join(names[:_NAMED]) + (f' and {more} more' * (more > 0))
+def join_names(names: Sequence[str]) -> str:
+    """Join names with commas, abbreviating to "and N more" after ten names."""
+    more = len(names) - _MAX_NAMES
+    return ', '.join(names[:_MAX_NAMES]) + (f' and {more} more' * (more > 0))
 
 
-def say(text: str) -> None:
-    """Write a line to standard error."""
+def print_message(text: str) -> None:
+    """Write a line to standard error, replacing control characters."""
     print(cells.printable(text), file=sys.stderr, flush=True)
 
 
-def bar(what: str, total: int | None) -> Any:
-    """Return a progress bar of bytes, with rate and time left."""
+def bar(label: str, total: int | None) -> Any:
+    """Create a tqdm progress bar that shows bytes, rate and remaining time.
+
+    :param total: expected number of bytes, or None if unknown
+    """
     return tqdm(
-        desc=what,
+        desc=label,
         total=total,
         unit='B',
         unit_scale=True,
         unit_divisor=1024,
         miniters=0,
-        delay=PATIENCE,
+        delay=PROGRESS_DELAY,
         leave=False,
         disable=None,
     )
 
 
 @contextlib.contextmanager
-def elapsed(what: str) -> Iterator[None]:
-    """Show the time that passes, during work that can't be counted."""
-    over = threading.Event()
+def elapsed(label: str) -> Iterator[None]:
+    """Show a label and the elapsed time on the terminal while the block runs."""
+    finished = threading.Event()
 
     def tick() -> None:
         with tqdm(
-            desc=what,
+            desc=label,
             bar_format='{desc}: {elapsed}',
-            delay=PATIENCE,
+            delay=PROGRESS_DELAY,
             leave=False,
             disable=None,
         ) as line:
-            while not over.wait(_TICK):
+            while not finished.wait(_TICK):
                 line.update()
 
     clock = threading.Thread(target=tick, daemon=True)
@@ -75,14 +78,16 @@ def elapsed(what: str) -> Iterator[None]:
     try:
         yield
     finally:
-        over.set()
+        finished.set()
         clock.join()
 
 
 def exit_code(run: Callable[[], int], debug: bool) -> int:
-    """Run a command; turn our errors and Ctrl-C into one line and a code.
+    """Call ``run`` and return its exit status, handling errors and Ctrl-C.
 
-    :param debug: raise errors instead, so that their tracebacks are shown
+    A ``ClientError`` or an interrupt is printed as one line on standard error.
+
+    :param debug: re-raise a ``ClientError``, so that its traceback is shown
     """
     try:
         return int(run())
@@ -90,11 +95,16 @@ def exit_code(run: Callable[[], int], debug: bool) -> int:
         if debug:
             raise
         advice = ': try again later, or at another site with --os-scope'
-        say(f'{error}{advice * isinstance(error, errors.Unavailable)}')
+        print_message(
+            f'{error}{advice * isinstance(error, errors.Unavailable)}'
+        )
         return int(error.code)
     except KeyboardInterrupt:
-        # On a terminal the line takes the place of the "^C" that is echoed,
-        # and of a bar that was interrupted before it noted its length.
+        # On a terminal, erase the echoed "^C" and any progress bar that was
+        # interrupted before it recorded its length.
         sys.stderr.write('\r\x1b[K' * sys.stderr.isatty())
-        say('Interrupted; what the sites have accepted stays in effect.')
+        print_message(
+            'Interrupted; changes that the sites have already accepted '
+            'remain in effect.'
+        )
         return int(errors.Exit.INTERRUPTED)

@@ -46,13 +46,13 @@ def written(scope, blank=' '):
 def test_a_scope_is_read_as_it_was_written_in_both_forms(scope, blank):
     text = written(scope, blank)
     assert parse(text) == parse(text.replace('|', '||')) == scope
-    assert grammar.given(json.dumps({'image': text}), {}) == scope
+    assert grammar.configured_scope(json.dumps({'image': text}), {}) == scope
 
 
 @given(st.text() | st.text('ab&|%(), {}":1'))
 def test_any_text_is_read_or_refused(text):
     with contextlib.suppress(errors.UsageInvalid):
-        grammar.given(text, {})
+        grammar.configured_scope(text, {})
 
 
 def test_operators_bind_from_left_to_right():
@@ -79,17 +79,19 @@ def test_operators_bind_from_left_to_right():
 )
 def test_a_refusal_says_what_is_wrong(text, said):
     with pytest.raises(errors.UsageInvalid, match=said):
-        grammar.given(text, {})
+        grammar.configured_scope(text, {})
 
 
 def test_the_option_goes_before_the_variables():
     both = {'OS_SCOPE_IMAGE': 'b', 'OS_SCOPE': 'c'}
-    assert grammar.given('a', both) == 'a'
-    assert grammar.given('', both) is None
-    assert grammar.given(None, both) == 'b'
-    assert grammar.given('{"compute": "a"}', both) == 'b'
-    assert grammar.given(None, {**both, 'OS_SCOPE_IMAGE': ''}) == 'c'
-    assert grammar.given(None, {}) is None
+    assert grammar.configured_scope('a', both) == 'a'
+    assert grammar.configured_scope('', both) is None
+    assert grammar.configured_scope(None, both) == 'b'
+    assert grammar.configured_scope('{"compute": "a"}', both) == 'b'
+    assert (
+        grammar.configured_scope(None, {**both, 'OS_SCOPE_IMAGE': ''}) == 'c'
+    )
+    assert grammar.configured_scope(None, {}) is None
 
 
 @given(scopes(SITES), st.sets(SITES))
@@ -100,9 +102,9 @@ def test_the_chosen_sites_meet_the_scope_whenever_any_can(scope, down):
 
     # Sites are found to be down only by asking them.
     failed = set()
-    while more := set(selection.chosen(scope, failed)) & down - failed:
+    while more := set(selection.select_sites(scope, failed)) & down - failed:
         failed |= more
-    answered = set(selection.chosen(scope, failed)) - down
+    answered = set(selection.select_sites(scope, failed)) - down
     up = set('abcde') - down
     assert selection.is_met(scope, failed) == holds(answered) == holds(up)
     assert bool(answered) == bool(up & set(written(scope)))
@@ -141,7 +143,9 @@ def test_joined_images_are_each_there_once_and_in_order(held):
         set().union(*held.values())
     )
     assert rows == sorted(rows, key=lambda row: row[1], reverse=True)
-    for image, name, sites, others in (map(cells.plain, row) for row in rows):
+    for image, name, sites, others in (
+        map(cells.raw_value, row) for row in rows
+    ):
         assert sites == [site for site in held if image in held[site]]
         assert others == [site for site in sites if held[site][image] != name]
 
@@ -152,7 +156,7 @@ def test_each_sites_list_can_be_told_from_the_joined_one(held):
         {site: (['X'], [[x] for x in its]) for site, its in held.items()}
     )
     for site, its in held.items():
-        found = [x for x, sites in rows if site in cells.plain(sites)]
+        found = [x for x, sites in rows if site in cells.raw_value(sites)]
         assert sorted(found) == sorted(its)
 
 
@@ -162,7 +166,7 @@ def test_differences_are_marked_and_the_order_of_tags_is_none():
         'a': (names, (['x', 'y'], {'os': 'linux', 'v': '1'})),
         'b': (names, (['y', 'x'], {'os': 'linux'})),
     }
-    _, values = merge.fields(answers, folded=False)
+    _, values = merge.fields(answers, collapse_equal=False)
     assert [value.human_readable() for value in values] == [
         'x, y',
         'os=linux\n* a: v=1\n* b: v=(none)',

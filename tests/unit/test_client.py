@@ -126,7 +126,7 @@ def test_zones_and_distances_come_from_any_site(requests_mock, capsys):
 
 def test_five_hundred_sites_that_fail_alike_take_one_line(capsys):
     def fail(site):
-        raise errors.Refused('not yours', 403)
+        raise errors.RequestRejected('not yours', 403)
 
     names = [f's{number}' for number in range(500)]
     found = within('&'.join(names), names)

@@ -2,6 +2,6 @@
 """The commands that the plugin adds to ``openstack image``.
 
 - ``sites``, ``replicas``, ``placement``, ``conflicts``, ``trash``,
-  ``transfers``: the commands, by what they are about
-- ``base``: what they have in common
+  ``transfers``: the commands, grouped by subject
+- ``base``: their base classes
 """

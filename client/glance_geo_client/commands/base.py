@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What our commands have in common: examples, errors, tables."""
+"""Base classes that provide help examples, error handling and tables."""
 
 import argparse
 import contextlib
@@ -14,17 +14,17 @@ from glance_geo_client.api import Api, Document
 
 
 class Column(NamedTuple):
-    """A column's heading, its key in the API, and how people see it."""
+    """A table column: its heading, its JSON key and its formatting function."""
 
     heading: str
     key: str
-    shown: Callable[[Any], str] = cells.words
+    formatter: Callable[[Any], str] = cells.format_value
 
 
 class Command(command.Command):
-    """A command on ``/v2/geo``.
+    """Base class of the ``openstack`` commands that call the ``/v2/geo`` API.
 
-    :cvar examples: command lines for ``--help``, without the program's name
+    :cvar examples: command lines for ``--help``, without the program name
     """
 
     app: Any
@@ -36,10 +36,11 @@ class Command(command.Command):
 
     @property
     def api(self) -> Api:
+        """The HTTP client for the site at which the command runs."""
         return self.app.client_manager.image_geo
 
     def add_arguments(self, parser: argparse.ArgumentParser) -> None:
-        """Add the command's own arguments."""
+        """Add the command's arguments to the parser. Subclasses override this."""
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
@@ -61,34 +62,39 @@ class Command(command.Command):
             return super().run(parsed_args)
 
     def _run_after_hooks(self, parsed_args, data):
-        # cliff calls this between the work and its output.
+        # cliff calls this after the command has run and before it prints the
+        # result, so the progress indicator must stop here.
         self._clock.close()
         return super()._run_after_hooks(parsed_args, data)
 
 
 class Lister(Command, command.Lister):
-    """A command that lists documents."""
+    """Base class of the commands that print a table with one row per item."""
 
     def table(self, columns: Sequence[Column], items: Sequence[Document]):
-        """Return headings and rows, as ``take_action`` does."""
+        """Convert API items to the (headings, rows) that ``take_action``
+        returns.
+        """
         colours = terminal.can_colour(self.app.stdout)
         return [column.heading for column in columns], [
             [
-                cells.Cell(item[key], shown, colours and key == 'state')
-                for _, key, shown in columns
+                cells.Cell(item[key], formatter, colours and key == 'state')
+                for _, key, formatter in columns
             ]
             for item in items
         ]
 
 
 class ShowOne(Command, command.ShowOne):
-    """A command that shows one document."""
+    """Base class of the commands that print the fields of one resource."""
 
     def fields(self, document: Document):
-        """Return names and values, as ``take_action`` does."""
-        return list(document), [cells.Cell(its) for its in document.values()]
+        """Convert a JSON object to the (names, values) that cliff displays."""
+        return list(document), [
+            cells.Cell(value) for value in document.values()
+        ]
 
 
-def add_image(parser: argparse.ArgumentParser) -> None:
-    """Add the argument that names an image."""
+def add_image_argument(parser: argparse.ArgumentParser) -> None:
+    """Add the positional ``<image>`` argument (a name or ID) to a parser."""
     parser.add_argument('image', metavar='<image>', help='Image (name or ID)')

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on fields that several sites changed at the same time."""
+"""Commands for conflicts: fields that several sites changed concurrently."""
 
 import argparse
 import json
@@ -18,25 +18,31 @@ _COLUMNS = (
 )
 
 
-def _new_value(text):
+def _parse_value(text):
     try:
         return {'value': json.loads(text)}
     except ValueError:
         raise argparse.ArgumentTypeError(
-            f'{text} is not JSON: write a text as \'"{text}"\''
+            f'{text} is not valid JSON: quote a string as \'"{text}"\''
         )
 
 
 class ListConflict(base.Lister):
-    """List fields that have several values, a row for each value"""
+    """List metadata conflicts, with one row for each conflicting value"""
 
     examples = ('image conflict list', 'image conflict list --image ubuntu')
 
     def add_arguments(self, parser):
-        only = parser.add_mutually_exclusive_group()
-        only.add_argument('--kind', choices=_KINDS, help='Only of this kind')
-        only.add_argument(
-            '--image', metavar='<image>', help='Only of this one (name or ID)'
+        filters = parser.add_mutually_exclusive_group()
+        filters.add_argument(
+            '--kind',
+            choices=_KINDS,
+            help='List only conflicts of this resource type',
+        )
+        filters.add_argument(
+            '--image',
+            metavar='<image>',
+            help='List only conflicts of this image (name or ID)',
         )
 
     def take_action(self, parsed_args):
@@ -44,15 +50,19 @@ class ListConflict(base.Lister):
         if parsed_args.image:
             image = self.api.image_id(parsed_args.image)
             query = {'kind': 'image', 'id': image}
-        found = self.api.items('/geo/conflicts', 'conflicts', **query)
+        conflicts = self.api.items('/geo/conflicts', 'conflicts', **query)
         return self.table(
             _COLUMNS,
-            [{**each, **value} for each in found for value in each['values']],
+            [
+                {**conflict, **value}
+                for conflict in conflicts
+                for value in conflict['values']
+            ],
         )
 
 
 class ResolveConflict(base.Command):
-    """Give a field that has several values one value, at all sites"""
+    """Resolve a metadata conflict by choosing one value for all sites"""
 
     examples = (
         'image conflict resolve ubuntu name --keep rennes',
@@ -61,13 +71,21 @@ class ResolveConflict(base.Command):
 
     def add_arguments(self, parser):
         parser.add_argument(
-            'id', metavar='<resource>', help='Image (name or ID), or namespace'
+            'id',
+            metavar='<resource>',
+            help='Image (name or ID) or metadata namespace that has the '
+            'conflict',
         )
         parser.add_argument(
-            'field', metavar='<field>', help='As "image conflict list" has it'
+            'field',
+            metavar='<field>',
+            help='Field in conflict, as shown by "image conflict list"',
         )
         parser.add_argument(
-            '--kind', choices=_KINDS, default='image', help='Default: image'
+            '--kind',
+            choices=_KINDS,
+            default='image',
+            help='Type of the resource (default: image)',
         )
         choice = parser.add_mutually_exclusive_group(required=True)
         choice.add_argument(
@@ -82,14 +100,14 @@ class ResolveConflict(base.Command):
             dest='choice',
             action='store_const',
             const={'keep_current': True},
-            help='Keep the value that users see now',
+            help='Keep the value that users currently see',
         )
         choice.add_argument(
             '--value',
             dest='choice',
-            type=_new_value,
+            type=_parse_value,
             metavar='<json>',
-            help='Set another value',
+            help='Set the field to this new value, given as JSON',
         )
 
     def take_action(self, parsed_args):

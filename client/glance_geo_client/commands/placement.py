@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on where an image should be."""
+"""Commands for placement: the policy that selects an image's replica sites."""
 
 from typing import Any
 
@@ -7,80 +7,91 @@ from glance_geo_client import errors
 from glance_geo_client.commands import base
 
 
-def _names(text: str) -> list[str]:
+def _parse_names(text: str) -> list[str]:
     return [name.strip() for name in text.split(',') if name.strip()]
 
 
-# The site checks the values: it may know more of them than this client.
+# The server validates the values, because it may support more of them than
+# this client.
 _SETTINGS: dict[str, tuple[Any, str, str]] = {
     'policy': (
         str,
         '<policy>',
-        'on-demand, local, sites, everywhere, replicas or spread',
+        'Placement policy: on-demand, local, sites, everywhere, replicas or '
+        'spread',
     ),
-    'sites': (_names, '<site,...>', 'Sites that keep the image'),
+    'sites': (
+        _parse_names,
+        '<site,...>',
+        'Sites that must hold a replica of the image',
+    ),
     'replicas': (
         int,
         '<count>',
-        'Number of replicas (policies replicas and spread)',
+        'Number of replicas, for the policies "replicas" and "spread"',
     ),
-    'zones': (_names, '<pattern,...>', 'Zones that the data may not leave'),
+    'zones': (
+        _parse_names,
+        '<pattern,...>',
+        'Name patterns of the zones that may store the image data',
+    ),
     'fill': (
         str,
         '<when>',
-        'When a site that read a part fetches the rest: never, read, always',
+        'When to download the rest of a partially read image: never, read '
+        'or always',
     ),
     'materialize': (
         str,
         '<store,...>',
-        "Stores of the sites' own that also get a copy",
+        'Site-local stores, such as Ceph, into which the image is also copied',
     ),
 }
 _OPTIONS = ', '.join(f'--{name}' for name in _SETTINGS)
-_EXPLAINED = (
+_EXPLANATION_COLUMNS = (
     base.Column('Site', 'site'),
     base.Column('Placement', 'placement'),
     base.Column('Reason', 'reason'),
 )
 
 
-class _OnImage(base.Command):
+class _PlacementCommand(base.Command):
     def add_arguments(self, parser):
-        base.add_image(parser)
+        base.add_image_argument(parser)
 
     def path(self, parsed_args):
         return f'/geo/images/{self.api.image_id(parsed_args.image)}/placement'
 
 
-class ShowPlacement(_OnImage, base.ShowOne):
-    """Show where an image should be
+class ShowPlacement(_PlacementCommand, base.ShowOne):
+    """Show the placement policy of an image and the sites that it requires
 
-    "defaults" names the settings that are the operator's, not the image's.
+    "defaults" lists the settings that come from the operator's defaults.
     """
 
     examples = ('image placement show ubuntu',)
 
     def take_action(self, parsed_args):
-        found = self.api.get(self.path(parsed_args))
+        placement = self.api.get(self.path(parsed_args))
         return self.fields(
             {
-                'image': found['image'],
-                'home': found['home'],
-                **found['effective'],
+                'image': placement['image'],
+                'home': placement['home'],
+                **placement['effective'],
                 'defaults': [
                     name
-                    for name, value in found['effective'].items()
-                    if value != found['placement'][name]
+                    for name, value in placement['effective'].items()
+                    if value != placement['placement'][name]
                 ],
-                'required_at': found['required_at'],
+                'required_at': placement['required_at'],
             }
         )
 
 
-class SetPlacement(_OnImage):
-    """Set where an image should be
+class SetPlacement(_PlacementCommand):
+    """Set the placement policy that decides which sites store an image
 
-    Settings that are not named stay as they are.
+    Settings that you do not specify are unchanged.
     """
 
     examples = (
@@ -103,12 +114,15 @@ class SetPlacement(_OnImage):
             if name in _SETTINGS and value is not None
         }
         if not changes:
-            raise errors.UsageInvalid(f'nothing to set: use {_OPTIONS}')
+            raise errors.UsageInvalid(
+                'no placement setting was given: use at least one of '
+                f'{_OPTIONS}'
+            )
         self.api.call('PATCH', self.path(parsed_args), json=changes)
 
 
-class UnsetPlacement(_OnImage):
-    """Return settings of an image's placement to the operator's defaults"""
+class UnsetPlacement(_PlacementCommand):
+    """Reset placement settings of an image to the operator's defaults"""
 
     examples = (
         'image placement unset ubuntu --zones',
@@ -119,7 +133,9 @@ class UnsetPlacement(_OnImage):
         super().add_arguments(parser)
         for name in (*_SETTINGS, 'all'):
             parser.add_argument(
-                f'--{name}', action='store_true', help=f'Unset {name}'
+                f'--{name}',
+                action='store_true',
+                help=f'Reset the placement settings to their default: {name}',
             )
 
     def take_action(self, parsed_args):
@@ -131,15 +147,15 @@ class UnsetPlacement(_OnImage):
             self.api.call('PATCH', self.path(parsed_args), json=changes)
         else:
             raise errors.UsageInvalid(
-                f'nothing to unset: use {_OPTIONS} or --all'
+                f'no placement setting was given: use {_OPTIONS} or --all'
             )
 
 
-class ExplainPlacement(_OnImage, base.Lister):
-    """Say why each site should, may or may not hold an image"""
+class ExplainPlacement(_PlacementCommand, base.Lister):
+    """Explain why each site must, may or must not store an image"""
 
     examples = ('image placement explain ubuntu',)
 
     def take_action(self, parsed_args):
         path = f'{self.path(parsed_args)}/explanation'
-        return self.table(_EXPLAINED, self.api.items(path, 'sites'))
+        return self.table(_EXPLANATION_COLUMNS, self.api.items(path, 'sites'))

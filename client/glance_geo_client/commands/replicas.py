@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where an image's data is, and when it will be where it should."""
+"""The command that lists an image's replicas and their download progress."""
 
 import contextlib
 import io
@@ -28,30 +28,32 @@ _LONG = (
     base.Column('Reason', 'reason'),
 )
 _INTERVAL = 1.0
-_OUTAGE = 60.0
-"""Seconds for which a watch outlasts a site that does not answer."""
+_OUTAGE_TIMEOUT = 60.0
+"""Seconds for which ``--watch`` keeps polling an unavailable site."""
 _ERASE = '\x1b[{}F\x1b[J'
-# A line that is too long would take two, and too few be erased.
+# Disable line wrapping, because a wrapped line would not be erased completely.
 _NO_WRAP, _WRAP = '\x1b[?7l', '\x1b[?7h'
 
 
-def _changes(before, now):
-    """Yield a line for each wanted copy that is not as it was."""
+def _changed_lines(before, now):
+    """Yield a line for each required replica whose status has changed."""
 
     def lines(replicas):
         return [
-            f'{each["site"]}: {each["state"]} '
-            f'{int(each["percent"] or 0) // 10 * 10}% {each["error"] or ""}'
-            for each in replicas
-            if each['placement'] == 'required'
+            f'{replica["site"]}: {replica["state"]} '
+            f'{int(replica["percent"] or 0) // 10 * 10}% {replica["error"] or ""}'
+            for replica in replicas
+            if replica['placement'] == 'required'
         ]
 
-    told = set(lines(before))
-    yield from (line.strip() for line in lines(now) if line not in told)
+    previous_lines = set(lines(before))
+    yield from (
+        line.strip() for line in lines(now) if line not in previous_lines
+    )
 
 
 class ListReplica(base.Lister):
-    """List what each site holds of an image, with progress and time left"""
+    """List the replicas of an image at each site, with progress and ETA"""
 
     examples = (
         'image replica list ubuntu',
@@ -59,12 +61,11 @@ class ListReplica(base.Lister):
     )
 
     def add_arguments(self, parser):
-        base.add_image(parser)
+        base.add_image_argument(parser)
         parser.add_argument(
             '--watch',
             action='store_true',
-            help='Follow the transfers until the image is wherever it '
-            'should be',
+            help='Show progress until all required replicas are complete',
         )
         parser.add_argument(
             '--long', action='store_true', help='List additional fields'
@@ -72,42 +73,47 @@ class ListReplica(base.Lister):
 
     def take_action(self, parsed_args):
         path = f'/geo/images/{self.api.image_id(parsed_args.image)}/replicas'
-        found = self.api.whole(path, 'replicas')
+        status = self.api.get_all_pages(path, 'replicas')
         self._clock.close()
         before: list = []
-        while parsed_args.watch and not found['converged']:
-            with self._shown(parsed_args, before, found['replicas']):
-                before, found = found['replicas'], self._next(path)
-        if not found['live']:
-            terminal.say(
-                "The site's agent does not answer: this is what was last "
-                'recorded. Tell the operator if it lasts.'
+        while parsed_args.watch and not status['converged']:
+            with self._display(parsed_args, before, status['replicas']):
+                before, status = status['replicas'], self._poll(path)
+        if not status['live']:
+            terminal.print_message(
+                "The site's glance-geo-agent is not responding, so this is "
+                'the last recorded status. Contact the operator if this '
+                'persists.'
             )
-        return self._rows(parsed_args, found['replicas'])
+        return self._rows(parsed_args, status['replicas'])
 
     def _rows(self, parsed_args, replicas):
         return self.table(_COLUMNS + _LONG * parsed_args.long, replicas)
 
-    def _next(self, path):
-        deadline = time.monotonic() + _OUTAGE
+    def _poll(self, path):
+        deadline = time.monotonic() + _OUTAGE_TIMEOUT
         while True:
             time.sleep(_INTERVAL)
             try:
-                return self.api.whole(path, 'replicas')
+                return self.api.get_all_pages(path, 'replicas')
             except errors.Unavailable:
                 if time.monotonic() > deadline:
                     raise
 
     @contextlib.contextmanager
-    def _shown(self, parsed_args, before, now):
-        """Show the state for a while: in place, or as lines on stderr."""
+    def _display(self, parsed_args, before, now):
+        """Display replica status until the context exits.
+
+        A terminal gets a table that is erased afterwards. Otherwise changes
+        are written to standard error.
+        """
         screen = self.app.stdout
         if parsed_args.formatter != 'table' or not terminal.can_draw(screen):
-            for line in _changes(before, now):
-                terminal.say(line)
+            for line in _changed_lines(before, now):
+                terminal.print_message(line)
             yield
             return
-        lines = self._picture(parsed_args, now)
+        lines = self._render(parsed_args, now)
         try:
             screen.write(_NO_WRAP + ''.join(lines) + _WRAP)
             screen.flush()
@@ -116,15 +122,17 @@ class ListReplica(base.Lister):
             screen.write(_ERASE.format(len(lines)))
             screen.flush()
 
-    def _picture(self, parsed_args, replicas):
-        """Return the lines of the table that fit, awaited copies first."""
+    def _render(self, parsed_args, replicas):
+        """Render the table lines that fit on the screen, pending replicas
+        first.
+        """
         table = self._rows(
             parsed_args,
             sorted(
                 replicas,
-                key=lambda each: (
-                    each['placement'] != 'required',
-                    each['state'] in ('complete', 'shard'),
+                key=lambda replica: (
+                    replica['placement'] != 'required',
+                    replica['state'] in ('complete', 'shard'),
                 ),
             ),
         )

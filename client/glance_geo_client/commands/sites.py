@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on the sites of the cloud."""
+"""Commands that list and show the sites of the cloud."""
 
 from glance_geo_client import api
 from glance_geo_client.commands import base
@@ -15,7 +15,7 @@ _COLUMNS = (
 
 
 class ListSite(base.Lister):
-    """List the sites, and how far they are from the one that answers"""
+    """List sites with their state and round-trip time from the current site"""
 
     examples = ('image site list', 'image site list --sort-column RTT')
 
@@ -33,5 +33,5 @@ class ShowSite(base.ShowOne):
 
     def take_action(self, parsed_args):
         return self.fields(
-            self.api.get(f'/geo/sites/{api.quoted(parsed_args.site)}')
+            self.api.get(f'/geo/sites/{api.quote_segment(parsed_args.site)}')
         )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on the image data that a site exchanges with others."""
+"""Commands that list, pause and resume image data transfers between sites."""
 
 from glance_geo_client import cells
 from glance_geo_client.commands import base
@@ -15,25 +15,29 @@ _COLUMNS = (
 
 
 class ListTransfer(base.Lister):
-    """List what a site exchanges with others, and what is paused"""
+    """List image data traffic with other sites, bandwidth limits and pauses"""
 
     examples = ('image transfer list',)
 
     def take_action(self, parsed_args):
-        found = self.api.items('/geo/transfers', 'transfers')
-        return self.table(_COLUMNS, found)
+        transfers = self.api.items('/geo/transfers', 'transfers')
+        return self.table(_COLUMNS, transfers)
 
 
-class _Switch(base.Command):
+class _TransferControl(base.Command):
     path: str
 
     def add_arguments(self, parser):
-        only = parser.add_mutually_exclusive_group()
-        only.add_argument(
-            '--site', metavar='<site>', help='Only with this other site'
+        filters = parser.add_mutually_exclusive_group()
+        filters.add_argument(
+            '--site',
+            metavar='<site>',
+            help='Apply only to transfers to and from this site',
         )
-        only.add_argument(
-            '--image', metavar='<image>', help='Only of this one (name or ID)'
+        filters.add_argument(
+            '--image',
+            metavar='<image>',
+            help='Apply only to transfers of this image (name or ID)',
         )
 
     def take_action(self, parsed_args):
@@ -45,15 +49,15 @@ class _Switch(base.Command):
         self.api.call('POST', self.path, json=body)
 
 
-class PauseTransfer(_Switch):
-    """Pause a site's transfers of image data; metadata still flows"""
+class PauseTransfer(_TransferControl):
+    """Pause a site's image data transfers; metadata is still replicated"""
 
     examples = ('image transfer pause', 'image transfer pause --site rennes')
     path = '/geo/transfers/pause'
 
 
-class ResumeTransfer(_Switch):
-    """Resume transfers that were paused"""
+class ResumeTransfer(_TransferControl):
+    """Resume paused image data transfers"""
 
     examples = ('image transfer resume', 'image transfer resume --site rennes')
     path = '/geo/transfers/resume'

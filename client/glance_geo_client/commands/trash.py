@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on images whose deletion met a change that it had not seen."""
+"""Commands for the trash: images deleted at one site and changed at another."""
 
 from glance_geo_client import api, cells
 from glance_geo_client.commands import base
@@ -23,13 +23,17 @@ class ListTrash(base.Lister):
 
 
 class RestoreTrash(base.ShowOne):
-    """Bring an image back from the trash, once, under a new ID"""
+    """Restore an image from the trash under a new ID (possible only once)"""
 
     examples = ('image trash restore 7c1d9a52-3f0e-4b8a-9d41-6e2f5a8c0b17',)
 
     def add_arguments(self, parser):
-        parser.add_argument('id', metavar='<id>', help="The image's old ID")
+        parser.add_argument(
+            'id',
+            metavar='<id>',
+            help='ID of the deleted image, as shown by "image trash list"',
+        )
 
     def take_action(self, parsed_args):
-        path = f'/geo/trash/{api.quoted(parsed_args.id)}/restore'
+        path = f'/geo/trash/{api.quote_segment(parsed_args.id)}/restore'
         return self.fields(self.api.call('POST', path, json={}))

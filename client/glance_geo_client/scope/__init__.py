@@ -1,11 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``--os-scope``: at which sites an image command runs.
+"""The ``--os-scope`` option, which selects the sites where a command runs.
 
-- Pure: ``grammar`` reads a scope, ``choice`` says which sites it means,
-  ``joining`` makes one table of their answers, ``changes`` says what requests
-  have written
-- ``hook``: takes over a command that has a scope; ``sites``: finds and asks
-  the sites
-- ``reading``, ``writing``, ``saving``: the kinds of commands; ``barrier``:
-  waits until a write has arrived
+Modules without I/O:
+
+- ``grammar`` parses a scope expression
+- ``selection`` resolves a scope to sites
+- ``merge`` combines the results of several sites into one table
+- ``changes`` derives from HTTP requests which resources were written
+
+Modules that run commands:
+
+- ``hook`` intercepts commands that have a scope
+- ``sites`` discovers the sites and sends requests to them
+- ``read_commands``, ``write_commands`` and ``download`` run each kind of
+  command
+- ``barrier`` waits until a write has been replicated
 """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Waiting until a write has arrived at the sites of its scope."""
+"""Waits until a write has been replicated to the sites in its scope."""
 
 import functools
 import shlex
@@ -8,9 +8,9 @@ from collections.abc import Callable, Sequence
 
 from glance_geo_client import api, cells, errors, terminal
 from glance_geo_client.scope import merge
-from glance_geo_client.scope.sites import Sites, each
+from glance_geo_client.scope.sites import Sites, run_parallel
 
-_FIRST_PAUSE, _LONGEST_PAUSE = 0.1, 1.0
+_MIN_BACKOFF, _MAX_BACKOFF = 0.1, 1.0
 _WITH_DATA = ('active', 'deactivated')
 
 
@@ -21,17 +21,19 @@ def _progress(replica: api.Document) -> str:
     if replica['seconds_left']:
         parts.append(f'{cells.duration(replica["seconds_left"])} left')
     if replica['placement'] == 'excluded':
-        parts.append('its placement does not allow it there')
+        parts.append('the placement policy excludes this site')
     return ', '.join(filter(None, [*parts, replica['error']]))
 
 
 class Barrier:
-    """Waits for what one site has written; it changes nothing itself.
+    """Polls the selected sites until they have received a command's writes.
 
-    Sites that can't be asked are entered in ``sites.failed``.
+    Sites that cannot be polled are added to ``sites.failed``.
 
-    :param seconds: how long it waits in all
-    :ivar pending: site -> what it still lacked when the time was over
+    :param writer: name of the site that accepted the writes
+    :param seconds: total timeout
+    :ivar pending: maps each site that timed out to a description of what it
+        lacks
     """
 
     def __init__(self, sites: Sites, writer: str, seconds: float):
@@ -40,20 +42,25 @@ class Barrier:
         self._changes = sites[writer].changes
         self._targets = sites.chosen
         self._deadline = time.monotonic() + seconds
-        self._is_patient = False
+        self._waits_for_all = False
         self._bytes: dict[str, tuple[int, int]] = {}
         self.pending: dict[str, str] = {}
 
     @property
-    def lost(self) -> bool:
-        """Whether a site that was awaited could not be asked."""
+    def has_failed_target(self) -> bool:
+        """Whether any of the sites that must receive the write could not be
+        polled.
+        """
         return any(name in self._sites.failed for name in self._targets)
 
     def advice(self) -> str:
-        """Return a sentence with the command that follows the rest, or ''."""
+        """Return a hint with a command that shows the remaining replication.
+
+        :returns: an empty string if no image was created or updated
+        """
         for image, is_deleted in self._changes.images.items():
             scope, rest = ' & '.join(self._targets), f'show {image}'
-            if self._is_patient:
+            if self._waits_for_all:
                 scope, rest = self._writer, f'replica list {image} --watch'
             if not is_deleted:
                 return (
@@ -63,26 +70,31 @@ class Barrier:
         return ''
 
     def wait_for_metadata(self) -> None:
-        """Wait until the sites that answer have the change."""
+        """Wait until all responding sites have the metadata change, or time
+        out.
+        """
         others = [name for name in self._targets if name != self._writer]
         if not others:
             return
-        with terminal.elapsed('Waiting for the change to arrive'):
+        with terminal.elapsed('Waiting for the change to be replicated'):
             try:
                 versions = self._versions()
             except errors.ClientError as error:
                 self._sites.failed[self._writer] = error
                 return
-            self._poll(others, functools.partial(self._lacks, versions))
+            self._poll(
+                others, functools.partial(self._check_metadata, versions)
+            )
 
     def wait_for_all(self, everywhere: bool) -> None:
-        """Wait also for imports, for image data, and for sites that are down.
+        """Wait for imports, metadata and image data, retrying unavailable
+        sites.
 
-        :param everywhere: each site must get the data, and not only those
-            that the image's placement names so far
-        :raises ClientError: an import has failed
+        :param everywhere: wait for the data at every selected site, not only
+            at those that the placement policy currently requires
+        :raises ClientError: an image import failed
         """
-        self._is_patient = True
+        self._waits_for_all = True
         for name in self._targets:
             self._sites.failed.pop(name, None)
         for image in self._changes.imports:
@@ -95,75 +107,90 @@ class Barrier:
     def _poll(
         self,
         names: Sequence[str],
-        lacks: Callable[[str], str | None],
+        check: Callable[[str], str | None],
         show: Callable[[], None] = lambda: None,
     ) -> None:
-        """Ask sites, at least once, until they lack nothing or time is up."""
-        failed, pause = self._sites.failed, _FIRST_PAUSE
+        """Poll each site, at least once, until it is up to date or time runs
+        out.
+
+        :param check: returns what a site still lacks, or None
+        """
+        failed, backoff = self._sites.failed, _MIN_BACKOFF
         names = [n for n in names if n not in failed and n not in self.pending]
         while names:
-            found = each(lacks, names)
+            results = run_parallel(check, names)
             show()
-            is_over = time.monotonic() >= self._deadline
+            timed_out = time.monotonic() >= self._deadline
             names = []
-            for name, its in found.items():
-                may_end = isinstance(its, str) or (
-                    self._is_patient and isinstance(its, errors.Unavailable)
+            for name, result in results.items():
+                can_retry = isinstance(result, str) or (
+                    self._waits_for_all
+                    and isinstance(result, errors.Unavailable)
                 )
-                if may_end and not is_over:
+                if can_retry and not timed_out:
                     names.append(name)
-                elif isinstance(its, Exception):
-                    failed[name] = its
-                elif its:
-                    self.pending[name] = its
-            time.sleep(pause if names else 0)
-            pause = min(pause * 2, _LONGEST_PAUSE)
+                elif isinstance(result, Exception):
+                    failed[name] = result
+                elif result:
+                    self.pending[name] = result
+            time.sleep(backoff if names else 0)
+            backoff = min(backoff * 2, _MAX_BACKOFF)
 
     def _versions(self) -> dict[str, api.Document]:
-        """Return for each image what to ask the other sites."""
-        found: dict[str, api.Document] = {}
+        """Return the body of the arrival check request for each written image."""
+        versions: dict[str, api.Document] = {}
         for image, is_deleted in self._changes.images.items():
             if is_deleted:
-                found[image] = {'deleted': True}
+                versions[image] = {'deleted': True}
             else:
-                its = self._origin.get(f'/geo/images/{image}/version')
-                found[image] = {'version': its['version']}
-        return found
+                response = self._origin.get(f'/geo/images/{image}/version')
+                versions[image] = {'version': response['version']}
+        return versions
 
-    def _lacks(
+    def _check_metadata(
         self, versions: dict[str, api.Document], name: str
     ) -> str | None:
-        there = self._sites[name].quick
+        target = self._sites[name].quick
         for image, version in versions.items():
             path = f'/geo/images/{image}/arrival'
-            if not there.call('POST', path, json=version)['arrived']:
-                return f'the change of image {image} has not arrived'
+            if not target.call('POST', path, json=version)['arrived']:
+                return (
+                    f'the change to image {image} has not been replicated yet'
+                )
         for namespace in self._changes.namespaces:
-            # Namespaces have no versions. The origin is read each time, so
-            # that a later write does not keep the two apart for ever.
-            path = f'/metadefs/namespaces/{api.quoted(namespace)}'
-            ours, its = self._origin.find(path), there.find(path)
-            if merge.mark(ours) != merge.mark(its):
-                return f'the change of namespace {namespace} has not arrived'
+            # Namespaces have no versions, so their contents are compared. The
+            # origin is read every time, because a later write would otherwise
+            # prevent a match.
+            path = f'/metadefs/namespaces/{api.quote_segment(namespace)}'
+            at_origin, at_target = self._origin.find(path), target.find(path)
+            if merge.comparison_key(at_origin) != merge.comparison_key(
+                at_target
+            ):
+                return (
+                    f'the change to namespace {namespace} has not been '
+                    'replicated yet'
+                )
         return None
 
     def _wait_for_import(self, image: str) -> None:
         has_failed = False
 
-        def lacks(_: str) -> str | None:
+        def check(_: str) -> str | None:
             nonlocal has_failed
-            its = self._origin.get(f'/images/{image}')
-            if its.get('os_glance_import_task'):
-                return f'the import is under way (status {its["status"]})'
-            has_failed = its['status'] not in _WITH_DATA
+            document = self._origin.get(f'/images/{image}')
+            if document.get('os_glance_import_task'):
+                return (
+                    f'the import is in progress (status {document["status"]})'
+                )
+            has_failed = document['status'] not in _WITH_DATA
             return None
 
         with terminal.elapsed(f'Importing at {self._writer}'):
-            self._poll([self._writer], lacks)
+            self._poll([self._writer], check)
         if has_failed:
             raise errors.ClientError(
                 f'{self._writer}: the import of image {image} has failed: '
-                f'check that the site can read the source, and import again'
+                'check that the site can read the source, and import again'
             )
 
     def _wait_for_data(self, image: str, everywhere: bool) -> None:
@@ -172,32 +199,36 @@ class Barrier:
 
             def show() -> None:
                 bar.total = sum(total for _, total in self._bytes.values())
-                held = sum(held for held, _ in self._bytes.values())
-                bar.update(held - bar.n)
+                present = sum(present for present, _ in self._bytes.values())
+                bar.update(present - bar.n)
 
-            lacks = functools.partial(self._lacks_data, image, everywhere)
-            self._poll(self._targets, lacks, show)
+            check = functools.partial(self._check_data, image, everywhere)
+            self._poll(self._targets, check, show)
 
-    def _lacks_data(
+    def _check_data(
         self, image: str, everywhere: bool, name: str
     ) -> str | None:
-        there = self._sites[name].quick
-        shown = there.get(f'/images/{image}')
-        if shown['status'] not in _WITH_DATA:
+        target = self._sites[name].quick
+        document = target.get(f'/images/{image}')
+        if document['status'] not in _WITH_DATA:
             return None
-        # A region need not be spelt like the site that serves it.
-        site = there.get('/geo')['site']
-        own = [
-            its
-            for its in there.items(f'/geo/images/{image}/replicas', 'replicas')
-            if its['site'] == site
-            and (everywhere or its['placement'] == 'required')
+        # The region name may differ from the name of the site that serves it.
+        site = target.get('/geo')['site']
+        replicas = [
+            replica
+            for replica in target.items(
+                f'/geo/images/{image}/replicas', 'replicas'
+            )
+            if replica['site'] == site
+            and (everywhere or replica['placement'] == 'required')
         ]
-        if not own:
+        if not replicas:
             return 'no data yet' if everywhere else None
-        best = max(own, key=lambda its: its['present_bytes'] or 0)
-        is_held = any(its['state'] in ('complete', 'shard') for its in own)
-        if not is_held or name in self._bytes:
-            total = best['total_bytes'] or shown['size'] or 0
+        best = max(replicas, key=lambda replica: replica['present_bytes'] or 0)
+        is_complete = any(
+            replica['state'] in ('complete', 'shard') for replica in replicas
+        )
+        if not is_complete or name in self._bytes:
+            total = best['total_bytes'] or document['size'] or 0
             self._bytes[name] = best['present_bytes'] or 0, total
-        return None if is_held else _progress(best)
+        return None if is_complete else _progress(best)

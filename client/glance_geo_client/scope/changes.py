@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a command has written, told from its requests; pure.
+"""Derives from a command's HTTP requests which resources it has written.
 
-Requests say it alike for all commands, also those of later clients, and by id
-where the user gave a name.
+Inspecting requests works for all commands, including those of future clients,
+and yields IDs even if the user gave names.
 """
 
 import dataclasses
@@ -12,9 +12,9 @@ from urllib import parse
 
 from glance_geo_client.api import IMAGE_ID, Document
 
-_OF_IMAGE = re.compile(rf'/v2/(?:geo/)?images/({IMAGE_ID})(/.+)?$')
-_OF_NAMESPACE = re.compile(r'/v2/metadefs/namespaces/([^/]+)')
-_ANSWER_NAMES_IT = re.compile(
+_IMAGE_PATH = re.compile(rf'/v2/(?:geo/)?images/({IMAGE_ID})(/.+)?$')
+_NAMESPACE_PATH = re.compile(r'/v2/metadefs/namespaces/([^/]+)')
+_ID_IN_RESPONSE_PATH = re.compile(
     r'/v2/(images|metadefs/namespaces|geo/conflicts/resolve'
     r'|geo/trash/[^/]+/restore)$'
 )
@@ -22,12 +22,13 @@ _ANSWER_NAMES_IT = re.compile(
 
 @dataclasses.dataclass
 class Changes:
-    """What was written at one site.
+    """The resources that a command has written at one site.
 
-    :ivar writes: requests that have, or may have, changed something
-    :ivar images: id -> whether the image was deleted
-    :ivar imports: ids of the images whose import was begun
-    :ivar namespaces: names of metadata definitions' namespaces
+    :ivar writes: number of requests that changed, or may have changed,
+        something
+    :ivar images: maps each written image ID to whether the image was deleted
+    :ivar imports: IDs of the images whose import was started
+    :ivar namespaces: names of the written metadata definition namespaces
     """
 
     writes: int = 0
@@ -36,24 +37,25 @@ class Changes:
     namespaces: set[str] = dataclasses.field(default_factory=set)
 
     def note(
-        self, method: str, url: str, answer: Callable[[], Document]
+        self, method: str, url: str, read_body: Callable[[], Document]
     ) -> None:
-        """Note a write that succeeded.
+        """Record the image or namespace that a successful HTTP request
+        changed.
 
-        :param answer: returns the body of its answer
+        :param read_body: returns the JSON body of the response
         """
         path = parse.urlsplit(url).path
-        if found := _OF_IMAGE.search(path):
-            self.images[found[1]] = method == 'DELETE' and not found[2]
-            if found[2] == '/import':
-                self.imports.add(found[1])
-        elif found := _OF_NAMESPACE.search(path):
-            self.namespaces.add(parse.unquote(found[1]))
-        elif found := _ANSWER_NAMES_IT.search(path):
-            its = answer()
-            if found[1] == 'metadefs/namespaces':
-                self.namespaces.add(its['namespace'])
-            elif found[1] != 'images' and its.get('kind') == 'namespace':
-                self.namespaces.add(its['id'])
+        if match := _IMAGE_PATH.search(path):
+            self.images[match[1]] = method == 'DELETE' and not match[2]
+            if match[2] == '/import':
+                self.imports.add(match[1])
+        elif match := _NAMESPACE_PATH.search(path):
+            self.namespaces.add(parse.unquote(match[1]))
+        elif match := _ID_IN_RESPONSE_PATH.search(path):
+            body = read_body()
+            if match[1] == 'metadefs/namespaces':
+                self.namespaces.add(body['namespace'])
+            elif match[1] != 'images' and body.get('kind') == 'namespace':
+                self.namespaces.add(body['id'])
             else:
-                self.images[its['id']] = False
+                self.images[body['id']] = False

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``image save`` with a scope: from several sites, or from one after another.
+"""``image save`` with a scope: parallel downloads and failover between sites.
 
-The stock command can't go on where a site broke off, nor ask for ranges.
+The standard command can neither resume at another site nor request ranges.
 """
 
 import contextlib
@@ -16,12 +16,13 @@ import requests
 
 from glance_geo_client import errors, terminal
 from glance_geo_client.api import Document
-from glance_geo_client.scope.sites import Sites, each
+from glance_geo_client.scope.sites import Sites, run_parallel
 
 _PIECE = 1 << 18
 _RANGE = 16 << 20
 _SOURCES = 8
-"""Sites that are read at once; a range from each is kept in memory."""
+"""Maximum number of sites read in parallel; each buffers one range in memory.
+"""
 
 
 class _NoSourceLeft(Exception):
@@ -29,7 +30,7 @@ class _NoSourceLeft(Exception):
 
 
 class _Download:
-    """An image's bytes in order, from whichever sites still give them."""
+    """Iterates over an image's data in order, using the sites that still work."""
 
     def __init__(self, sites: Sites, image: Document, query: Document):
         self._sites, self._query = sites, query
@@ -65,37 +66,37 @@ class _Download:
             end = min(starts[name] + step, self._size)
             return b''.join(self._range(name, starts[name], end))
 
-        found = each(read, list(starts))
-        for name, its in found.items():
-            if isinstance(its, Exception):
-                self._sites.failed[name] = its
+        results = run_parallel(read, list(starts))
+        for name, result in results.items():
+            if isinstance(result, Exception):
+                self._sites.failed[name] = result
         yield from itertools.takewhile(
-            lambda its: isinstance(its, bytes), found.values()
+            lambda result: isinstance(result, bytes), results.values()
         )
 
     def _range(self, name: str, start: int, end: int) -> Iterator[bytes]:
-        left = end - start
-        is_part = left < self._size
+        remaining = end - start
+        is_part = remaining < self._size
         with self._sites[name].image_geo.request(
             'GET',
             self._path,
             params=self._query,
             headers={'Range': f'bytes={start}-{end - 1}'} if is_part else {},
             stream=True,
-        ) as answer:
-            if answer.status_code != (206 if is_part else 200):
+        ) as response:
+            if response.status_code != (206 if is_part else 200):
                 raise errors.Unavailable(
-                    f'it did not send the data that was asked for (HTTP '
-                    f'{answer.status_code})'
+                    'the site did not send the requested byte range (HTTP '
+                    f'{response.status_code})'
                 )
             with contextlib.suppress(requests.RequestException):
-                for piece in answer.iter_content(_PIECE):
-                    if len(piece) > left:
+                for piece in response.iter_content(_PIECE):
+                    if len(piece) > remaining:
                         break
-                    left -= len(piece)
+                    remaining -= len(piece)
                     yield piece
-        if left:
-            raise errors.Unavailable('the download broke off')
+        if remaining:
+            raise errors.Unavailable('the download was interrupted')
 
 
 def _verified(pieces: _Download, image: Document) -> Iterator[bytes]:
@@ -109,17 +110,21 @@ def _verified(pieces: _Download, image: Document) -> Iterator[bytes]:
             bar.update(len(piece))
             yield piece
     if not expected:
-        terminal.say('The data is not verified: the image has no checksum.')
+        terminal.print_message(
+            'The downloaded data was not verified, because the image has no '
+            'checksum.'
+        )
     elif digest.hexdigest() != expected:
         raise errors.ClientError(
-            f"the data does not match the image's {algorithm} checksum: do "
-            f'not use it; save it from one site, and tell the operator'
+            f"the downloaded data does not match the image's {algorithm} "
+            'checksum: do not use it; save the image from a single site, '
+            'and notify the operator'
         )
 
 
 @contextlib.contextmanager
 def _output(path: str | None) -> Iterator[BinaryIO]:
-    """Open where the data goes; leave no file that is not the whole image."""
+    """Open the output file, or stdout for None. Remove the file on failure."""
     if path is None:
         yield sys.stdout.buffer
         return
@@ -134,13 +139,19 @@ def _output(path: str | None) -> Iterator[BinaryIO]:
                 raise
     except OSError as error:
         raise errors.ClientError(
-            f'{path} can not be written ({error.strerror}): choose another '
-            f'--file'
+            f'cannot write {path} ({error.strerror}): choose another --file'
         ) from error
 
 
 def run(command: Any, parsed_args: Any, sites: Sites) -> errors.Exit:
-    """Save an image. Sites that fail are named, but only matter if all do."""
+    """Run ``image save``, downloading from the selected sites.
+
+    Failed sites are reported, but the command fails only if all sites fail.
+
+    :returns: the exit status
+    :raises ClientError: the checksum does not match, the file cannot be
+        written, or the name refers to different images
+    """
 
     def find(site: Any) -> Document:
         image = site.quick.image(parsed_args.image)
@@ -154,25 +165,28 @@ def run(command: Any, parsed_args: Any, sites: Sites) -> errors.Exit:
             )
         return image
 
-    found = list(sites.ask(find).values())
-    if not found:
-        return sites.give_up()
-    if len({image['id'] for image in found}) > 1:
+    images = list(sites.run_on_selected(find).values())
+    if not images:
+        return sites.report_failure()
+    if len({image['id'] for image in images}) > 1:
         raise errors.ClientError(
             f'the sites have different images named {parsed_args.image}: use '
             f'the ID, which "openstack image list" shows'
         )
     stores = getattr(parsed_args, 'store_preferences', None)
     query = {'prefer': ','.join(stores)} if stores else {}
-    pieces: Any = _verified(_Download(sites, found[0], query), found[0])
+    pieces: Any = _verified(_Download(sites, images[0], query), images[0])
     try:
-        # A file that is there is kept until there is something to replace it.
+        # Do not overwrite an existing file until the first data has been
+        # received.
         first = next(pieces, b'')
         with contextlib.closing(pieces), _output(parsed_args.filename) as file:
             file.writelines(itertools.chain([first], pieces))
     except _NoSourceLeft:
-        return sites.give_up()
+        return sites.report_failure()
     sites.report()
     if sites.failed:
-        terminal.say('The whole image was saved from the other sites.')
+        terminal.print_message(
+            'The complete image was saved from the other sites.'
+        )
     return errors.Exit.DONE

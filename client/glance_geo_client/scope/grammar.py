@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reading a scope; pure.
+"""Parser for ``--os-scope`` expressions, with this grammar::
 
     expr := term (('&' | '|' | '%') term)*
     term := name | pattern | 'around(' name ',' time ')' | '(' expr ')'
 
-Operators bind alike, from left to right, as ``&&`` and ``||`` do in a shell.
+All operators have the same precedence and associate to the left, like ``&&``
+and ``||`` in a shell.
 """
 
 from __future__ import annotations
@@ -24,13 +25,13 @@ _OPERATORS = {'&': ALL, '|': FIRST, '||': FIRST, '%': SPREAD}
 _NAME = r'[\w.:*?\[\]!-]+'
 _TOKEN = re.compile(rf'{_NAME}|\|\||\S')
 _TIME = r'([0-9]{1,9}(?:\.[0-9]+)?)(ms|s)'
-_DEPTH = 32
-"""Levels of nesting; all that walks a scope is recursive."""
+_MAX_DEPTH = 32
+"""Maximum nesting depth, because scopes are processed recursively."""
 
 
 @dataclasses.dataclass(frozen=True)
 class Around:
-    """The sites within a round-trip time of one, in milliseconds."""
+    """Selects all sites within ``rtt_ms`` round-trip time of site ``centre``."""
 
     centre: str
     rtt_ms: float
@@ -38,14 +39,14 @@ class Around:
 
 @dataclasses.dataclass(frozen=True)
 class Group:
-    """Parts that one operator joins."""
+    """Site expressions joined by ``&`` (all), ``|`` (first) or ``%`` (spread)."""
 
     operator: str
     parts: tuple[Scope, ...]
 
 
 Scope = str | Around | Group
-"""A text is the name of a site or a zone, or a pattern of such names."""
+"""A parsed scope. A string is a site name, a zone name or a glob pattern."""
 
 
 def _depth(scope: Scope) -> int:
@@ -61,7 +62,7 @@ class _Parser:
     def _next(self) -> str:
         return self._tokens[-1][0] if self._tokens else ''
 
-    def _refuse(self, expected: str) -> NoReturn:
+    def _fail(self, expected: str) -> NoReturn:
         where = 'at its end'
         if self._tokens:
             where = f'at character {self._tokens[-1].start() + 1}'
@@ -71,21 +72,21 @@ class _Parser:
         )
 
     def _take(self, pattern: str, expected: str) -> re.Match[str]:
-        found = re.fullmatch(pattern, self._next)
-        if not found:
-            self._refuse(expected)
+        match = re.fullmatch(pattern, self._next)
+        if not match:
+            self._fail(expected)
         self._tokens.pop()
-        return found
+        return match
 
-    def whole(self) -> Scope:
+    def parse_all(self) -> Scope:
         scope = self._expression(0)
         if self._tokens:
-            self._refuse('&, | or %')
+            self._fail('&, | or %')
         return scope
 
     def _expression(self, depth: int) -> Scope:
-        if depth > _DEPTH:
-            self._refuse('less nesting')
+        if depth > _MAX_DEPTH:
+            self._fail('less nesting')
         scope = self._term(depth)
         while operator := _OPERATORS.get(self._next):
             parts = [scope]
@@ -93,8 +94,8 @@ class _Parser:
                 self._tokens.pop()
                 parts.append(self._term(depth))
             scope = Group(operator, tuple(parts))
-            if _depth(scope) > _DEPTH:
-                self._refuse('less nesting')
+            if _depth(scope) > _MAX_DEPTH:
+                self._fail('less nesting')
         return scope
 
     def _term(self, depth: int) -> Scope:
@@ -114,15 +115,18 @@ class _Parser:
 
 
 def parse(text: str) -> Scope:
-    """Return what an expression says.
+    """Parse a site selection such as ``paris & (rennes | nantes)`` to a tree.
 
-    :raises UsageInvalid: saying where it is malformed
+    :raises UsageInvalid: syntax error; the message gives its position
     """
-    return _Parser(text).whole()
+    return _Parser(text).parse_all()
 
 
-def _of_images(text: str) -> str | None:
-    """Return the expression in either form; None: it names other services."""
+def _image_expression(text: str) -> str | None:
+    """Extract the expression for the image service from a plain or JSON scope.
+
+    :returns: None if a JSON scope names only other services
+    """
     if not text.lstrip().startswith('{'):
         return text
     advice = 'write it like \'{"image": "paris & rennes"}\''
@@ -132,29 +136,39 @@ def _of_images(text: str) -> str | None:
         raise errors.UsageInvalid(f'the scope is not JSON ({error}): {advice}')
     if 'image' in services:
         if not isinstance(services['image'], str):
-            raise errors.UsageInvalid(f'the image scope is no text: {advice}')
+            raise errors.UsageInvalid(
+                f'the "image" value of the scope is not a string: {advice}'
+            )
         return services['image']
     # A misspelt "image" must not let the command run at the wrong site.
     for name in services:
         if not os_service_types.ServiceTypes().is_known(name):
             raise errors.UsageInvalid(
-                f'{name!r} in the scope is no service type: {advice}'
+                f'{name!r} in the scope is not an OpenStack service type: '
+                f'{advice}'
             )
     return None
 
 
-def given(option: str | None, environment: Mapping[str, str]) -> Scope | None:
-    """Return the scope of image commands; None: there is none.
+def configured_scope(
+    option: str | None, environment: Mapping[str, str]
+) -> Scope | None:
+    """Parse the site selection from the command line or the environment.
 
-    :param option: the value of ``--os-scope``; '' overrides the environment
-    :raises UsageInvalid: it is malformed
+    The order of precedence is ``--os-scope``, ``OS_SCOPE_IMAGE``,
+    ``OS_SCOPE``.
+
+    :param option: the value of ``--os-scope``; an empty string disables the
+        scope
+    :returns: None if no scope applies to image commands
+    :raises UsageInvalid: the expression is malformed
     """
     for text in (
         option,
         environment.get('OS_SCOPE_IMAGE') or None,
         environment.get('OS_SCOPE') or None,
     ):
-        found = None if text is None else _of_images(text)
-        if found is not None:
-            return parse(found) if found else None
+        expression = None if text is None else _image_expression(text)
+        if expression is not None:
+            return parse(expression) if expression else None
     return None

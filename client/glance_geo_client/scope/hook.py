@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Taking over the image commands that are run with a scope.
+"""Intercepts the image commands that are run with a scope.
 
-cliff's command hooks can't do it: they are looked up by the words as typed, so
-that "image del" would ignore its scope, and they can neither repeat a command
-nor set its exit code. So one public method of the shell is wrapped. Without a
-scope, the wrapper leaves the command untouched.
+cliff's command hooks are not sufficient: they are looked up by the words as
+typed, so "image del" would ignore its scope, and they can neither repeat a
+command nor set its exit status. This module therefore wraps one public method
+of the shell. Commands without a scope are not affected.
 """
 
 import argparse
@@ -25,59 +25,65 @@ from glance_geo_client.scope import (
     write_commands,
 )
 
-_OURS = ('image ', 'cached image ')
+_IMAGE_COMMANDS = ('image ', 'cached image ')
 _READS = (' list', ' show', ' get', ' info', ' explain')
-_OF_ONE_SITE = ('image transfer ', 'cached image ')
-"""What these change is not replicated, so they run at each site."""
+_SITE_LOCAL_COMMANDS = ('image transfer ', 'cached image ')
+"""Commands whose changes are not replicated, and which run at each site."""
 _WAIT_SECONDS = 30
 
 
 @functools.cache
-def variables() -> dict[str, str]:
-    """Take our variables out of the environment; may be repeated.
+def scope_environment() -> dict[str, str]:
+    """Remove the ``OS_SCOPE*`` variables from the environment and return them.
 
-    openstacksdk reads every ``OS_*`` as a cloud's setting. It would fail on
-    the braces of JSON, pass "scope" to OpenID Connect, and no longer default
-    to the only cloud of a clouds.yaml.
+    Later calls return the same values. The removal is needed because
+    openstacksdk reads every ``OS_*`` variable as a cloud setting. It would
+    fail on the braces of JSON, pass "scope" to OpenID Connect, and stop
+    defaulting to the only cloud in clouds.yaml.
     """
     names = 'OS_SCOPE', 'OS_SCOPE_IMAGE', 'OS_SCOPE_TIMEOUT'
     return {name: os.environ.pop(name, '') for name in names}
 
 
 def _option(app: Any) -> str | None:
-    given = getattr(app.options, 'geo_scope', [''])
-    return given[0] if given else None
+    values = getattr(app.options, 'geo_scope', [''])
+    return values[0] if values else None
 
 
-def seconds(text: str) -> float:
-    """Return the value of an option that is a time.
+def parse_seconds(text: str) -> float:
+    """Parse a positive, finite number of seconds, as an argparse ``type``.
 
-    :raises ValueError, ArgumentTypeError: as argparse expects
+    :raises ValueError: the text is not a number
+    :raises ArgumentTypeError: the number is out of range
     """
     if not 0 < float(text) < math.inf:
-        raise argparse.ArgumentTypeError('give a number of seconds above 0')
+        raise argparse.ArgumentTypeError(
+            'the timeout must be a number of seconds above 0'
+        )
     return float(text)
 
 
 def runner(name: str) -> Any:
-    """Return the function that runs a command with a scope.
+    """Return the function that runs the named command at the selected sites.
 
-    An unknown command counts as a write, which is never run twice.
+    An unknown command is treated as a write, so that it never runs twice.
+
+    :param name: full command name, such as "image list"
     """
     if name == 'image save':
         return download.run
-    if name.endswith(_READS) or name.startswith(_OF_ONE_SITE):
+    if name.endswith(_READS) or name.startswith(_SITE_LOCAL_COMMANDS):
         return read_commands.run
     return write_commands.run
 
 
 def add_wait_options(parser: argparse.ArgumentParser) -> Any:
-    """Return a command's parser, with the options of write barriers."""
-    if parser.get_default('wait') is None:  # "image import" has it
+    """Add ``--wait`` and ``--wait-timeout`` to a parser, and return it."""
+    if parser.get_default('wait') is None:  # "image import" has its own
         parser.add_argument('--wait', action='store_true')
     parser.add_argument(
         '--wait-timeout',
-        type=seconds,
+        type=parse_seconds,
         default=_WAIT_SECONDS,
         metavar='<seconds>',
     )
@@ -85,9 +91,9 @@ def add_wait_options(parser: argparse.ArgumentParser) -> Any:
 
 
 def _full_name(command: Any) -> str | None:
-    """Return the name of an image command; None for any other."""
+    """Return the full name of an image command, or None for other commands."""
     for name, entry in command.app.command_manager:
-        if name.startswith(_OURS) and entry.load() is type(command):
+        if name.startswith(_IMAGE_COMMANDS) and entry.load() is type(command):
             return name
     return None
 
@@ -95,41 +101,45 @@ def _full_name(command: Any) -> str | None:
 def _run(command: Any, name: str | None, parsed_args: Any) -> int:
     if name is None:
         raise errors.UsageInvalid(
-            f'--os-scope is for image commands, and "{command.cmd_name}" is '
-            f'none: choose its site with --os-region-name'
+            '--os-scope is for image commands only, not for '
+            f'"{command.cmd_name}": choose the site with --os-region-name'
         )
     app = command.app
-    scope = grammar.given(_option(app), variables())
+    scope = grammar.configured_scope(_option(app), scope_environment())
     assert scope is not None
     with terminal.elapsed('Looking up the sites'):
-        found = sites.Sites(
+        selected_sites = sites.Sites(
             app.client_manager, scope, app.options.geo_scope_patience
         )
     command.cmd_name = name
     if isinstance(command, display.DisplayCommandBase):
         plugins: Any = command._formatter_plugins
         command.formatter = plugins[parsed_args.formatter].obj
-    return runner(name)(command, parsed_args, found)
+    return runner(name)(command, parsed_args, selected_sites)
 
 
 def _has_scope(option: str | None) -> bool:
     try:
-        return grammar.given(option, variables()) is not None
+        return (
+            grammar.configured_scope(option, scope_environment()) is not None
+        )
     except errors.UsageInvalid:
-        return True  # the command is to fail, with the right exit code
+        return True  # the command reports it, with the right exit status
 
 
-def _take_over(command: Any) -> None:
+def _intercept(command: Any) -> None:
     options = command.app.options
     option = _option(command.app)
     if not _has_scope(option) or not command.auth_required:
         return
     name = _full_name(command)
     if name is None and (not option or command.app.interactive_mode):
-        return  # a scope of a whole session is for its image commands
+        return  # a session-wide scope applies only to image commands
     if name and runner(name) is write_commands.run:
-        stock = command.get_parser
-        command.get_parser = lambda program: add_wait_options(stock(program))
+        original = command.get_parser
+        command.get_parser = lambda program: add_wait_options(
+            original(program)
+        )
     command.run = lambda parsed_args: terminal.exit_code(
         functools.partial(_run, command, name, parsed_args), options.debug
     )
@@ -137,13 +147,13 @@ def _take_over(command: Any) -> None:
 
 @functools.cache
 def install() -> None:
-    """Have the shell hand over commands with a scope; may be repeated."""
-    kind: Any = shell.OpenStackShell
-    stock = kind.prepare_to_run_command
+    """Patch the ``openstack`` shell to honour ``--os-scope``. Idempotent."""
+    shell_class: Any = shell.OpenStackShell
+    original = shell_class.prepare_to_run_command
 
-    @functools.wraps(stock)
+    @functools.wraps(original)
     def prepare_to_run_command(self: Any, cmd: Any) -> None:
-        stock(self, cmd)
-        _take_over(cmd)
+        original(self, cmd)
+        _intercept(cmd)
 
-    kind.prepare_to_run_command = prepare_to_run_command
+    shell_class.prepare_to_run_command = prepare_to_run_command

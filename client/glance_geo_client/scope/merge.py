@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One table from the answers of several sites; pure."""
+"""Merges the command output of several sites into one table."""
 
 import collections
 import json
@@ -12,52 +12,69 @@ Table = tuple[Sequence[str], Sequence[Any]]
 """Headings and rows, or the names and values of fields."""
 
 
-def mark(value: Any) -> str:
-    """Return a text that equal values share, whatever the order of their
-    lists: Glance returns tags in any order."""
-    value = cells.plain(value)
+def comparison_key(value: Any) -> str:
+    """Return a canonical string for comparing values, ignoring list order.
+
+    The order is ignored because Glance returns tags in any order.
+    """
+    value = cells.raw_value(value)
     if isinstance(value, Mapping):
-        parts = (f'{key!r}:{mark(its)}' for key, its in value.items())
+        parts = (
+            f'{key!r}:{comparison_key(item)}' for key, item in value.items()
+        )
         return '{' + ','.join(sorted(parts)) + '}'
     if isinstance(value, list | tuple):
-        return '[' + ','.join(sorted(map(mark, value))) + ']'
+        return '[' + ','.join(sorted(map(comparison_key, value))) + ']'
     return json.dumps(value, default=str)
 
 
-def rows(answers: Mapping[str, Table]) -> Table:
-    """Return each different row once, with the sites that have it."""
-    headings = next(iter(answers.values()))[0]
-    found: dict[Any, tuple[Any, list[str]]] = {}
-    for site, (_, its) in answers.items():
-        # Rows that look alike at one site are several things.
+def rows(results: Mapping[str, Table]) -> Table:
+    """Merge the tables of several sites, listing identical rows once.
+
+    :param results: maps each site name to its (headings, rows)
+    :returns: a table with an added column of the sites that returned each row
+    """
+    headings = next(iter(results.values()))[0]
+    merged: dict[Any, tuple[Any, list[str]]] = {}
+    for site, (_, site_rows) in results.items():
+        # Identical rows from the same site are distinct objects, so keep them
+        # all.
         seen: collections.Counter[Any] = collections.Counter()
-        for row in its:
-            key = tuple(map(mark, row))
+        for row in site_rows:
+            key = tuple(map(comparison_key, row))
             seen[key] += 1
-            found.setdefault((key, seen[key]), (row, []))[1].append(site)
+            merged.setdefault((key, seen[key]), (row, []))[1].append(site)
     return [*headings, 'Answered By' if 'Site' in headings else 'Site'], [
-        [*row, cells.Cell(sites)] for row, sites in found.values()
+        [*row, cells.Cell(sites)] for row, sites in merged.values()
     ]
 
 
-def images(answers: Mapping[str, Table], order: str) -> Table:
-    """Return each image once, as the first site that lists it has it.
+def images(results: Mapping[str, Table], order: str) -> Table:
+    """Merge the ``image list`` tables of several sites, one row per image.
 
-    :param order: as ``--sort`` takes it; where it names a field that is not
-        listed, the rows stay in the order in which the sites gave them
+    Each row comes from the first site that lists the image. Two added columns
+    name the sites that list it and the sites whose row differs.
+
+    :param results: maps each site name to its (headings, rows)
+    :param order: the value of ``--sort``; ignored if it names a column that is
+        not in the table
     """
-    headings = list(next(iter(answers.values()))[0])
+    headings = list(next(iter(results.values()))[0])
     by_id = headings.index('ID')
-    found: dict[str, tuple[Any, list[str], list[str]]] = {}
-    for site, (_, its) in answers.items():
-        for row in its:
-            first, sites, others = found.setdefault(row[by_id], (row, [], []))
+    merged: dict[str, tuple[Any, list[str], list[str]]] = {}
+    for site, (_, site_rows) in results.items():
+        for row in site_rows:
+            first, sites, differing = merged.setdefault(
+                row[by_id], (row, [], [])
+            )
             sites.append(site)
-            if row != first and [*map(mark, row)] != [*map(mark, first)]:
-                others.append(site)
+            if row != first and [*map(comparison_key, row)] != [
+                *map(comparison_key, first)
+            ]:
+                differing.append(site)
     joined = [
-        [*row, cells.Cell(sites), cells.Cell(others)]
-        for row, sites, others in found.values()
+        [*row, cells.Cell(sites), cells.Cell(differing)]
+        for row, sites, differing in merged.values()
     ]
     _sort(joined, headings, order)
     return [*headings, 'Site', 'Differs At'], joined
@@ -69,7 +86,7 @@ def _sort(joined: list[Any], headings: Sequence[str], order: str) -> None:
     if all(name in names for name, _, _ in keys):
         for name, _, direction in reversed(keys):
             at = names.index(name)
-            # The stock command, too, compares all values as texts.
+            # Compare values as strings, as the standard command does.
             joined.sort(
                 key=lambda row: str(row[at]),  # noqa: B023
                 reverse=direction == 'desc',
@@ -77,64 +94,71 @@ def _sort(joined: list[Any], headings: Sequence[str], order: str) -> None:
 
 
 def _variants(values: Mapping[str, Any]) -> list[tuple[Any, list[str]]]:
-    """Return each different value of a field, with the sites that have it."""
-    found: dict[str, tuple[Any, list[str]]] = {}
+    """Return each distinct value of a field, with the sites that have it."""
+    variants: dict[str, tuple[Any, list[str]]] = {}
     for site, value in values.items():
-        found.setdefault(mark(value), (value, []))[1].append(site)
-    return list(found.values())
+        variants.setdefault(comparison_key(value), (value, []))[1].append(site)
+    return list(variants.values())
 
 
 def _by_key(documents: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
-    """Turn site -> key -> value into key -> site -> value."""
-    documents = {site: its or {} for site, its in documents.items()}
-    keys = dict.fromkeys(key for its in documents.values() for key in its)
+    """Transpose {site: {key: value}} to {key: {site: value}}."""
+    documents = {site: document or {} for site, document in documents.items()}
+    keys = dict.fromkeys(
+        key for document in documents.values() for key in document
+    )
     return {
         key: {
-            site: cells.plain(its.get(key)) for site, its in documents.items()
+            site: cells.raw_value(document.get(key))
+            for site, document in documents.items()
         }
         for key in keys
     }
 
 
 def _parts(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the keys of a field such as "properties"; any other under ''."""
-    if all(isinstance(its, Mapping | None) for its in values.values()):
+    """Split a mapping field such as "properties" by key; others get key ''."""
+    if all(isinstance(value, Mapping | None) for value in values.values()):
         return _by_key(values)
     return {'': values}
 
 
 def _lines(values: Mapping[str, Any]) -> Iterator[str]:
-    for key, its in _parts(values).items():
-        label, variants = f'{key}=' if key else '', _variants(its)
+    for key, by_site in _parts(values).items():
+        label, variants = f'{key}=' if key else '', _variants(by_site)
         for value, sites in variants:
             if len(variants) == 1:
-                yield label + cells.words(value)
+                yield label + cells.format_value(value)
             else:
-                text = '(none)' if value is None else cells.words(value)
-                yield f'* {cells.words(sites)}: {label}{text}'
+                text = '(none)' if value is None else cells.format_value(value)
+                yield f'* {cells.format_value(sites)}: {label}{text}'
 
 
-def fields(answers: Mapping[str, Table], folded: bool) -> Table:
-    """Return each field's value by site, and which fields differ.
+def fields(results: Mapping[str, Table], collapse_equal: bool) -> Table:
+    """Merge the output of a ``show`` command from several sites.
 
-    :param folded: a value on which all sites agree is given alone
+    :param results: maps each site name to its (field names, values)
+    :param collapse_equal: give one value, instead of one per site, if all
+        sites agree
+    :returns: (field names, values), with the added fields ``answered_by`` and
+        ``differences``
     """
     documents = {
-        site: dict(zip(*its, strict=True)) for site, its in answers.items()
+        site: dict(zip(*entry, strict=True)) for site, entry in results.items()
     }
     joined, differing = {}, []
     for name, values in _by_key(documents).items():
-        found = [
+        differences = [
             f'{name}.{key}' if key else name
-            for key, its in _parts(values).items()
-            if len(_variants(its)) > 1
+            for key, entry in _parts(values).items()
+            if len(_variants(entry)) > 1
         ]
-        differing += found
+        differing += differences
         joined[name] = (
             cells.Cell(next(iter(values.values())))
-            if folded and not found
-            else cells.Cell(values, lambda its: '\n'.join(_lines(its)))
+            if collapse_equal and not differences
+            else cells.Cell(values, lambda entry: '\n'.join(_lines(entry)))
         )
-    joined['answered_by'] = cells.Cell(list(answers))
+    joined['answered_by'] = cells.Cell(list(results))
     joined['differences'] = cells.Cell(differing)
     return list(joined), list(joined.values())

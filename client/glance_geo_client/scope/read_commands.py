@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands that run at each site of their scope."""
+"""Runs read-only and site-local commands at every site in their scope."""
 
 from typing import Any
 
@@ -11,18 +11,22 @@ from glance_geo_client.scope import merge, selection
 from glance_geo_client.scope.sites import Site, Sites
 
 
-def _joined(
-    command: Any, parsed_args: Any, answers: dict[str, Any]
+def _merge_results(
+    command: Any, parsed_args: Any, results: dict[str, Any]
 ) -> merge.Table:
     if command.cmd_name == 'image list':
-        return merge.images(answers, parsed_args.sort)
+        return merge.images(results, parsed_args.sort)
     if isinstance(command, lister.Lister):
-        return merge.rows(answers)
-    return merge.fields(answers, parsed_args.formatter in ('value', 'shell'))
+        return merge.rows(results)
+    return merge.fields(results, parsed_args.formatter in ('value', 'shell'))
 
 
 def run(command: Any, parsed_args: Any, sites: Sites) -> Exit:
-    """Run a command at the sites, and show their answers as one."""
+    """Run a command at the selected sites and print the merged results.
+
+    :returns: the exit status; ``PARTIAL`` if only some required sites
+        responded
+    """
     if getattr(parsed_args, 'watch', False):
         return _watch(command, parsed_args, sites)
 
@@ -30,29 +34,29 @@ def run(command: Any, parsed_args: Any, sites: Sites) -> Exit:
         site.probe()
         return site.run(command, parsed_args)
 
-    answers = sites.ask(work)
-    if not answers:
-        return sites.give_up()
-    table = next(iter(answers.values()))
+    results = sites.run_on_selected(work)
+    if not results:
+        return sites.report_failure()
+    table = next(iter(results.values()))
     if table is not None:
         if not selection.is_single(sites.scope):
-            table = _joined(command, parsed_args, answers)
+            table = _merge_results(command, parsed_args, results)
         command.produce_output(parsed_args, *table)
-    used = terminal.named(list(answers))
+    used = terminal.join_names(list(results))
     if not sites.report():
-        terminal.say(
-            f'Partial result, from {used} only: repeat the command later for '
-            f'the rest.'
+        terminal.print_message(
+            f'Partial result, from {used} only: run the command again later '
+            'to include the other sites.'
         )
         return Exit.PARTIAL
     if sites.failed:
-        terminal.say(f'Used {used} instead.')
+        terminal.print_message(f'Used {used} instead.')
     return Exit.DONE
 
 
 def _watch(command: Any, parsed_args: Any, sites: Sites) -> Exit:
-    """Watch at one site: each knows how far all others are."""
-    while alive := list(sites.ask(Site.probe)):
+    """Run ``--watch`` at one site, since each knows the progress of all sites."""
+    while alive := list(sites.run_on_selected(Site.probe)):
         try:
             table = sites[alive[0]].run(command, parsed_args)
         except errors.ClientError as error:
@@ -61,4 +65,4 @@ def _watch(command: Any, parsed_args: Any, sites: Sites) -> Exit:
             command.produce_output(parsed_args, *table)
             sites.report()
             return Exit.DONE
-    return sites.give_up()
+    return sites.report_failure()

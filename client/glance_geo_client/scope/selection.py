@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which sites a scope means, also when some of them fail; pure.
+"""Resolves a scope expression to sites, taking failed sites into account.
 
-All functions but ``resolve`` take a scope that it has returned.
+All other functions take a scope that ``resolve`` has returned.
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -22,36 +22,47 @@ def resolve(
     sites: Collection[str],
     expand: Callable[[str | Around], Iterable[str]],
 ) -> Scope:
-    """Return a scope in which every term is the name of a site.
+    """Replace zones, patterns and ``around()`` terms by the sites they match.
 
-    :param expand: returns the sites of a zone, a pattern or a distance: at
-        least one
+    :param sites: names of all known sites
+    :param expand: returns the names of the sites (at least one) that match a
+        term
     """
     if not isinstance(scope, Group):
         return scope if scope in sites else Group(ALL, tuple(expand(scope)))
     parts: list[Scope] = []
     for part in scope.parts:
-        its = resolve(part, sites, expand)
-        is_set = isinstance(its, Group) and not isinstance(part, Group)
-        # "paris % eu-*" spreads over each site of the zones.
-        parts += chosen(its) if is_set and scope.operator == SPREAD else [its]
+        resolved = resolve(part, sites, expand)
+        is_set = isinstance(resolved, Group) and not isinstance(part, Group)
+        # "paris % eu-*" spreads over each individual site of the matching
+        # zones.
+        parts += (
+            select_sites(resolved)
+            if is_set and scope.operator == SPREAD
+            else [resolved]
+        )
     return Group(scope.operator, tuple(parts))
 
 
 def is_met(scope: Scope, failed: Collection[str]) -> bool:
-    """Say whether a scope can do without some sites."""
+    """Return True if the site selection is satisfied without the failed sites.
+
+    ``|`` requires one of its operands; ``&`` and ``%`` require all of them.
+    """
     if not isinstance(scope, Group):
         return scope not in failed
     enough = any if scope.operator == FIRST else all
     return enough(is_met(part, failed) for part in scope.parts)
 
 
-def _decided(scope: Scope, failed: Collection[str]) -> Scope:
-    """Return a scope in which each ``|`` is replaced by its first alternative
-    that is whole; without one, by the first of which something is left."""
+def _choose_alternatives(scope: Scope, failed: Collection[str]) -> Scope:
+    """Replace each ``|`` by its first alternative that is fully available.
+
+    If there is none, use the first alternative that has any working site.
+    """
     if not isinstance(scope, Group):
         return scope
-    parts = tuple(_decided(part, failed) for part in scope.parts)
+    parts = tuple(_choose_alternatives(part, failed) for part in scope.parts)
     if scope.operator != FIRST:
         return Group(scope.operator, parts)
     return max(
@@ -77,28 +88,35 @@ def _operators(scope: Scope) -> set[str]:
     return {scope.operator}.union(*map(_operators, scope.parts))
 
 
-def chosen(scope: Scope, failed: Collection[str] = ()) -> list[str]:
-    """Return the sites to use, in the scope's order; among them those that
-    have failed, and that no other can stand in for."""
-    return _sites(_decided(scope, failed))
+def select_sites(scope: Scope, failed: Collection[str] = ()) -> list[str]:
+    """Return the names of the sites to contact, in the order of the
+    expression.
+
+    A failed site is included only if no ``|`` alternative can replace it.
+    """
+    return _sites(_choose_alternatives(scope, failed))
 
 
 def is_single(scope: Scope) -> bool:
-    """Say whether a scope means one site, whichever sites there are."""
+    """Return True if the expression always selects one site (it has only
+    ``|``).
+    """
     return _operators(scope) <= {FIRST}
 
 
 def placement(scope: Scope, failed: Collection[str] = ()) -> dict[str, str]:
-    """Return the properties of an image that is created with a scope.
+    """Convert a site selection to the placement properties of a new image.
 
-    :raises UsageInvalid: no placement is what the scope says
+    :returns: ``geo_policy`` and ``geo_sites``, or nothing if one site was
+        named
+    :raises UsageInvalid: the expression mixes ``&`` and ``%``
     """
-    decided = _decided(scope, failed)
+    decided = _choose_alternatives(scope, failed)
     operators, sites = _operators(decided), _sites(decided)
     if len(operators) > 1:
         raise errors.UsageInvalid(
-            'an image is either copied (&) or spread (%), and the scope asks '
-            'for both: use one of them'
+            'an image is either replicated (&) or spread (%), and the scope '
+            'asks for both: use only one of these operators'
         )
     if not operators:
         return {}

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The sites of a scope: finding them, and running a command at one."""
+"""Discovers the sites in a scope and runs commands at them."""
 
 import contextlib
 import copy
@@ -17,100 +17,105 @@ from openstack import connection
 from tqdm.utils import CallbackIOWrapper
 
 from glance_geo_client import errors, terminal
-from glance_geo_client.api import Api, Document, error_of
+from glance_geo_client.api import Api, Document, error_from_response
 from glance_geo_client.scope import selection
 from glance_geo_client.scope.changes import Changes
 from glance_geo_client.scope.grammar import Around, Scope
 
-_AT_ONCE = 32
+_MAX_THREADS = 32
 _READ_SECONDS = 120
-"""For which a site that has answered before may be silent, at least."""
+"""Minimum read timeout for a site that has already responded to a probe."""
 _WRITE_SECONDS = 3600
-"""The same for a write: a store may take long to finish an upload."""
+"""Timeout of a write. A store may take a long time to finish an upload."""
 
 
-def each(work: Callable[[str], Any], names: Sequence[str]) -> dict[str, Any]:
-    """Do something for several sites at once.
+def run_parallel(
+    work: Callable[[str], Any], names: Sequence[str]
+) -> dict[str, Any]:
+    """Call ``work(name)`` for each site name in parallel threads.
 
-    :returns: site -> the result, or the exception that was raised
+    :returns: a mapping from site name to the result or the raised exception
     """
 
     def attempt(name: str) -> Any:
         try:
             return work(name)
-        except Exception as error:  # stock commands raise all kinds
+        except Exception as error:  # standard commands raise any type
             return error
 
     if len(names) < 2:
         return {name: attempt(name) for name in names}
-    # Unlike an executor's threads, these don't hold up the exit after Ctrl-C.
-    with ThreadPool(min(len(names), _AT_ONCE)) as pool:
+    # Unlike an executor's threads, these do not delay the exit after Ctrl-C.
+    with ThreadPool(min(len(names), _MAX_THREADS)) as pool:
         return dict(zip(names, pool.map(attempt, names, 1), strict=True))
 
 
 class _Session(session.Session):
-    """Notes what is written through it, and shows the progress of uploads.
+    """A session that records its writes and shows the progress of uploads.
 
-    :ivar error: of the last write that failed
+    :ivar error: the error of the last failed write
     """
 
-    def __init__(self, users: Any, changes: Changes, timeout: float):
+    def __init__(self, user_session: Any, changes: Changes, timeout: float):
         super().__init__(
-            auth=users.auth,
-            verify=users.verify,
-            cert=users.cert,
+            auth=user_session.auth,
+            verify=user_session.verify,
+            cert=user_session.cert,
             timeout=timeout,
         )
         self._changes = changes
         self.error: errors.ClientError | None = None
 
-    def request(self, url, method, *arguments, **more):
-        # A request without a token is one for a new token.
-        if method in ('GET', 'HEAD') or more.get('authenticated') is False:
-            return super().request(url, method, *arguments, **more)
-        more.setdefault('timeout', _WRITE_SECONDS)
+    def request(self, url, method, *arguments, **kwargs):
+        # An unauthenticated request obtains a token and is not a write.
+        if method in ('GET', 'HEAD') or kwargs.get('authenticated') is False:
+            return super().request(url, method, *arguments, **kwargs)
+        kwargs.setdefault('timeout', _WRITE_SECONDS)
         self._changes.writes += 1
         with contextlib.ExitStack() as stack:
-            data = more.get('data')
+            data = kwargs.get('data')
             if hasattr(data, 'readinto') and sys.stderr.isatty():
                 total = requests.utils.super_len(data) or None
                 bar = stack.enter_context(terminal.bar('Uploading', total))
-                more['data'] = CallbackIOWrapper(bar.update, data)
-            answer = super().request(url, method, *arguments, **more)
-        if answer.ok:
-            self._changes.note(method, answer.url, answer.json)
-            return answer
-        if (method, answer.status_code) != ('DELETE', 404):
-            self.error = error_of(answer)
-        if answer.status_code < 500 and not hasattr(data, 'read'):
-            # It was refused, and no input was used up.
+                kwargs['data'] = CallbackIOWrapper(bar.update, data)
+            response = super().request(url, method, *arguments, **kwargs)
+        if response.ok:
+            self._changes.note(method, response.url, response.json)
+            return response
+        if (method, response.status_code) != ('DELETE', 404):
+            self.error = error_from_response(response)
+        if response.status_code < 500 and not hasattr(data, 'read'):
+            # The request was rejected and consumed no input, so another site
+            # can be tried.
             self._changes.writes -= 1
-        return answer
+        return response
 
 
 class Site:
-    """One site; to a command it is the client manager.
+    """Replaces OpenStackClient's client manager to direct a command to one
+    site.
 
-    :ivar image_geo: its API
-    :ivar changes: what commands have written there
+    :param timeout: seconds to wait for the response to a probe or a poll
+    :ivar image_geo: the HTTP client for the site
+    :ivar changes: the resources that commands have written at the site
     """
 
     def __init__(self, manager: Any, endpoint: str, patience: float):
         self._manager, self._endpoint = manager, endpoint
-        self._patience = patience
+        self._timeout = patience
         self.changes = Changes()
         timeout = max(patience, _READ_SECONDS)
         self._session = _Session(manager.session, self.changes, timeout)
         self.image_geo = Api(self._session, endpoint, timeout)
 
     def __getattr__(self, name: str) -> Any:
-        if name == 'image':  # never fall back on another site's
+        if name == 'image':  # never fall back to another site's client
             raise AttributeError(name)
         return getattr(self._manager, name)
 
     @functools.cached_property
     def image(self) -> Any:
-        """openstacksdk's image service of this site."""
+        """The openstacksdk image service proxy for this site."""
         return connection.Connection(
             session=self._session,
             image_endpoint_override=self._endpoint,
@@ -119,26 +124,38 @@ class Site:
 
     @functools.cached_property
     def quick(self) -> Api:
-        """Its API, for questions that a healthy site answers at once."""
-        own = _Session(self._manager.session, Changes(), self._patience)
-        # Connections kept to hundreds of sites would use up the open files.
-        own.additional_headers['Connection'] = 'close'
-        return Api(own, self._endpoint, self._patience)
+        """An HTTP client for this site with a short timeout, for probes and
+        polls.
+        """
+        probe_session = _Session(
+            self._manager.session, Changes(), self._timeout
+        )
+        # Keep-alive connections to hundreds of sites would exhaust the file
+        # descriptors.
+        probe_session.additional_headers['Connection'] = 'close'
+        return Api(probe_session, self._endpoint, self._timeout)
 
     def probe(self) -> None:
-        """:raises Unavailable: it can't check tokens, or read its metadata"""
-        with contextlib.suppress(errors.Refused):
+        """Check that the site can serve requests, by listing one image.
+
+        :raises Unavailable: the site is unreachable, or cannot validate tokens
+            or read its metadata
+        """
+        with contextlib.suppress(errors.RequestRejected):
             self.quick.get('/images', limit=1)
 
     def run(self, command: Any, parsed_args: Any) -> Any:
-        """Run a command here; return its table, if it has one."""
-        here = copy.copy(command)
-        here.app = copy.copy(command.app)
-        here.app.client_manager = self
+        """Run a cliff command at this site without printing its result.
+
+        :returns: (headings, rows), or None if the command has no output
+        """
+        site_command = copy.copy(command)
+        site_command.app = copy.copy(command.app)
+        site_command.app.client_manager = self
         try:
-            table = here.take_action(copy.deepcopy(parsed_args))
+            table = site_command.take_action(copy.deepcopy(parsed_args))
             if self._session.error:
-                # openstacksdk overlooks some, such as a refused import.
+                # openstacksdk ignores some errors, such as a rejected import.
                 raise self._session.error
             if not isinstance(table, Iterable):
                 return None
@@ -146,47 +163,51 @@ class Site:
             return list(headings), list(rows)  # rows may be fetched lazily
         except exceptions.ConnectionError as error:
             raise errors.Unavailable(
-                f'{self._endpoint} stopped answering'
+                f'{self._endpoint} stopped responding'
             ) from error
 
 
 def _endpoints(manager: Any) -> dict[str, str]:
-    """Return region -> URL of the image service, the user's region first."""
+    """Map each region to its image service URL, with the user's region first."""
     listed = manager.auth_ref and (
         manager.auth_ref.service_catalog.get_endpoint_data_list(
             service_type='image', interface=manager.interface or 'public'
         )
     )
-    found: dict[str, str] = {}
-    for its in sorted(
-        (its for its in listed or () if its.region_name),
-        key=lambda its: (
-            its.region_name != manager.region_name,
-            its.region_name,
+    endpoints: dict[str, str] = {}
+    for endpoint in sorted(
+        (endpoint for endpoint in listed or () if endpoint.region_name),
+        key=lambda endpoint: (
+            endpoint.region_name != manager.region_name,
+            endpoint.region_name,
         ),
     ):
-        found.setdefault(its.region_name, its.url)
-    if not found:
+        endpoints.setdefault(endpoint.region_name, endpoint.url)
+    if not endpoints:
         raise errors.UsageInvalid(
-            'a scope names regions of the service catalogue, and you have '
-            'none with an image endpoint: sign in to a project at Keystone, '
-            "or turn the scope off with --os-scope ''"
+            '--os-scope selects regions of the service catalogue, but yours '
+            'has no region with an image endpoint: authenticate to a '
+            'project with Keystone, or disable the scope with --os-scope '
+            "''"
         )
-    return found
+    return endpoints
 
 
 class Sites:
-    """The sites of one command's scope, and how it has gone at each.
+    """The sites that ``--os-scope`` selects for one command, and their
+    failures.
 
-    :param patience: seconds after which a silent site counts as down
-    :ivar scope: resolved
-    :ivar failed: site -> why it is not asked again
-    :raises UsageInvalid: the scope names what there is not
-    :raises ClientError: no site says what its zones and distances mean
+    :param manager: OpenStackClient's client manager
+    :param timeout: seconds after which an unresponsive site is considered down
+    :ivar scope: the expression, with zones and patterns resolved to site names
+    :ivar failed: maps each failed site to its error; these are not contacted
+        again
+    :raises UsageInvalid: the scope names an unknown site or zone
+    :raises ClientError: no site could provide the zones and round-trip times
     """
 
-    def __init__(self, manager: Any, scope: Scope, patience: float):
-        self._manager, self._patience = manager, patience
+    def __init__(self, manager: Any, scope: Scope, timeout: float):
+        self._manager, self._timeout = manager, timeout
         self._endpoints = _endpoints(manager)
         self._sites: dict[str, Site] = {}
         self._lists: dict[str | None, list[Document]] = {}
@@ -201,82 +222,94 @@ class Sites:
             )
         if name not in self._sites:
             self._sites[name] = Site(
-                self._manager, self._endpoints[name], self._patience
+                self._manager, self._endpoints[name], self._timeout
             )
         return self._sites[name]
 
-    def _listed(self, centre: str | None) -> list[Document]:
-        """Return the cloud's sites, from the first that tells.
+    def _list_sites(self, centre: str | None) -> list[Document]:
+        """Fetch the list of active sites from the first site that responds.
 
-        :param centre: from where distances count; it is asked first, since it
-            has measured what others estimate
+        :param centre: the site from which round-trip times are given; it is
+            queried first, because other sites only have estimates
         """
         if centre in self._lists:
             return self._lists[centre]
-        first, *others = sorted(self._endpoints, key=lambda its: its != centre)
+        first, *others = sorted(
+            self._endpoints, key=lambda name: name != centre
+        )
         query, reasons = {'from': centre}, []
         for names in ([first], others[:3], others[3:]):
-            for found in each(
-                lambda at: self[at].quick.items(
+            for result in run_parallel(
+                lambda site_name: self[site_name].quick.items(
                     '/geo/sites', 'sites', **query
                 ),
                 names,
             ).values():
-                if isinstance(found, list):
-                    found = [it for it in found if it['state'] != 'retired']
-                    return self._lists.setdefault(centre, found)
-                reasons.append(found)
+                if isinstance(result, list):
+                    result = [
+                        site for site in result if site['state'] != 'retired'
+                    ]
+                    return self._lists.setdefault(centre, result)
+                reasons.append(result)
         raise errors.ClientError(
-            f'no site tells its zones and distances ({reasons[0]}): use only '
-            f'names of sites ({terminal.named([first, *others])})'
+            'cannot get zones and round-trip times from any site '
+            f'({reasons[0]}): use only names of sites '
+            f'({terminal.join_names([first, *others])})'
         )
 
     def _expand(self, term: str | Around) -> list[str]:
         if isinstance(term, Around):
             return self._around(term)
-        listed = self._listed(None)
-        found = [
-            its['name']
-            for its in listed
-            if fnmatch.fnmatchcase(its['name'], term)
-            or (its['zone'] and fnmatch.fnmatchcase(its['zone'], term))
+        listed = self._list_sites(None)
+        matches = [
+            site['name']
+            for site in listed
+            if fnmatch.fnmatchcase(site['name'], term)
+            or (site['zone'] and fnmatch.fnmatchcase(site['zone'], term))
         ]
-        if not found:
-            raise self._unknown(term, {its['zone'] or '' for its in listed})
-        return sorted(found, key=lambda it: it != self._manager.region_name)
+        if not matches:
+            raise self._unknown(term, {site['zone'] or '' for site in listed})
+        return sorted(
+            matches, key=lambda name: name != self._manager.region_name
+        )
 
     def _around(self, term: Around) -> list[str]:
         if term.centre not in self._endpoints:
             raise self._unknown(term.centre, set())
         near = []
-        for its in self._listed(term.centre):
-            if its['name'] == term.centre:
+        for site in self._list_sites(term.centre):
+            if site['name'] == term.centre:
                 continue
-            if its['rtt_ms'] is None:
-                self._unmeasured[its['name']] = term.centre
-            elif its['rtt_ms'] <= term.rtt_ms:
-                near.append((its['rtt_ms'], its['name']))
+            if site['rtt_ms'] is None:
+                self._unmeasured[site['name']] = term.centre
+            elif site['rtt_ms'] <= term.rtt_ms:
+                near.append((site['rtt_ms'], site['name']))
         return [term.centre, *(name for _, name in sorted(near))]
 
     def _unknown(self, name: str, zones: set[str]) -> errors.UsageInvalid:
-        known = [*sorted(self._endpoints), *sorted(zones - {''})]
-        like = difflib.get_close_matches(name, known, 1)
+        valid_names = [*sorted(self._endpoints), *sorted(zones - {''})]
+        suggestions = difflib.get_close_matches(name, valid_names, 1)
         return errors.UsageInvalid(
             f'the scope names {name}, and there is no such site: '
-            + (f'did you mean {like[0]}? Use' if like else 'use')
-            + f' one of {terminal.named(known)}'
+            + (f'did you mean {suggestions[0]}? Use' if suggestions else 'use')
+            + f' one of {terminal.join_names(valid_names)}'
         )
 
     @property
     def chosen(self) -> list[str]:
-        """The sites that the scope means now, failed ones too."""
-        return selection.chosen(self.scope, self.failed)
+        """Names of the selected sites, including failed ones without an
+        alternative.
+        """
+        return selection.select_sites(self.scope, self.failed)
 
-    def ask(self, work: Callable[[Site], Any]) -> dict[str, Any]:
-        """Do something at the chosen sites, and at others in place of those
-        that fail; at most once at each.
+    def run_on_selected(self, work: Callable[[Site], Any]) -> dict[str, Any]:
+        """Call ``work`` once for each selected site, in parallel, with
+        failover.
 
-        :returns: site -> result, in the scope's order
+        A site that raises is added to ``failed``, and its ``|`` alternative is
+        tried.
+
+        :returns: a mapping from site name to result, in the order of the scope
         """
         results: dict[str, Any] = {}
         while names := [
@@ -284,19 +317,20 @@ class Sites:
             for name in self.chosen
             if name not in results and name not in self.failed
         ]:
-            with terminal.elapsed(f'Waiting for {terminal.named(names)}'):
-                found = each(lambda name: work(self[name]), names)
-            for name, its in found.items():
-                if isinstance(its, Exception):
-                    self.failed[name] = its
+            with terminal.elapsed(f'Waiting for {terminal.join_names(names)}'):
+                outcomes = run_parallel(lambda name: work(self[name]), names)
+            for name, outcome in outcomes.items():
+                if isinstance(outcome, Exception):
+                    self.failed[name] = outcome
                 else:
-                    results[name] = its
+                    results[name] = outcome
         return {name: results[name] for name in self.chosen if name in results}
 
     def report(self) -> bool:
-        """Name each site that failed, and say each reason once.
+        """Print the failed and skipped sites to stderr, grouped by reason.
 
-        :returns: whether the scope was met all the same
+        :returns: True if the remaining sites satisfy the ``--os-scope``
+            expression
         """
         reasons: dict[str, list[str]] = {}
         for name, error in self.failed.items():
@@ -304,18 +338,25 @@ class Sites:
             reasons.setdefault(text, []).append(name)
         left_out = sorted(self._unmeasured.keys() - set(self.chosen))
         for name in left_out:
-            text = f'left out: no distance from {self._unmeasured[name]} known'
+            text = (
+                f'skipped: the round-trip time from {self._unmeasured[name]} '
+                'is unknown'
+            )
             reasons.setdefault(text, []).append(name)
         for text, names in reasons.items():
-            terminal.say(f'{", ".join(names)}: {text}')
+            terminal.print_message(f'{", ".join(names)}: {text}')
         return selection.is_met(self.scope, self.failed) and not left_out
 
-    def give_up(self) -> errors.Exit:
-        """Say why no site did what was asked."""
+    def report_failure(self) -> errors.Exit:
+        """Print the error of each failed site, and return the exit status
+        FAILED.
+        """
         self.report()
         if all(
             isinstance(error, errors.Unavailable)
             for error in self.failed.values()
         ):
-            terminal.say('Try again later, or with other sites in the scope.')
+            terminal.print_message(
+                'Try again later, or with other sites in the scope.'
+            )
         return errors.Exit.FAILED

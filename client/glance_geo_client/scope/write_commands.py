@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands that write: once, at one site, from which the change spreads."""
+"""Runs a write command once, at one site, and waits for its replication."""
 
 import contextlib
 import copy
@@ -11,62 +11,63 @@ from glance_geo_client.scope import barrier, selection
 from glance_geo_client.scope.sites import Site, Sites
 
 _CREATE = 'image create'
-_BRING_DATA = (_CREATE, 'image stage', 'image import')
-"""For these it matters where they run: at the scope's first site."""
+_UPLOAD_COMMANDS = (_CREATE, 'image stage', 'image import')
+"""Commands that upload data, and must run at the first site of the scope."""
 
 
-def _placed(parsed_args: Any, sites: Sites) -> Any:
-    """Return the arguments of "image create", with the scope's placement."""
+def _with_placement(parsed_args: Any, sites: Sites) -> Any:
+    """Add the scope's placement properties to the "image create" arguments."""
     if parsed_args.volume:
         raise errors.UsageInvalid(
             'with --volume the block storage service chooses the site: use '
             '--os-scope \'\', and then "openstack image placement set"'
         )
-    own = parsed_args.properties or {}
+    properties = parsed_args.properties or {}
     placement = selection.placement(sites.scope, sites.failed)
     for name, value in placement.items():
-        if own.get(name, value) != value:
+        if properties.get(name, value) != value:
             raise errors.UsageInvalid(
-                f'the scope means {name}={value}, and --property says '
-                f'{own[name]}: leave the property out, or name one site'
+                f'the scope means {name}={value}, but --property sets it to '
+                f'{properties[name]}: omit the property, or name only one site'
             )
     placed = copy.copy(parsed_args)
-    placed.properties = {**own, **placement}
+    placed.properties = {**properties, **placement}
     return placed
 
 
 def _progress(command: Any, site: str) -> Any:
-    if command.cmd_name in _BRING_DATA:
-        return contextlib.nullcontext()  # an upload has a bar of its own
+    if command.cmd_name in _UPLOAD_COMMANDS:
+        return contextlib.nullcontext()  # an upload has its own progress bar
     return terminal.elapsed(f'Waiting for {site}')
 
 
 def _write(command: Any, parsed_args: Any, sites: Sites) -> str | None:
-    """Run a command at the first site that accepts it, and show its result.
+    """Run a command at the first site that accepts it, and print its result.
 
-    :returns: that site; None: there is none
-    :raises ClientError: it failed when it had begun to change something
+    :returns: the name of that site, or None if no site accepted the command
+    :raises ClientError: the command failed after it may have changed something
     """
-    while alive := list(sites.ask(Site.probe)):
+    while alive := list(sites.run_on_selected(Site.probe)):
         name, arguments = alive[0], parsed_args
-        if command.cmd_name in _BRING_DATA and name != sites.chosen[0]:
+        if command.cmd_name in _UPLOAD_COMMANDS and name != sites.chosen[0]:
             return None
         if command.cmd_name == _CREATE:
-            arguments = _placed(parsed_args, sites)
+            arguments = _with_placement(parsed_args, sites)
         try:
             with _progress(command, name):
                 table = sites[name].run(command, arguments)
         except errors.UsageInvalid:
             raise
-        except Exception as error:  # stock commands raise all kinds
+        except Exception as error:  # standard commands raise any type
             sites.failed[name] = error
             if sites[name].changes.writes:
                 sites.report()
                 raise errors.ClientError(
-                    f'Some of it may have been done at {name}, so no other '
-                    f'site was tried: look there before you repeat it.'
+                    f'The command may have been partly applied at {name}, so '
+                    'no other site was tried: check that site before you '
+                    'run it again.'
                 ) from error
-            if name in sites.chosen:  # the scope has no alternative to it
+            if name in sites.chosen:  # the scope has no alternative site
                 return None
         else:
             if table is not None:
@@ -77,24 +78,31 @@ def _write(command: Any, parsed_args: Any, sites: Sites) -> str | None:
 
 
 def run(command: Any, parsed_args: Any, sites: Sites) -> Exit:
-    """Run a command, and wait until its change is at the scope's sites."""
+    """Run a write at one site and wait until the other selected sites have it.
+
+    :returns: the exit status; ``PENDING`` after a timeout, ``PARTIAL`` if a
+        required site failed
+    """
     writer = _write(command, parsed_args, sites)
     if writer is None:
-        return sites.give_up()
+        return sites.report_failure()
     awaited = barrier.Barrier(sites, writer, parsed_args.wait_timeout)
     if parsed_args.wait:
         awaited.wait_for_all(everywhere=command.cmd_name == _CREATE)
     else:
         awaited.wait_for_metadata()
-    is_met = sites.report() and not awaited.lost
+    is_met = sites.report() and not awaited.has_failed_target
     for name, state in awaited.pending.items():
-        terminal.say(f'{name}: {state}')
+        terminal.print_message(f'{name}: {state}')
     if awaited.pending or not is_met:
-        terminal.say(
-            f'Accepted at {writer}, but not confirmed at all sites. It goes '
-            f'on by itself; do not repeat it.{awaited.advice()}'
+        terminal.print_message(
+            f'Accepted at {writer}, but not confirmed at all sites. '
+            'Replication continues automatically; do not repeat the '
+            f'command.{awaited.advice()}'
         )
         return Exit.PENDING if is_met else Exit.PARTIAL
     if sites.failed:
-        terminal.say(f'Used {terminal.named(sites.chosen)} instead.')
+        terminal.print_message(
+            f'Used {terminal.join_names(sites.chosen)} instead.'
+        )
     return Exit.DONE
