@@ -92,13 +92,13 @@ def opened(conf: cfg.ConfigOpts, old: str) -> Iterator[tuple[Copier, Deleter]]:
 
     :raises ConfigurationInvalid, StoreUnusable: naming what is wrong
     """
-    name, _ = store_options.store_folder(conf)
+    name, _ = store_options.store_directory(conf)
     source = GlanceStore(conf, old)
     records = metadata.installed_data_api(conf).records
     signing = location_keys.of(conf).signing
     placing = PlacementSettings(
         placement_options.default_placement(conf),
-        placement_options.allowances(conf),
+        placement_options.replica_quotas(conf),
     )
     with contextlib.closing(stores.chunk_store(conf)) as chunks:
         geo = GeoStore(name, chunks, conf[name].geo_dedup_scope == 'site')

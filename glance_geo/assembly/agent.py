@@ -22,7 +22,7 @@ from glance_geo.conf import (
     store_options,
     transfer_options,
 )
-from glance_geo.conf.glance_directories import glance_folders
+from glance_geo.conf.glance_directories import glance_directories
 from glance_geo.core import errors
 from glance_geo.core.topology import Address, NodeName
 
@@ -128,7 +128,7 @@ def certificate(conf: cfg.ConfigOpts, site: str) -> Certificate:
 
 
 def _shown(asked: PeerClient) -> Certificate:
-    asked.standing()
+    asked.status()
     assert asked.certificate is not None  # it has just shown it
     return asked.certificate
 
@@ -204,15 +204,15 @@ def assemble(conf: cfg.ConfigOpts, shows: Credentials) -> Agent:
         _holding_rules(conf),
         ipfs.assemble(conf, records(conf), chunks),
         site_local_stores.freeing(conf),
-        location_keys.of(conf).standing,
+        location_keys.of(conf).status,
         lambda: agent_options.advertised(conf, shows.addresses),
         functools.partial(_client, conf, shows),
         _nodes(conf),
     )
     made.transfers.traffic.set_limits(*transfers)
-    made.contacts.standing.zone = group.zone
+    made.contacts.status.zone = group.zone
     made.chunks.filler.default_mode = group.geo_fill
-    made.storage.allower.quotas = placement_options.allowances(conf)
+    made.storage.allower.quotas = placement_options.replica_quotas(conf)
     made.exchange.absent.patience = group.site_dead_after_hours * 3600
     made.storage.passer.stall_timeout = group.read_stall_timeout
     materializer = made.storage.materializer
@@ -274,14 +274,14 @@ def _holding_rules(conf: cfg.ConfigOpts) -> ReplicaSettings:
         return ReplicaSettings(
             group.gc_interval,
             group.geo_trash_days,
-            glance_directories=glance_folders(conf),
+            glance_directories=glance_directories(conf),
         )
     return ReplicaSettings(
         group.gc_interval,
         group.geo_trash_days,
         conf[name].geo_dedup_scope == 'site',
         conf[name].geo_compact_rate * 1024 * 1024,
-        glance_folders(conf),
+        glance_directories(conf),
         conf[name].geo_scrub_rate * 1024 * 1024,
     )
 

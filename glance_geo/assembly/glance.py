@@ -185,11 +185,11 @@ def _data_api_over(records: RecordStore, conf: cfg.ConfigOpts) -> DataAPI:
     return DataAPI(
         records,
         local_agent(conf),
-        lambda: store_options.answering_scheme(conf),
+        lambda: store_options.enabled_scheme(conf),
         location_keys.of(conf).verify,
         PlacementSettings(
             placement_options.default_placement(conf),
-            placement_options.allowances(conf),
+            placement_options.replica_quotas(conf),
         ),
     )
 
@@ -230,7 +230,7 @@ def configuration_read(conf: cfg.ConfigOpts) -> None:
         # Programs that use Glance's SQL without the data API, such as
         # glance-manage, must find the connection set up too.
         sql.configure(conf)
-    if not startup.is_ours(conf):
+    if not startup.is_geo_program(conf):
         replace_get_api()
 
 
@@ -251,7 +251,7 @@ def replace_get_api_if_loaded() -> None:
     first, ours too: from then on, asking for the data API checks that nobody
     meant us.
     """
-    if 'glance' in sys.modules and not startup.is_ours(cfg.CONF):
+    if 'glance' in sys.modules and not startup.is_geo_program(cfg.CONF):
         replace_get_api()
 
 
@@ -277,7 +277,7 @@ def _open_or_exit(conf: cfg.ConfigOpts) -> None:
             )
         opened = PROCESS.open(conf)
     except errors.GeoError as error:
-        startup.end(conf, error)
+        startup.exit_with_error(conf, error)
     # This is the one module of the API service that imports the SQL API
     # directly.
     import glance.quota.keystone
@@ -285,7 +285,7 @@ def _open_or_exit(conf: cfg.ConfigOpts) -> None:
     glance.quota.keystone.db = opened
     store_details.install()
     property_quota.install()
-    installation.warn_of_two_glances()
+    installation.warn_if_glance_duplicated()
     if installation.is_glance_newer() and (names := lacking(opened)):
         LOG.warning(
             'This Glance is newer than glance_geo, which lacks these calls '

@@ -40,7 +40,7 @@ def chunk_store(conf: cfg.ConfigOpts) -> ChunkStore:
     """
     from glance_geo.store.chunks.chunkstore import ChunkStore
 
-    name, folder = store_options.store_folder(conf)
+    name, folder = store_options.store_directory(conf)
     return ChunkStore(
         folder,
         store_options.store_owner(conf, name),

@@ -95,7 +95,7 @@ def main() -> int:
         log.setup(conf, 'glance_geo')
         running_agent = _start(conf)
     except (errors.GeoError, log.LogConfigError, OSError) as error:
-        startup.end(cfg.CONF, error)
+        startup.exit_with_error(cfg.CONF, error)
     # Signals that arrive together are handled once.
     while set(os.read(signal_pipe, _MAX_SIGNALS_PER_READ)) == {signal.SIGHUP}:
         _reload(conf, running_agent)

@@ -306,7 +306,7 @@ def _make_restore_target(conf, backup):
     """Return the description of this node that the restore needs."""
     store_name, directory, owner = '', '', ''
     if backup.packs is not None:
-        store_name, directory = store_options.store_folder(conf)
+        store_name, directory = store_options.store_directory(conf)
         owner = store_options.store_owner(conf, store_name)
     return restore.Node(
         options.node_name(conf),

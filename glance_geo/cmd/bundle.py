@@ -206,7 +206,7 @@ class BundleImport(_BundleCommand):
     def take_action(self, parsed_args):
         conf = self.app.configuration()
         store = stores.chunk_store(conf)
-        store_name, _ = store_options.store_folder(conf)
+        store_name, _ = store_options.store_directory(conf)
         node = bundle_import.Node(
             conf[options.GROUP].site_name,
             metadata.records(conf),

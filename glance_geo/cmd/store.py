@@ -215,7 +215,7 @@ class StoreRebuildIndex(output.ShowOne):
     def take_action(self, parsed_args):
         conf = self.app.configuration()
         local.refuse_running_agent(conf)
-        store_name, directory = store_options.store_folder(conf)
+        store_name, directory = store_options.store_directory(conf)
         owner = store_options.store_owner(conf, store_name)
         result = operations.rebuild_index(
             directory,

@@ -1,13 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Configuration: every option, its checks, and what follows from it.
+"""Configuration options, their validation, and the values derived from them.
 
-- ``options``: a site's; ``agent_options``, ``server_options``,
-  ``limit_options``, ``placement_options``, ``store_options``,
-  ``transfer_options``: those of its parts
-- ``references``: options that name an unknown site or zone
-- ``location_keys``: the file with the keys that sign locations
-- ``installation``: whether Python, Glance and the libraries can serve
-- ``registration``: with oslo.config; ``sample``: for its generator
-- ``reading``, ``starting``: what a reading of the files said, and how a
-  process ends that can't serve; ``glance_folders``: of files that are Glance's
+- ``options``: site identity and metadata backend
+- ``agent_options``, ``server_options``, ``limit_options``,
+  ``placement_options``, ``store_options``, ``transfer_options``: the options
+  of each component
+- ``references``: finds options that name an unknown site or zone
+- ``location_keys``: the file of keys that sign image locations
+- ``installation``: version checks for Python, Glance and the libraries
+- ``registration``: registers the options with oslo.config
+- ``sample``: lists the options for oslo-config-generator
+- ``parsing``: inspects a parsed configuration
+- ``startup``: exits with a one-line error if a process cannot start
+- ``glance_directories``: Glance's staging and cache directories
 """

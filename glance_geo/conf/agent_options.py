@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Options of the agent, and what follows from them."""
+"""Options of glance-geo-agent, and parsers for the addresses in them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from glance_geo.core import errors, topology
 from glance_geo.core.placement import policy
 from glance_geo.core.topology import Address
 
-_UNTOLD = 'none'
+_NOT_ADVERTISED = 'none'
 _PEER = re.compile(r'([a-z0-9-]+)@(\[[0-9a-fA-F:]+\]|[^:/\s]+):(\d+)')
 
 
@@ -21,206 +21,224 @@ agent_opts = [
     cfg.StrOpt(
         'listen',
         default='0.0.0.0:9494',
-        help='``address:port`` on which the agent serves other nodes, over '
-        'mutual TLS.',
+        help='Address and port (``address:port``) on which the agent '
+        'accepts mutual TLS connections from other nodes.',
     ),
     cfg.ListOpt(
         'peers',
         default=[],
         sample_default='paris@10.0.1.1:9494,rennes@10.0.2.1:9494',
-        help='The agents of the other sites, as ``site@host:port``, '
-        "separated by commas. This node's own entry is not asked, so "
-        'that all sites can share one list. Sites that are named here '
-        'are let in, and those that they name; no others are. A site needs '
-        'to name one other; it hears from that of the rest, and where they '
-        'are. What is named here is reached as it says here.',
+        help='Comma-separated list of the agents of other sites, each as '
+        '``site@host:port``. Only the listed sites, and the sites that they '
+        'list, can connect. List at least one other site: the agent '
+        'discovers the remaining sites from it. An address given here '
+        'overrides the address that a site advertises. The agent does not '
+        'connect to its own entry, so all sites can share one list.',
     ),
     cfg.StrOpt(
         'advertise_address',
         default='',
         sample_default='10.0.1.1:9494',
-        help='``host:port`` at which the agents of other sites reach this '
-        'one. They are told, so that those which do not have this site in '
-        '``peers`` find it. Empty: as in its own entry in ``peers``, or the '
-        'first address that its certificate names, with the port of '
-        '``listen``. ``none``: they are not told, for a site that only some '
-        'can reach.',
+        help='Address (``host:port``) that this agent advertises, so that '
+        'sites which do not list it in ``peers`` can connect to it. If '
+        'empty, the agent advertises its own entry in ``peers``, or else '
+        'the first address in its certificate with the port of ``listen``. '
+        'Set it to ``none`` to advertise no address, for example if only '
+        'some sites can reach this site.',
     ),
     cfg.StrOpt(
         'ca_file',
         default='/etc/glance-geo/ca.crt',
-        help="Certificate of the authority that signs the sites' "
-        'certificates; several while it changes. The agent takes this '
-        'file and the next two anew when they change.',
+        help='Path of the certificate of the certificate authority (CA) '
+        'that signs site certificates. During a CA rotation, the file '
+        'contains several certificates. The agent reloads ``ca_file``, '
+        '``cert_file`` and ``key_file`` automatically when they change.',
     ),
     cfg.StrOpt(
         'cert_file',
         default='/etc/glance-geo/site.crt',
-        help="This node's certificate, as ``glance-geo site init`` makes it.",
+        help="Path of this node's TLS certificate, as installed by "
+        '``glance-geo site init``.',
     ),
     cfg.StrOpt(
         'key_file',
         default='/etc/glance-geo/site.key',
-        help="Private key of this node's certificate.",
+        help="Path of the private key for this node's TLS certificate "
+        '(``cert_file``).',
     ),
     cfg.FloatOpt(
         'sync_interval',
         default=10.0,
         min=0.1,
-        help='Seconds between exchanges of metadata with each peer. Hints '
-        'after writes make them prompt; this is the upper bound when '
-        'hints are lost.',
+        help='Seconds between periodic metadata synchronizations with each '
+        'peer site. Writes normally replicate immediately through change '
+        'notifications. This interval limits the delay if a notification is '
+        'lost.',
     ),
     cfg.FloatOpt(
         'peer_timeout',
         default=10.0,
         min=0.1,
-        help='Seconds without an answer after which a call to a peer is given '
-        'up, and the peer may count as unreachable: it does once that is '
-        'more than the link to it explains.',
+        help='Seconds to wait for a response before a request to a peer '
+        'site is aborted. The peer is then marked unreachable, unless the '
+        'measured behaviour of its link explains the delay. Increase it for '
+        'links with very high latency.',
     ),
     cfg.FloatOpt(
         'read_stall_timeout',
         default=30.0,
         min=0,
-        help='Seconds for which a read that has begun waits in its middle for '
-        'a link, for a site that has the rest of the image, or for an agent '
-        'that is started again, before it breaks off. Other sites that have '
-        'it are asked at once.',
+        help='Seconds that a download in progress waits for an unavailable '
+        'link, source site or agent before it fails. Other sites that have '
+        'the image are tried immediately.',
     ),
     cfg.StrOpt(
         'geo_fill',
         default=policy.DEFAULT_FILL,
         choices=policy.FILLS,
         mutable=True,
-        help='When the rest of an image comes of which some was read here: '
-        '``never``; ``read``: after somebody began to read all of it and '
-        'broke off; ``always``: also after a part was read, as a guest does '
-        'that boots from it. It comes once nobody reads the image, and takes '
-        'no room from others. An image can say otherwise, by a property of '
-        'the same name.',
+        help='Whether to download the rest of a partially read image in the '
+        'background. ``never``: keep only the data that was read. ``read``: '
+        'download the rest after an interrupted read of the complete image. '
+        '``always``: also after a read of a byte range, such as by a '
+        'booting guest. The download starts when no client is reading the '
+        'image, and never evicts other replicas. The image property '
+        '``geo_fill`` overrides this option.',
     ),
     cfg.StrOpt(
         'geo_materialize',
         default='',
         sample_default='ceph',
-        help="One of this site's own stores, such as one of type ``rbd``, "
-        'from which guests are cloned. What placement wants here is copied '
-        "there too, by Glance's ``copy-image``, as the user of "
-        '``[keystone_authtoken]``. An image can name another one, by a '
-        'property of the same name. Empty: images that name none are not '
-        'copied.',
+        help='Name of a site-local Glance store, such as an ``rbd`` store '
+        'from which guests are cloned. Images that the placement policy '
+        'requires at this site are also copied into that store, with '
+        "Glance's ``copy-image`` import and the credentials in "
+        '``[keystone_authtoken]``. The image property ``geo_materialize`` '
+        'overrides this option. If empty, only images with that property '
+        'are copied.',
     ),
     cfg.FloatOpt(
         'site_dead_after_hours',
         default=24.0,
         min=0,
-        help='Hours for which a site may be silent, to this one and to all '
-        'others, before what it has does not count: for images with '
-        '``geo_policy=replicas`` others are made elsewhere. Nothing moves when '
-        'it comes back; it may then have more than was asked for, which goes '
-        'when room is needed. A site that answers, and brings nothing of what '
-        'it should have for as long, gets no new copies for a week. 0: all '
-        'copies count until their site is retired.',
+        help='Hours that a site can be unreachable from all other sites '
+        'before its replicas of images with ``geo_policy=replicas`` are '
+        're-created elsewhere. If the site returns, surplus replicas are '
+        'evicted only when space is needed. A reachable site that downloads '
+        'none of its required replicas for this long is assigned no new '
+        "replicas for 7 days. 0 means that a site's replicas are counted "
+        'until the site is retired.',
     ),
     cfg.FloatOpt(
         'audit_interval',
         default=3600.0,
         min=0,
-        help='Seconds between audits of the metadata with each peer: sums '
-        "over ranges of both sites' records are compared, and what "
-        'differs is brought together. As often, this site reads all its '
-        'records again, slowly, for what its disk changed. 0: none.',
+        help='Seconds between anti-entropy audits, which compare checksums '
+        "of this site's metadata with each peer site and repair any "
+        'differences. At the same interval, the site slowly rereads all its '
+        'records to detect disk corruption. 0 disables both checks.',
     ),
     cfg.FloatOpt(
         'tombstone_gc_interval',
         default=60.0,
         min=0.1,
-        help='Seconds between looks for deleted records that every site has '
-        'passed, which can be forgotten.',
+        help='Seconds between garbage collection runs for tombstones '
+        '(records of deleted objects). A tombstone is collected only after '
+        'every site has received the deletion.',
     ),
     cfg.FloatOpt(
         'geo_trash_days',
         default=7.0,
         min=0,
-        help='Days for which a deleted record is kept at least, and for '
-        'which the bits of an image stay whose deletion met a change '
-        'that it had not seen.',
+        help='Minimum number of days to keep the record of a deleted '
+        'object. If an image was deleted at one site while another site '
+        'changed it, its image data is also kept for this many days.',
     ),
     cfg.StrOpt(
         'metrics_listen',
         default='',
         sample_default='127.0.0.1:9495',
-        help='``address:port`` on which the agent serves metrics to '
-        'Prometheus, and ``/healthz``, without authentication. Empty: none.',
+        help='Address and port (``address:port``) on which the agent serves '
+        'Prometheus metrics and ``/healthz``, without authentication. If '
+        'empty, metrics are not served.',
     ),
     cfg.StrOpt(
         'status_listen',
         default='',
         sample_default='127.0.0.1:9496',
-        help='``address:port`` on which the agent serves its read-only status '
-        'page, and ``/healthz``. The page has no authentication and shows the '
-        "names of all projects' images: keep it on localhost, or behind a "
-        'proxy that admits operators only. Empty: none.',
+        help='Address and port (``address:port``) on which the agent serves '
+        'its read-only status page and ``/healthz``. The page has no '
+        'authentication and shows the image names of all projects, so keep '
+        'it on localhost or behind a proxy that admits only operators. If '
+        'empty, the page is disabled.',
     ),
     cfg.IntOpt(
         'gc_interval',
         default=600,
         min=1,
-        help='Seconds between collections of chunks that nothing refers to.',
+        help='Seconds between garbage collection runs, which free the disk '
+        'space of chunks that no image refers to.',
     ),
 ]
 
 
 def peers(conf: cfg.ConfigOpts) -> list[tuple[str, str, int]]:
-    """Return (site, host, port) of the other nodes' agents.
+    """Return (site, host, port) for each other site in the ``peers`` option.
 
-    :raises ConfigurationInvalid: an entry does not parse
+    :raises ConfigurationInvalid: an entry is not ``site@host:port``
     """
-    own = conf[GROUP].site_name
-    return [found for found in _entries(conf) if found[0] != own]
+    local_site = conf[GROUP].site_name
+    return [entry for entry in _entries(conf) if entry[0] != local_site]
 
 
 def _entries(conf: cfg.ConfigOpts) -> list[tuple[str, str, int]]:
-    found = []
+    entries = []
     for entry in conf[GROUP].peers:
         match = _PEER.fullmatch(entry.strip())
         if match is None:
             raise errors.ConfigurationInvalid(
-                f'[{GROUP}] peers: {entry!r} is not site@host:port'
+                f'[{GROUP}] peers: {entry!r} is not site@host:port; write '
+                'each entry like paris@10.0.1.1:9494'
             )
-        found.append((match[1], match[2].strip('[]'), int(match[3])))
-    return found
+        entries.append((match[1], match[2].strip('[]'), int(match[3])))
+    return entries
 
 
 def advertised(
     conf: cfg.ConfigOpts, certified: Sequence[str]
 ) -> Address | None:
-    """Return where other sites are told to reach this one; None: they are
-    not.
+    """Return the address that this agent advertises to other sites.
 
-    :param certified: the host names and IP addresses that this node's
-        certificate is for
-    :raises ConfigurationInvalid: the option is not host:port
+    The first available source is used: ``advertise_address``, this site's
+    entry in ``peers``, or an address in the certificate.
+
+    :param certified: the host names and IP addresses in this node's
+        certificate
+    :returns: None if ``advertise_address`` is ``none``, or no address is known
+    :raises ConfigurationInvalid: an option is malformed
     """
     text = conf[GROUP].advertise_address
-    if text == _UNTOLD:
+    if text == _NOT_ADVERTISED:
         return None
     if text:
-        found = topology.parse_address(text)
-        if found is None:
+        configured = topology.parse_address(text)
+        if configured is None:
             raise errors.ConfigurationInvalid(
                 f'[{GROUP}] advertise_address = {text!r} is neither '
-                f'host:port nor {_UNTOLD}'
+                f'host:port nor {_NOT_ADVERTISED}'
             )
-        return found
+        return configured
     for site, host, port in _entries(conf):
         if site == conf[GROUP].site_name:
             return Address(host, port)
-    # What only this machine understands is told if there is nothing else:
-    # all sites may be on it.
-    by_use = sorted(certified, key=_is_loopback)
-    return Address(by_use[0], address(conf, 'listen')[1]) if by_use else None
+    # Advertise a loopback address only as a last resort. It works if all sites
+    # run on one machine.
+    candidates = sorted(certified, key=_is_loopback)
+    return (
+        Address(candidates[0], address(conf, 'listen')[1])
+        if candidates
+        else None
+    )
 
 
 def _is_loopback(host: str) -> bool:
@@ -228,9 +246,9 @@ def _is_loopback(host: str) -> bool:
 
 
 def address(conf: cfg.ConfigOpts, option: str) -> tuple[str, int]:
-    """Return the (host, port) that an option holds.
+    """Parse the ``[glance_geo]`` option named ``option`` as (host, port).
 
-    :raises ConfigurationInvalid: not host:port
+    :raises ConfigurationInvalid: the value is not ``address:port``
     """
     text = conf[GROUP][option]
     host, colon, port = text.rpartition(':')

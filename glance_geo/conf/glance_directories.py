@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Folders in which Glance itself keeps files of images at a node."""
+"""Locates the directories in which Glance stages and caches image files."""
 
 from __future__ import annotations
 
@@ -9,10 +9,11 @@ _STAGING, _STAGED_IN = 'os_glance_staging_store', 'filesystem_store_datadir'
 _CACHED_IN = 'image_cache_dir'
 
 
-def glance_folders(conf: cfg.ConfigOpts) -> tuple[str, ...]:
-    """Return those that are set: for staged images, and for cached ones.
+def glance_directories(conf: cfg.ConfigOpts) -> tuple[str, ...]:
+    """Return Glance's staging and image cache directories, if configured.
 
-    The options are Glance's, which an agent does not load.
+    Registers the two Glance options if necessary, because the agent does not
+    load Glance.
     """
     if _STAGING not in conf or _STAGED_IN not in conf[_STAGING]:
         conf.register_opt(cfg.StrOpt(_STAGED_IN), group=_STAGING)

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether what is installed can serve: looked at when a process starts, so
-that no user is the first to find out.
+"""Checks the versions of Python, SQLite, Glance and the required libraries.
 
-This module imports none of the libraries that it looks at.
-``doc/source/operator/releases.rst`` lists all that the code counts on.
+The checks run at startup, so that an unusable installation is reported before
+a user's request fails. This module imports none of the libraries that it
+checks. ``doc/source/operator/releases.rst`` lists all requirements.
 """
 
 import importlib.util
@@ -22,23 +22,24 @@ LOG = logging.getLogger(__name__)
 
 PYTHON = (3, 11)
 SQLITE = (3, 35)
-"""The first with ``RETURNING``."""
+"""The first SQLite version that supports ``RETURNING``."""
 NEWEST_GLANCE = 33
 """The newest release that glance_geo was tested with."""
-OF_THE_AGENT = ('tornado', 'prometheus-client', 'XStatic-D3')
-"""Libraries that Glance's processes never load."""
+AGENT_LIBRARIES = ('tornado', 'prometheus-client', 'XStatic-D3')
+"""Libraries that only the agent loads; Glance's processes do not need them."""
 
 
 def check(unused: Collection[str] = ()) -> None:
-    """Look at Python, SQLite and the libraries; may be repeated.
+    """Check that Python, SQLite and the required libraries are recent enough.
 
-    :param unused: libraries that this process does without
-    :raises ConfigurationInvalid: naming each that can't serve, and its version
+    :param unused: names of libraries that this process does not need
+    :raises ConfigurationInvalid: lists each missing or unsupported component
+        with its version
     """
-    if wrong := [*_of_python(), *_of_libraries(unused)]:
+    if problems := [*_python_problems(), *_library_problems(unused)]:
         raise errors.ConfigurationInvalid(
-            f'{"; ".join(wrong)}. Install as the guide says under '
-            f'"Installing and removing"'
+            f'{"; ".join(problems)}. See "Installing and removing" in the '
+            'operator guide'
         )
 
 
@@ -46,7 +47,7 @@ def _dotted(numbers: tuple[object, ...]) -> str:
     return '.'.join(map(str, numbers))
 
 
-def _of_python() -> Iterator[str]:
+def _python_problems() -> Iterator[str]:
     if sys.version_info < PYTHON:
         yield (
             f'Python is {_dotted(sys.version_info[:3])}, and '
@@ -66,44 +67,56 @@ def _of_python() -> Iterator[str]:
 
 
 def _version(name: str) -> Version | None:
-    """:raises PackageNotFoundError: it is not installed"""
+    """Return a package's installed version, or None if it cannot be parsed.
+
+    :raises PackageNotFoundError: the package is not installed
+    """
     try:
         return Version(metadata.version(name))
     except InvalidVersion:
-        return None  # A distribution may write it in a way of its own.
+        return None  # Linux distributions may use their own version format.
 
 
-def _of_libraries(unused: Collection[str]) -> Iterator[str]:
-    """Hold them against ``requirements.txt``, as pip would: it may have been
-    told not to, and libraries are also replaced later."""
-    for wanted in map(Requirement, metadata.requires('glance_geo') or ()):
-        if wanted.marker or wanted.name in unused:
-            continue  # An extra is looked for by what needs it.
+def _library_problems(unused: Collection[str]) -> Iterator[str]:
+    """Yield a message for each entry of ``requirements.txt`` that is not met.
+
+    pip may have been run with ``--no-deps``, and libraries can be replaced
+    after installation.
+    """
+    for requirement in map(Requirement, metadata.requires('glance_geo') or ()):
+        if requirement.marker or requirement.name in unused:
+            continue  # Optional dependencies are checked where they are used.
         try:
-            found = _version(wanted.name)
+            installed = _version(requirement.name)
         except metadata.PackageNotFoundError:
-            yield f'{wanted} is needed, and is not installed'
+            yield f'{requirement} is needed, and is not installed'
             continue
-        # Builds from git are numbered as what comes before their release.
-        if found and found.base_version not in wanted.specifier:
-            yield f'{wanted.name} is {found}, and {wanted} is needed'
+        # Builds from git have pre-release numbers, so compare the base
+        # version.
+        if installed and installed.base_version not in requirement.specifier:
+            yield f'{requirement.name} is {installed}, and {requirement} is needed'
 
 
 def is_glance_newer() -> bool:
-    """Say whether Glance is of a release that came after this one's tests."""
-    found = _version('glance')
-    return found is not None and found.major > NEWEST_GLANCE
+    """Return True if the installed Glance is newer than any tested release."""
+    installed = _version('glance')
+    return installed is not None and installed.major > NEWEST_GLANCE
 
 
-def warn_of_two_glances() -> None:
-    """Say in the log if one installation of Glance hides another."""
-    found = {
-        os.path.realpath(str(each.locate_file(''))): each.version
-        for each in metadata.distributions(name='glance')
+def warn_if_glance_duplicated() -> None:
+    """Log a warning if Glance is installed more than once on the Python path."""
+    versions = {
+        os.path.realpath(
+            str(distribution.locate_file(''))
+        ): distribution.version
+        for distribution in metadata.distributions(name='glance')
     }
-    if len(found) > 1:
+    if len(versions) > 1:
         LOG.warning(
-            'Glance is installed more than once: %s. The first one runs. If '
-            "pip put it over your distribution's, remove it with pip",
-            ', '.join(f'{its} in {where}' for where, its in found.items()),
+            'Glance is installed more than once: %s. The first installation '
+            "is used. If pip installed it over your distribution's "
+            'package, remove it with pip',
+            ', '.join(
+                f'{version} in {path}' for path, version in versions.items()
+            ),
         )

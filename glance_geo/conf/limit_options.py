@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The options that bound what users may have stored as metadata."""
+"""Options that limit how much metadata users can store."""
 
 from typing import Any
 
@@ -9,44 +9,46 @@ from glance_geo.core.records import codec
 from glance_geo.core.records.limits import KIB, MIB, Limits
 
 _DEFAULT = Limits()
-_MOST = codec.MAX_RECORD_BYTES // KIB
+_MAX_KIB = codec.MAX_RECORD_BYTES // KIB
 
 limit_opts = [
     cfg.IntOpt(
         'metadata_value_limit',
         default=_DEFAULT.value // KIB,
         min=1,
-        max=_MOST,
-        help='KiB that one value of metadata may take with its name: a '
-        'property of an image, a location, a definition in a namespace, '
-        'the input of a task. A write of more is refused with 413. '
-        "Glance's own databases have 64.",
+        max=_MAX_KIB,
+        help='Maximum size in KiB of one metadata value, including its '
+        'name. This applies to an image property, a location, a definition '
+        'in a namespace, and the input of a task. Larger writes fail with '
+        "HTTP 413. The limit in Glance's SQL database is 64 KiB.",
     ),
     cfg.IntOpt(
         'metadata_record_limit',
         default=_DEFAULT.record // KIB,
         min=16,
-        max=_MOST,
-        help='KiB that an image, a namespace or a task may take with all that '
-        'it holds, what was removed included until all sites have heard '
-        'of it. A write that would make it larger is refused with 413. '
-        'The same at every site.',
+        max=_MAX_KIB,
+        help='Maximum size in KiB of all metadata of one image, namespace '
+        'or task. Removed values are included until every site has received '
+        'the removal. Writes that exceed the limit fail with HTTP 413. Set '
+        'the same value at every site.',
     ),
     cfg.IntOpt(
         'metadata_project_limit',
         default=_DEFAULT.project // MIB,
         min=0,
-        help='MiB of metadata that a project may have: images, namespaces '
-        'and tasks, deleted ones included until they are forgotten. A '
-        'write beyond is refused with 413. Counted every ten seconds in '
-        'each process of glance-api, so that a little more may come in. '
-        '0: any.',
+        help='Maximum size in MiB of all metadata of one project: images, '
+        'namespaces and tasks, including deleted ones until they are '
+        'garbage-collected. Writes that exceed the limit fail with HTTP '
+        '413. Each glance-api process measures usage every 10 seconds, so a '
+        'project can slightly exceed the limit. 0 means unlimited.',
     ),
 ]
 
 
 def limits(group: Any) -> Limits:
-    """Return the bounds that ``[glance_geo]`` sets, in bytes."""
+    """Return the metadata size limits, in bytes, from the option group
+    ``[glance_geo]``.
+    """
     return Limits(
         group.metadata_value_limit * KIB,
         group.metadata_record_limit * KIB,

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The keys that sign image locations.
+"""Loads and updates the keys that sign image locations.
 
-A signature says that a store of this operator's made a location, for the
-image in it. It is made with an upload, and checked where a location enters
-metadata: whoever knows a hash, and may set locations, has nothing by it. What
-metadata lists is read without a key. So sites need not have the same keys at
-any moment, and a key may go at once.
+A signature proves that one of the operator's stores created a location for the
+image that it names. Without it, a user who may set locations could read any
+data whose hash they know. Locations are signed on upload and verified when
+they are added to metadata. Reading needs no key, so sites do not need
+identical keys at all times, and a key can be removed immediately.
 """
 
 from __future__ import annotations
@@ -30,16 +30,20 @@ from glance_geo.disk import ownership
 LOG = logging.getLogger(__name__)
 _READING = 'Reading the keys that sign locations'
 
-# A key is accepted for so long after it was taken out: what it signed just
-# before is on its way into metadata, and the file may be half-copied.
+# A removed key is still accepted for this long, because a location that it
+# just signed may not be stored yet, and the file may be partially copied.
 _GRACE_SECONDS = 60.0
 _LINE = re.compile(r'(?P<id>\S+)\s+(?P<key>[0-9a-fA-F]{64})')
 
 
 def parse(text: str, path: str) -> dict[str, bytes]:
-    """Return the keys in a file's text, the one that signs first.
+    """Parse the text of a location key file into a map of key ID to key.
 
-    :raises ConfigurationInvalid: malformed, or none; no key is shown
+    The first key signs new locations.
+
+    :param path: the file's path, used only in error messages
+    :raises ConfigurationInvalid: the text is malformed or has no key; the
+        message never contains a key
     """
     keys: dict[str, bytes] = {}
     for number, line in enumerate(text.splitlines(), 1):
@@ -52,20 +56,24 @@ def parse(text: str, path: str) -> dict[str, bytes]:
             )
         if match['id'] in keys:
             raise errors.ConfigurationInvalid(
-                f'{path}, line {number}: key {match["id"]} is there twice'
+                f'{path}, line {number}: duplicate key ID {match["id"]}; '
+                'remove one of the two lines'
             )
         keys[match['id']] = bytes.fromhex(match['key'])
     if not keys:
-        raise errors.ConfigurationInvalid(f'{path} holds no key')
+        raise errors.ConfigurationInvalid(
+            f'location key file {path} contains no key'
+        )
     return keys
 
 
 @dataclasses.dataclass(frozen=True)
-class _Read:
-    """Content of a file of keys when it was last read.
+class _KeySnapshot:
+    """The content of the key file when it was last read.
 
-    :ivar file: which one it was, and as it was when
-    :ivar former: keys that were taken out, accepted until ``until``
+    :ivar file: inode, size, mtime and ctime, used to detect changes
+    :ivar former: removed keys, which are accepted until the Unix time
+        ``until``
     """
 
     file: tuple[int, ...]
@@ -74,16 +82,18 @@ class _Read:
     until: float
 
 
-def _next(
-    before: _Read | None, file: tuple[int, ...], keys: Mapping[str, bytes]
-) -> _Read:
-    """Return the content of a file that has changed."""
+def _next_snapshot(
+    before: _KeySnapshot | None,
+    file: tuple[int, ...],
+    keys: Mapping[str, bytes],
+) -> _KeySnapshot:
+    """Return the snapshot of a changed file, with its recently removed keys."""
     if before is None:
-        return _Read(file, keys, {}, 0.0)
+        return _KeySnapshot(file, keys, {}, 0.0)
     if list(before.keys.items()) == list(keys.items()):
         return dataclasses.replace(before, file=file)
     LOG.info(
-        'Location keys changed: %s signs; accepted: %s',
+        'Location keys changed: the signing key is %s; accepted keys: %s',
         next(iter(keys)),
         ', '.join(keys),
     )
@@ -95,70 +105,77 @@ def _next(
         **(before.former if changed < before.until else {}),
         **before.keys,
     }
-    return _Read(file, keys, former, changed + _GRACE_SECONDS)
+    return _KeySnapshot(file, keys, former, changed + _GRACE_SECONDS)
 
 
 class LocationKeys:
-    """The keys in a file that may change at any moment.
+    """The keys that sign and verify image locations, loaded from a file.
 
-    Whoever needs a key gets it from the file as it is then: that is once for
-    an upload, and for a location that is set. While the file can't be used,
-    the keys that were read last are.
+    The file is checked for changes on every use, so it can be replaced at any
+    time. If it becomes unreadable or invalid, the last valid keys remain in
+    use.
 
-    :ivar trouble: why it can't be used; None: it can
+    :ivar error: why the file is currently unusable, or None
     """
 
     def __init__(self, path: str):
-        self.trouble: str | None = None
+        self.error: str | None = None
         self._incidents = logs.Incidents(LOG)
         self._path = path
-        self._read: _Read | None = None
+        self._read: _KeySnapshot | None = None
 
     def all(self) -> Mapping[str, bytes]:
-        """Return the keys that are accepted, the one that signs first.
+        """Return all accepted keys by key ID, with the signing key first.
 
-        :raises ConfigurationInvalid: none could be read yet
+        :raises ConfigurationInvalid: the file has never been read successfully
         """
         return self._current().keys
 
     def signing(self) -> tuple[str, bytes]:
-        """Return the key that signs; raises as ``all``."""
+        """Return (key ID, key) of the key that signs new locations.
+
+        :raises ConfigurationInvalid: the file has never been read successfully
+        """
         return next(iter(self.all().items()))
 
-    def standing(self) -> tuple[Mapping[str, str], str | None]:
-        """Return the keys' fingerprints, the one that signs first, and why
-        the file can't be used, if so."""
+    def status(self) -> tuple[Mapping[str, str], str | None]:
+        """Return (fingerprints by key ID, error) for status reports.
+
+        The signing key is first. The error is None unless the key file is
+        currently unusable.
+        """
         try:
             keys = self.all()
         except errors.ConfigurationInvalid as error:
             return {}, str(error)
         return {
             name: location.fingerprint(key) for name, key in keys.items()
-        }, self.trouble
+        }, self.error
 
-    def verify(self, found: location.Location) -> None:
-        """Check the signature of a location that is to enter metadata.
+    def verify(self, signed_location: location.Location) -> None:
+        """Verify the signature of an image location before it is stored.
 
-        :raises LocationInvalid: no key of this site has made it, or the site
-            has none
+        :raises LocationInvalid: none of this site's keys signed the location,
+            or the site has no keys
         """
         try:
-            read = self._current()
+            snapshot = self._current()
         except errors.ConfigurationInvalid as error:
             raise errors.LocationInvalid(
-                'this site has no key to check a location with'
+                'cannot verify the location: this site has no usable '
+                'location key'
             ) from error
         try:
-            location.verify(found, read.keys)
+            location.verify(signed_location, snapshot.keys)
         except errors.LocationInvalid:
-            if time.time() >= read.until:
+            if time.time() >= snapshot.until:
                 raise
-            location.verify(found, read.former)
+            location.verify(signed_location, snapshot.former)
 
-    def _current(self) -> _Read:
-        """Return the present content of the file.
+    def _current(self) -> _KeySnapshot:
+        """Return the current keys, rereading the file if it has changed.
 
-        Threads may do so at once: each ends with the same.
+        No lock is needed, because concurrent threads compute the same result.
         """
         before = self._read
         try:
@@ -170,7 +187,7 @@ class LocationKeys:
                 state.st_ctime_ns,
             )
             if before is None or before.file != file:
-                before = self._read = _next(
+                before = self._read = _next_snapshot(
                     before,
                     file,
                     parse(Path(self._path).read_text(), self._path),
@@ -180,19 +197,19 @@ class LocationKeys:
             UnicodeDecodeError,
             errors.ConfigurationInvalid,
         ) as error:
-            return self._kept(error)
-        if self.trouble is not None:
+            return self._last_valid(error)
+        if self.error is not None:
             self._incidents.succeeded(_READING)
-            self.trouble = None
+            self.error = None
         return before
 
-    def _kept(self, error: Exception) -> _Read:
-        """Return the last good content of a file that can't be used now."""
+    def _last_valid(self, error: Exception) -> _KeySnapshot:
+        """Report that the file is unusable, and return its last valid content."""
         text = (
             str(error)
             if isinstance(error, errors.GeoError)
             else f'[{options.GROUP}] location_keys_file {self._path}: '
-            f'{getattr(error, "strerror", None) or "it is no text"}'
+            f'{getattr(error, "strerror", None) or "not a text file"}'
         )
         if self._read is None:
             raise errors.ConfigurationInvalid(
@@ -204,11 +221,11 @@ class LocationKeys:
             ) from error
         self._incidents.failed(
             _READING,
-            f'{text}. The keys that were there are used until this '
-            f'process ends',
+            f'{text}. This process continues to use the previous keys; fix '
+            'the file before restarting it',
             logging.ERROR,
         )
-        self.trouble = text
+        self.error = text
         return self._read
 
 
@@ -216,26 +233,32 @@ _FILES: dict[str, LocationKeys] = {}
 
 
 def of(conf: cfg.ConfigOpts) -> LocationKeys:
-    """Return this process's keys; they are read when they are needed."""
+    """Return the process-wide ``LocationKeys`` for ``location_keys_file``.
+
+    The file is not read until a key is needed.
+    """
     registration.register(conf)
     path = conf[options.GROUP].location_keys_file
     return _FILES.setdefault(path, LocationKeys(path))
 
 
-# -- changing a file ------------------------------------------------------
-def fresh_id() -> str:
-    """Return the id of a new key. It says how old the key is, and is never
-    given again: a key that went must not be taken for another one."""
+# -- editing the key file --
+def new_key_id() -> str:
+    """Return a new key ID: today's date and a random suffix.
+
+    The date shows the key's age. The suffix prevents confusion with a removed
+    key.
+    """
     return f'{time.strftime("%Y-%m-%d")}-{secrets.token_hex(2)}'
 
 
-def with_new(text: str, key_id: str) -> str:
-    """Return a file's text with a new key that signs."""
+def add_key(text: str, key_id: str) -> str:
+    """Return a key file's text with a new random signing key prepended."""
     return f'{key_id} {secrets.token_hex(32)}\n{text}'
 
 
-def without(text: str, key_id: str) -> str:
-    """Return a file's text without a key."""
+def remove_key(text: str, key_id: str) -> str:
+    """Return a key file's text without the line for ``key_id``."""
     return ''.join(
         line
         for line in text.splitlines(keepends=True)
@@ -244,23 +267,23 @@ def without(text: str, key_id: str) -> str:
 
 
 def replace(path: Path, text: str) -> None:
-    """Put a text in the place of a file's, whose owner and rights stay.
+    """Atomically replace a file's content, keeping its owner and permissions.
 
-    Nobody ever reads a part of it. May be repeated.
-
-    :raises OSError: nothing was changed
+    :raises OSError: the write failed; the file is unchanged
     """
-    state = path.stat()
-    fresh = path.with_name(f'.{path.name}.{secrets.token_hex(4)}')
-    descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    stat = path.stat()
+    temporary = path.with_name(f'.{path.name}.{secrets.token_hex(4)}')
+    descriptor = os.open(
+        temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600
+    )
     try:
         with os.fdopen(descriptor, 'w') as file:
             file.write(text)
-            os.fchown(file.fileno(), state.st_uid, state.st_gid)
-            os.fchmod(file.fileno(), state.st_mode & 0o7777)
+            os.fchown(file.fileno(), stat.st_uid, stat.st_gid)
+            os.fchmod(file.fileno(), stat.st_mode & 0o7777)
             file.flush()
             os.fsync(file.fileno())
-        fresh.rename(path)
+        temporary.rename(path)
     except BaseException:
-        fresh.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
         raise

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every option of glance_geo, its checks, and what follows from it."""
+"""Options that identify a site and select its metadata backend."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from glance_geo.core import errors
 
 GROUP = 'glance_geo'
 SQL = 'sql'
-"""The ``metadata_backend`` that is Glance's own database."""
+"""The value of ``metadata_backend`` that selects Glance's SQL database."""
 _NAME = re.compile(r'[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?')
 
 driver_opt = cfg.StrOpt(
@@ -25,89 +25,96 @@ site_opts = [
     cfg.StrOpt(
         'site_name',
         sample_default='paris',
-        help='Name of the site that this node belongs to: lower-case '
-        'letters, digits and hyphens, unique among all sites. Required.',
+        help='Name of the site that this node belongs to. Use up to 32 '
+        'lower-case letters, digits and hyphens. Each site must have a '
+        'different name. Required.',
     ),
     cfg.StrOpt(
         'node_name',
-        help='Name of this node, unique within the site. Default: the '
-        "site's name, which fits a site of one node.",
+        help='Name of this node, unique within the site. Defaults to '
+        '``site_name``. Set it if the site has more than one node.',
     ),
     cfg.StrOpt(
         'zone',
         default='',
         sample_default='eu-west',
-        help='Name of the zone that this site is in: a country, a region, or '
-        'what fails together. Images can be kept within zones, by their '
-        'property ``geo_zones``. All nodes of a site have the same.',
+        help='Name of the zone that contains this site, such as a country, '
+        'a region or a failure domain. The image property ``geo_zones`` '
+        'restricts image data to the listed zones. Set the same value on '
+        'all nodes of a site. If empty, the site is in no zone.',
     ),
     cfg.StrOpt(
         'metadata_backend',
         default='sqlite:////var/lib/glance-geo/metadata.db',
         secret=True,
-        help='Where metadata lives. The scheme picks the engine: '
-        '``sqlite:////path`` (embedded, one node), '
+        help='URL of the database that stores image metadata. The scheme '
+        'selects the backend: ``sqlite:////path`` (embedded, one node), '
         '``redis://[user:password@]host``, '
         '``redis+sentinel://host,host/master``, '
-        '``redis+cluster://host,host`` (``rediss`` for TLS), '
-        '``riak://host,host/bucket?type=…``, '
-        '``cockroachdb+psycopg2://…`` or ``memory://`` (tests). '
-        'The operator guide has their options. ``sql`` leaves metadata '
-        "to Glance's own database; on CockroachDB that is supported.",
+        '``redis+cluster://host,host`` (use ``rediss`` for TLS), '
+        '``riak://host,host/bucket?type=...``, '
+        '``cockroachdb+psycopg2://...`` or ``memory://`` (for tests). See '
+        'the operator guide for the URL options. The value ``sql`` keeps '
+        "metadata in Glance's own SQL database, which is supported on "
+        'CockroachDB.',
     ),
     cfg.FloatOpt(
         'sql_retry_time',
         default=15.0,
         min=0,
-        help='With ``metadata_backend = sql`` on CockroachDB: seconds for '
-        'which a transaction is repeated that lost against others, or '
-        'whose connection was lost, before a request answers 503.',
+        help='Seconds to retry a transaction after a conflict or a lost '
+        'connection, before the request fails with HTTP 503. Applies only '
+        'to ``metadata_backend = sql`` on CockroachDB.',
     ),
     cfg.FloatOpt(
         'sql_statement_timeout',
         default=10.0,
         min=0,
-        help='Seconds after which a statement without an answer is given up: '
-        'a cluster without a quorum answers nothing. 0: never. Changes '
-        'of the schema are not limited.',
+        help='Seconds to wait for an SQL statement before it is aborted. '
+        'This prevents requests from hanging when a CockroachDB cluster has '
+        'lost its quorum. Schema changes are exempt. 0 disables the '
+        'timeout. Applies only to ``metadata_backend = sql``.',
     ),
     cfg.BoolOpt(
         'sql_follower_reads',
         default=False,
-        help='Let lists of images and metadata definitions read the nearest '
-        'replica, as it was some seconds ago. What was just created may '
-        'be missing in them.',
+        help='Serve lists of images and metadata definitions from the '
+        'nearest CockroachDB replica (follower reads). This lowers latency, '
+        'but the lists are a few seconds old and can omit new objects. '
+        'Applies only to ``metadata_backend = sql``.',
     ),
     cfg.StrOpt(
         'agent_socket',
         default='/run/glance-geo/agent.sock',
-        help="Unix socket on which this node's glance-geo-agent serves "
-        'glance-api.',
+        help='Path of the Unix socket through which glance-api communicates '
+        'with glance-geo-agent on this node.',
     ),
     cfg.StrOpt(
         'fence_dir',
         default='/run/glance-geo',
-        help='Folder in which this node keeps what must not be put back '
-        'together with the metadata: the last number that a write was '
-        'given. On a tmpfs, writable to glance-api and the agent, and '
-        'not removed while one of them runs. If it can not be written '
-        "to, a folder of the user's in /dev/shm is made.",
+        help='Directory in which this node records the sequence number of '
+        'its latest write, to detect that the metadata was rolled back. Do '
+        'not back it up or restore it with the metadata. It must be on a '
+        'tmpfs and writable by glance-api and the agent, and must not be '
+        'removed while either runs. If it is not writable, a per-user '
+        'directory in /dev/shm is used.',
     ),
     cfg.StrOpt(
         'location_keys_file',
         default='/etc/glance-geo/location.keys',
-        help='File with the keys that sign image locations: one '
-        '``<key id> <64 hex digits>`` per line. The first signs, all are '
-        'accepted where a user sets a location. It may be replaced at '
-        'any time, and at one site after the other.',
+        help='Path of the file of keys that sign image locations, with one '
+        '``<key id> <64 hex digits>`` per line. The first key signs new '
+        'locations. All keys are accepted when a user sets a location. You '
+        'can replace the file without a restart, one site at a time.',
     ),
 ]
 
 
 def check_site(conf: cfg.ConfigOpts) -> None:
-    """Check what every process of a node needs.
+    """Validate the options ``site_name``, ``node_name`` and ``zone``.
 
-    :raises ConfigurationInvalid: naming the option
+    :raises ConfigurationInvalid: ``site_name`` is not set, or a name is
+        malformed
     """
     group = conf[GROUP]
     for name in ('site_name', 'node_name', 'zone'):
@@ -126,17 +133,19 @@ def check_site(conf: cfg.ConfigOpts) -> None:
 
 
 def is_name(text: str) -> bool:
-    """Say whether a site or a node can have a name."""
+    """Return True if ``text`` is a valid name for a site, node or zone."""
     return _NAME.fullmatch(text) is not None
 
 
 def database_file(conf: cfg.ConfigOpts) -> str | None:
-    """Return where the embedded metadata is; None: it is elsewhere."""
+    """Return the path part of the SQLite metadata URL, or None if another
+    backend is configured.
+    """
     scheme, _, path = conf[GROUP].metadata_backend.partition('://')
     return path if scheme == 'sqlite' else None
 
 
 def node_name(conf: cfg.ConfigOpts) -> str:
-    """Return the node's name, unique among all sites."""
+    """Return this node's globally unique name, in the form ``site/node``."""
     group = conf[GROUP]
     return f'{group.site_name}/{group.node_name or group.site_name}'

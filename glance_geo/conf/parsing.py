@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Readings of glance-api.conf: their values for this site, and their files."""
+"""Inspects a parsed glance-api.conf: its option values and source files."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _DRIVER = 'glance_geo'
 
 
 def is_parsed(conf: cfg.ConfigOpts) -> bool:
-    """Say whether files and arguments were read already."""
+    """Return True if ``conf`` has already parsed its files and arguments."""
     try:
         return conf.project is not None or conf.prog is not None
     except cfg.NoSuchOptError:
@@ -25,7 +25,7 @@ def is_parsed(conf: cfg.ConfigOpts) -> bool:
 
 
 def names_our_driver(conf: cfg.ConfigOpts) -> bool:
-    """Say whether oslo.config could load us from ``[glance_geo]``."""
+    """Return True if ``[glance_geo] driver`` is set to ``glance_geo``."""
     try:
         return bool(conf[options.GROUP].driver == _DRIVER)
     except (cfg.Error, ValueError):
@@ -33,29 +33,31 @@ def names_our_driver(conf: cfg.ConfigOpts) -> bool:
 
 
 def values(conf: cfg.ConfigOpts) -> Mapping[str, Any]:
-    """Return the options that define this node: option -> value.
+    """Return the site and agent options of this node, as name -> value.
 
-    Two readings of equal values are of the same node. A value that does not
-    parse is its error's text.
+    Two configurations with equal results describe the same node. An option
+    that cannot be parsed maps to its error message.
     """
     registration.register(conf)
-    found: dict[str, Any] = {}
+    option_values: dict[str, Any] = {}
     for opt in (*options.site_opts, *agent_options.agent_opts):
         try:
-            found[opt.dest] = conf[options.GROUP][opt.dest]
+            option_values[opt.dest] = conf[options.GROUP][opt.dest]
         except ValueError as error:
-            found[opt.dest] = str(error)
-    if found['metadata_backend'] == options.SQL:
+            option_values[opt.dest] = str(error)
+    if option_values['metadata_backend'] == options.SQL:
         db_options.set_defaults(conf)
-        found['connection'] = conf.database.connection
-    return found
+        option_values['connection'] = conf.database.connection
+    return option_values
 
 
 def sources(conf: cfg.ConfigOpts) -> str:
-    """Return the files that a configuration came from, for people."""
+    """Return a comma-separated list of the configuration's source files, for
+    log messages.
+    """
     files = [path for path in conf.config_file or () if os.path.exists(path)]
-    for folder in conf.config_dir or ():
-        files += sorted(glob.glob(os.path.join(folder, '*.conf')))
+    for directory in conf.config_dir or ():
+        files += sorted(glob.glob(os.path.join(directory, '*.conf')))
     registration.register(conf)
     if any(
         _from_environment(conf, opt.dest)

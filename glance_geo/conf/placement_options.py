@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Options on where images are to be."""
+"""Options for the default placement of images and for replica quotas."""
 
 from __future__ import annotations
 
@@ -23,39 +23,43 @@ placement_opts = [
             'image_type=snapshot geo_policy=local',
             'visibility=public geo_policy=replicas geo_replicas=3',
         ],
-        help='Placement of images that do not say it themselves: properties '
-        'that begin with ``geo_``, after the attributes and properties that '
-        'an image must have for it, such as ``owner=PROJECT``. It may be '
-        'there several times: the first that fits counts. Written down with '
-        'the image when it is created here, or gets another owner or '
-        'visibility here, so that all sites go by it.',
+        help='Default placement rule for images that have no placement '
+        'properties. A rule lists conditions on image attributes or '
+        'properties, such as ``owner=PROJECT``, followed by the ``geo_`` '
+        'properties to apply. The option can be given more than once, and '
+        'the first matching rule applies. The result is stored with the '
+        'image when this site creates the image or changes its owner or '
+        'visibility, so all sites use the same placement.',
     ),
     cfg.IntOpt(
         'project_replica_quota',
         default=0,
         min=0,
-        help="GiB that copies of a project's images may take at other sites: "
-        'of each image its size, for each site but its home at which its '
-        'placement wants it. To set a placement that asks for more is refused '
-        'with 403. Where the size is known later only, or the placement is '
-        'the default, the image gets no such copies, and ``glance-geo image '
-        'show`` says so. Counted every ten seconds or so in each process of '
-        'glance-api. The same at every site. 0: any.',
+        help="Maximum total size in GiB of one project's replicas at other "
+        'sites. An image is charged its size once for each site that its '
+        'placement policy requires, except its home site. A placement that '
+        'exceeds the quota is rejected with HTTP 403. If the size is not '
+        'yet known, or the placement is a default, the image is accepted '
+        'but not replicated, and ``glance-geo image show`` reports the '
+        'reason. Each glance-api process measures usage about every 10 '
+        'seconds. Set the same value at every site. 0 means unlimited.',
     ),
     cfg.Opt(
         'project_replica_quotas',
         type=types.Dict(types.Integer(min=0)),
         default={},
         sample_default='6f1e5b0c2d7a4e89b3c1d0f2a4e6c8b0:500',
-        help='The same for single projects, by their ids, instead.',
+        help='Replica quotas in GiB for individual projects, as '
+        'comma-separated ``project_id:GiB`` pairs. Each entry overrides '
+        '``project_replica_quota`` for that project.',
     ),
 ]
 
 
 def default_placement(conf: cfg.ConfigOpts) -> Sequence[DefaultPlacement]:
-    """Return the placement of images that do not say it.
+    """Parse the ``default_placement`` option into a list of rules, in order.
 
-    :raises ConfigurationInvalid: a line of the option can't be meant
+    :raises ConfigurationInvalid: a rule is malformed
     """
     try:
         return [
@@ -69,8 +73,10 @@ def default_placement(conf: cfg.ConfigOpts) -> Sequence[DefaultPlacement]:
         ) from error
 
 
-def allowances(conf: cfg.ConfigOpts) -> ReplicaQuotas:
-    """Return how much projects may ask of other sites, in bytes."""
+def replica_quotas(conf: cfg.ConfigOpts) -> ReplicaQuotas:
+    """Return the configured per-project limits, in bytes, on replicas at other
+    sites.
+    """
     group = conf[GROUP]
     return ReplicaQuotas(
         group.project_replica_quota * _GIB,
@@ -82,17 +88,19 @@ def allowances(conf: cfg.ConfigOpts) -> ReplicaQuotas:
 
 
 def check(conf: cfg.ConfigOpts) -> None:
-    """Check what is said of where images are to be.
+    """Validate the default placement and replica quota options.
 
-    :raises ConfigurationInvalid: it can't be meant, or nobody would follow it
+    :raises ConfigurationInvalid: an option is malformed, or is set together
+        with ``metadata_backend = sql``, which cannot enforce it
     """
-    says = {
+    configured = {
         'default_placement': bool(default_placement(conf)),
-        'project_replica_quota': allowances(conf).is_enabled,
+        'project_replica_quota': replica_quotas(conf).is_enabled,
     }
-    for name, is_set in says.items():
+    for name, is_set in configured.items():
         if is_set and conf[GROUP].metadata_backend == SQL:
             raise errors.ConfigurationInvalid(
-                f'[{GROUP}] {name} is set, and metadata_backend = {SQL}: '
-                f"Glance's own database stores properties as they come"
+                f'[{GROUP}] {name} is set, and metadata_backend = {SQL} '
+                'cannot enforce it: unset the option or use another '
+                'metadata backend'
             )

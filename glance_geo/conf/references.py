@@ -13,9 +13,9 @@ from glance_geo.core.placement import policy
 
 
 def unmatched(conf: cfg.ConfigOpts, zones: Mapping[str, str]) -> Iterator[str]:
-    """Yield one sentence for each name in the options that matches nothing.
+    """Yield a warning for each unknown site or zone that an option names.
 
-    :param zones: site -> zone for all member sites; '' if it has no zone
+    :param zones: site -> zone for all member sites; '' if the site has no zone
     :raises ConfigurationInvalid: an option is malformed
     """
     _, rates_by_site = transfer_options.transfer_rates(conf)

@@ -14,7 +14,10 @@ from glance_geo.conf.transfer_options import transfer_opts
 
 
 def register(conf: cfg.ConfigOpts) -> None:
-    """Register ``[glance_geo]``; may be repeated, and requests do."""
+    """Register the ``[glance_geo]`` options with oslo.config.
+
+    Repeated calls are safe, and cheap enough to make on every request.
+    """
     # Registering again is skipped: oslo.config would compare each option
     # with the registered one, which takes 0.2 ms.
     if GROUP in conf and server_opts[-1].dest in conf[GROUP]:

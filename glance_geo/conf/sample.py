@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Options in the sample of the configuration, for oslo-config-generator."""
+"""Lists the options that appear in the sample configuration file."""
 
 from __future__ import annotations
 
@@ -15,29 +15,33 @@ from glance_geo.conf.server_options import server_opts
 from glance_geo.conf.store_options import ipfs_opts, store_opts
 from glance_geo.conf.transfer_options import transfer_opts
 
-# Glance's own options, for the sample alone: never registered.
+# Glance's own options. They appear only in the sample and are never
+# registered.
 _glance_opts = [
     cfg.ListOpt(
         'config_source',
         sample_default='glance_geo',
-        help='Makes Glance load this package. Required.',
+        help='Must include ``glance_geo``, so that Glance loads this '
+        'package. Required.',
     ),
     cfg.DictOpt(
         'enabled_backends',
         sample_default='geo:geo',
-        help='The stores of this site. The geo store has the same '
-        'name at every site. Required.',
+        help='Glance stores of this site, as comma-separated ``name:type`` '
+        'pairs. Give the store of type ``geo`` the same name at every site. '
+        'Required.',
     ),
     cfg.ListOpt(
         'enabled_import_methods',
         bounds=True,
         sample_default='[glance-direct,web-download,copy-image]',
-        help='How images may be imported.',
+        help='Image import methods that Glance offers to users.',
     ),
     cfg.StrOpt(
         'worker_self_reference_url',
         sample_default='http://<this node>:9292',
-        help="Where this node's glance-api is reached.",
+        help='URL at which other nodes and the local agent can reach this '
+        "node's glance-api.",
     ),
 ]
 
@@ -46,26 +50,28 @@ _default_store_opts = [
     cfg.StrOpt(
         'default_backend',
         sample_default='geo',
-        help='The store that takes uploads. Required.',
+        help='Name of the store in ``enabled_backends`` that receives '
+        'uploads by default. Required.',
     )
 ]
 
 
-def _folder_opts(name: str) -> list[Any]:
+def _directory_opts(name: str) -> list[Any]:
     return [
         cfg.StrOpt(
             'filesystem_store_datadir',
             sample_default=f'/var/lib/glance/{name}',
-            help=f'Folder that Glance uses for {name}.',
+            help='Directory in which Glance keeps temporary image files for '
+            f'{name}.',
         )
     ]
 
 
 def list_opts() -> list[tuple[str, list[Any]]]:
-    """Return the options for oslo-config-generator.
+    """Return (group name, options) pairs for oslo-config-generator.
 
-    With those of Glance's own that a site must set: the sample is a whole
-    site's, to be filled in.
+    Includes the Glance options that a site must set, so that the sample is a
+    complete template for a site.
     """
     return [
         ('DEFAULT', _glance_opts),
@@ -84,6 +90,6 @@ def list_opts() -> list[tuple[str, list[Any]]]:
         ('glance_store', _default_store_opts),
         ('geo', store_opts),
         ('swarm', ipfs_opts),
-        ('os_glance_staging_store', _folder_opts('staging')),
-        ('os_glance_tasks_store', _folder_opts('tasks')),
+        ('os_glance_staging_store', _directory_opts('staging')),
+        ('os_glance_tasks_store', _directory_opts('tasks')),
     ]

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Options that bound what one connection, site or address may take of an
-agent."""
+"""Options that limit the agent resources that one connection, site or IP
+address can use.
+"""
 
 from oslo_config import cfg
 
@@ -9,89 +10,95 @@ server_opts = [
         'handshake_timeout',
         default=10.0,
         min=0.1,
-        help='Seconds within which whoever connects to the agent has to '
-        'complete the TLS handshake.',
+        help='Seconds that a client has to complete the TLS handshake with '
+        'the agent before the connection is closed. Advanced option.',
     ),
     cfg.FloatOpt(
         'request_timeout',
         default=20.0,
         min=0.1,
-        help='Seconds for which a request may come more slowly than '
-        '``rpc_min_rate``.',
+        help='Seconds that an incoming request can arrive more slowly than '
+        '``rpc_min_rate`` before the agent aborts it. Advanced option.',
     ),
     cfg.FloatOpt(
         'rpc_grace_period',
         default=30.0,
         min=0.1,
-        help='Seconds for which an answer may pass more slowly than '
-        '``rpc_min_rate``, to another site or from it, before '
-        'the exchange is given up. At least twice the time that '
-        '16 KiB take at that rate.',
+        help='Seconds that a response to or from another site can be '
+        'transferred more slowly than ``rpc_min_rate`` before the request '
+        'is aborted. Set it to at least twice the time needed to transfer '
+        '16 KiB at that rate. Advanced option.',
     ),
     cfg.FloatOpt(
         'rpc_min_rate',
         default=1024.0,
         min=1.0,
-        help='Bytes per second that have to pass in the long run while a '
-        'request or an answer is on its way. Lower it for links that '
-        'carry less.',
+        help='Minimum average transfer rate, in bytes per second, of a '
+        'request or response between sites. Slower requests are aborted. '
+        'Lower it for links with less bandwidth. Advanced option.',
     ),
     cfg.FloatOpt(
         'rpc_timeout',
         default=21600.0,
         min=1.0,
-        help='Seconds after which an exchange is given up however fast it '
-        'is. What came until then is kept.',
+        help='Maximum duration in seconds of one request between sites, '
+        'regardless of its transfer rate. Data received before the timeout '
+        'is kept. Advanced option.',
     ),
     cfg.IntOpt(
         'handshakes_per_address',
         default=32,
         min=1,
-        help='Connections of one address (IPv6: one /64) that may be in '
-        'their handshake. With one more, the oldest of them is closed. '
-        'Many sites behind one address need more.',
+        help='Maximum number of concurrent TLS handshakes from one IP '
+        'address (for IPv6, one /64 network). Above the limit, the oldest '
+        'handshake is closed. Increase it if many sites share one address '
+        'behind NAT. Advanced option.',
     ),
     cfg.IntOpt(
         'connections_per_site',
         default=32,
         min=4,
-        help='Connections that one site may have. With one more, the oldest '
-        'that is idle is closed. A site opens 16 at most.',
+        help='Maximum number of connections that the agent accepts from one '
+        'site. Above the limit, the oldest idle connection is closed. A '
+        'site normally opens at most 16. Advanced option.',
     ),
     cfg.IntOpt(
         'connections',
         default=2000,
         min=16,
-        help='Connections of all sites. Each takes a file descriptor; the '
-        'agent raises its limit of them as far as it may '
-        '(``LimitNOFILE`` in systemd).',
+        help='Maximum number of connections that the agent accepts from all '
+        'sites together. Each connection uses a file descriptor, and the '
+        'agent raises its descriptor limit up to the hard limit '
+        '(``LimitNOFILE`` in systemd). Advanced option.',
     ),
     cfg.IntOpt(
         'rpc_requests_per_site',
         default=12,
         min=1,
-        help='Exchanges that one site may have at a time for metadata, and '
-        'as many for bits. One more is answered 503.',
+        help='Maximum number of concurrent metadata requests from one site. '
+        'The same limit applies separately to image data requests. Further '
+        'requests fail with HTTP 503. Advanced option.',
     ),
     cfg.IntOpt(
         'metadata_threads',
         default=8,
         min=1,
-        help='Threads that answer other sites about metadata. One site has '
-        'half of them at most.',
+        help='Number of threads that serve metadata requests from other '
+        'sites. One site can use at most half of them. Advanced option.',
     ),
     cfg.IntOpt(
         'data_threads',
         default=4,
         min=1,
-        help='Threads that read and compress chunks for other sites. One '
-        'site has half of them at most.',
+        help='Number of threads that read and compress image data for other '
+        'sites. One site can use at most half of them. Advanced option.',
     ),
     cfg.IntOpt(
         'local_fetches',
         default=64,
         min=1,
-        help='Reads of this node that may wait for other sites at a time; '
-        'more wait for their turn.',
+        help='Maximum number of image reads on this node that can fetch '
+        'data from other sites concurrently. Further reads are queued. '
+        'Advanced option.',
     ),
 ]

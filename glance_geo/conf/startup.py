@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ending a process that can't serve, with one line where people look."""
+"""Terminates a process that cannot start, with a one-line error message."""
 
 import logging
 import sys
@@ -12,56 +12,62 @@ from glance_geo.disk import ownership
 
 LOG = logging.getLogger(__name__)
 
-# With another code servers start their workers again and again. uWSGI does so
-# with this one too, unless told that it needs its application (need-app).
+# With any other exit status, these servers restart their workers for ever.
+# uWSGI does so even with this status, unless need-app is set.
 _GUNICORN_CODE, _UWSGI_CODE = 3, 22
 _COMMAND = 'glance-geo'
-"""Our command, and what the names of our other programs begin with."""
+"""The name of the command-line tool, and the prefix of all program names."""
 
 
 def _program(conf: cfg.ConfigOpts) -> str:
     try:
         return conf.prog or ''
     except cfg.NoSuchOptError:
-        return ''  # nothing was read yet
+        return ''  # the configuration has not been parsed yet
 
 
-def is_ours(conf: cfg.ConfigOpts) -> bool:
-    """Say whether this is a process of ours, which began with our program."""
+def is_geo_program(conf: cfg.ConfigOpts) -> bool:
+    """Return True if this process is a glance-geo program, such as the agent."""
     return _program(conf).startswith(_COMMAND)
 
 
-def is_glances(conf: cfg.ConfigOpts) -> bool:
-    """Say whether this is a process of Glance's that was started with a
-    configuration."""
-    return conf is cfg.CONF and _program(conf) != '' and not is_ours(conf)
+def is_glance_program(conf: cfg.ConfigOpts) -> bool:
+    """Return True if this process is a Glance program, such as glance-api, and
+    ``conf`` is its parsed global configuration.
+    """
+    return (
+        conf is cfg.CONF and _program(conf) != '' and not is_geo_program(conf)
+    )
 
 
 def _on_console() -> list[bool]:
-    """Say of each handler of the log whether it writes where people look."""
+    """Return, for each root log handler, whether it writes to the console."""
     return [
-        getattr(each, 'stream', None) in (sys.stdout, sys.stderr)
-        for each in logging.getLogger().handlers
+        getattr(handler, 'stream', None) in (sys.stdout, sys.stderr)
+        for handler in logging.getLogger().handlers
     ]
 
 
-def end(conf: cfg.ConfigOpts, error: object) -> NoReturn:
-    """End this process, saying why in its log and on its standard error, once.
+def exit_with_error(conf: cfg.ConfigOpts, error: object) -> NoReturn:
+    """Report a fatal startup error in the log and on the console, and exit.
 
-    :param error: what can't be set up, and what to do
+    The exit status stops gunicorn and uWSGI from restarting the worker.
+
+    :param error: the exception or message to report, on one line
     :raises SystemExit: always
     """
     line = f'glance_geo: {" ".join(str(error).split())}'
     if _program(conf) != _COMMAND and all(_on_console()):
-        # Glance reads its configuration before it begins to log. Who runs a
-        # command looks at it, and may be root, whose log is no service's.
+        # Glance reads its configuration before it sets up logging, so set it
+        # up here. The command-line tool is excluded: its user sees the
+        # console, and may be root, who must not create a service's log file.
         try:
             log.setup(conf, 'glance')
-            for each in logging.getLogger().handlers:
-                if isinstance(each, logging.FileHandler):
-                    ownership.inherit_owner(each.baseFilename)
+            for handler in logging.getLogger().handlers:
+                if isinstance(handler, logging.FileHandler):
+                    ownership.inherit_owner(handler.baseFilename)
         except (log.LogConfigError, cfg.Error, OSError):
-            pass  # there is no log but standard error
+            pass  # fall back to standard error
     console = _on_console()
     if not all(console):
         LOG.critical(line)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Options of the geo and ipfs stores, and what follows from them."""
+"""Options of the ``geo`` and ``ipfs`` stores, and functions that read them."""
 
 from __future__ import annotations
 
@@ -17,102 +17,114 @@ _chunk_opts = [
     cfg.StrOpt(
         'geo_store_datadir',
         sample_default='/var/lib/glance-geo/chunks',
-        help="Folder of this node's chunk store, on a local file system, "
-        'which no other store uses. Glance and the agent must both be '
-        'able to write to it. Required.',
+        help='Directory in which this node stores image data. It must be on '
+        'a local file system, must not be used by another store, and must '
+        'be writable by glance-api and the agent. Required.',
     ),
     cfg.StrOpt(
         'geo_dedup_scope',
         default='project',
         choices=[
-            ('project', "a project's own images and public ones"),
-            ('site', 'all images of the site'),
+            (
+                'project',
+                "Deduplicate among a project's own images and public images.",
+            ),
+            ('site', 'Deduplicate among all images of the site.'),
         ],
-        help='Among which images equal chunks are stored and fetched once. '
-        'With ``site``, how long an upload takes can tell a project '
-        'whether another one has the same bytes.',
+        help='Set of images among which identical chunks of data are stored '
+        'and downloaded only once. With ``site``, a project can infer from '
+        'the duration of an upload that another project has the same data.',
     ),
     cfg.IntOpt(
         'geo_store_size_limit',
         default=0,
         min=0,
-        help='MiB that the packs of the store may take; 0: all of the disk '
-        'but a reserve. When they take more than nine tenths of it, the '
-        'agent evicts copies that placement does not want here, the '
-        'least recently read first, each once another site has promised '
-        'to keep its own.',
+        help='Maximum size in MiB of the image data in this store. 0 means '
+        'the entire disk, except for a reserve. Above 90% of the limit, the '
+        'agent evicts replicas that the placement policy does not require '
+        'at this site, least recently read first. It evicts a replica only '
+        'after another site has committed to keeping its own.',
     ),
     cfg.IntOpt(
         'geo_upload_reserve',
         default=round(100 * UPLOAD_RESERVE_FRACTION),
         min=0,
         max=90,
-        help='Percent of what the store may take (by its limit, or by the end '
-        'of the disk) that copies from other sites leave to uploads. An '
-        'image that placement wants here and that does not fit before '
-        'is not begun.',
+        help="Percentage of the store's capacity (its size limit, or else "
+        'the disk size) that is reserved for uploads. The agent does not '
+        'start a replica that would use this reserved space.',
     ),
     cfg.FloatOpt(
         'geo_compact_rate',
         default=32.0,
         min=0,
-        help='MiB that the agent copies in a second when it rewrites packs '
-        'that are partly dead; 0: as fast as the disk goes.',
+        help='Maximum rate in MiB per second at which the agent rewrites '
+        'pack files to reclaim the space of deleted chunks. 0 means '
+        'unlimited. Lower it if compaction slows down other disk access. '
+        'Advanced option.',
     ),
     cfg.FloatOpt(
         'geo_scrub_rate',
         default=4.0,
         min=0,
-        help='MiB that the agent reads in a second to find what the disk has '
-        'damaged, before somebody needs it; what placement wants here is then '
-        'fetched from another site. It begins anew every week, and goes on '
-        'where it was after a restart. 0: only what is read is verified.',
+        help='Rate in MiB per second at which the agent reads stored data '
+        'in the background to detect corruption (scrubbing). Corrupt data '
+        'that the placement policy requires at this site is downloaded '
+        'again from another site. A scrub starts every 7 days and resumes '
+        'after a restart. 0 disables scrubbing, so data is verified only '
+        'when it is read.',
     ),
 ]
 
 
 def _node_opts(prefix: str, address: str, use: str) -> list[Any]:
-    """Return the options that say which node of IPFS a store uses.
+    """Return the options that connect a store to an IPFS node.
 
-    :param prefix: glance_store registers all drivers' options in one group,
-        where those of two must not have one name
+    :param prefix: prefix of the option names. glance_store registers the
+        options of all drivers in one group, so the names must differ between
+        drivers.
     """
     return [
         cfg.StrOpt(
             f'{prefix}ipfs_api',
             default=address,
             sample_default='/ip4/127.0.0.1/tcp/5001/http',
-            help="Address of the RPC of this site's node of IPFS (Kubo), as "
-            'a multiaddr: ``/ip4/127.0.0.1/tcp/5001/http``, '
-            '``/dns/host/tcp/443/https`` or '
-            f'``/unix/run/ipfs/api.sock``. {use}',
+            help="Address of the RPC API of this site's IPFS node (Kubo), "
+            'as a multiaddr: ``/ip4/127.0.0.1/tcp/5001/http``, '
+            '``/dns/host/tcp/443/https`` or ``/unix/run/ipfs/api.sock``. '
+            f'{use}',
         ),
         cfg.StrOpt(
             f'{prefix}ipfs_auth_file',
             default='',
             sample_default='/etc/glance-geo/ipfs.auth',
-            help='File with what the RPC wants: ``basic:<user>:<password>`` '
-            "or ``bearer:<token>``, as in the node's "
-            '``API.Authorizations``. Empty: nothing.',
+            help='Path of a file with the credentials for the IPFS RPC API: '
+            '``basic:<user>:<password>`` or ``bearer:<token>``, as in the '
+            "node's ``API.Authorizations`` setting. If empty, no "
+            'credentials are sent.',
         ),
         cfg.StrOpt(
             f'{prefix}ipfs_ca_file',
             default='',
-            help='Certificate of the authority of an https node. Empty: the '
-            "system's.",
+            help='Path of the CA certificate used to verify an IPFS node '
+            "that is reached over HTTPS. If empty, the system's trusted "
+            'CAs are used.',
         ),
         cfg.FloatOpt(
             f'{prefix}ipfs_timeout',
             default=30.0,
             min=1.0,
-            help='Seconds after which a block that nobody gives counts as '
-            'missing, and a node that does not answer as down.',
+            help='Seconds to wait for the IPFS node. After this time, a '
+            'block that no peer provides is treated as missing, and a node '
+            'that does not respond is treated as down.',
         ),
     ]
 
 
 ipfs_opts = _node_opts(
-    '', '/ip4/127.0.0.1/tcp/5001/http', 'The images are kept there.'
+    '',
+    '/ip4/127.0.0.1/tcp/5001/http',
+    'The store keeps its images on that node.',
 )
 
 
@@ -121,22 +133,22 @@ store_opts = [
     *_node_opts(
         'geo_',
         '',
-        "With it, chunks can come from the swarm beside other sites' "
-        'agents. Empty: no IPFS.',
+        'If set, chunks can be downloaded from IPFS as well as from other '
+        "sites' agents. If empty, the store does not use IPFS.",
     ),
     cfg.BoolOpt(
         'geo_ipfs_publish',
         default=True,
-        help='With ``geo_ipfs_api``: offer the chunks of the images that this '
-        'site holds whole, and whose placement lets every site have '
-        'them, to the swarm. They are kept once more there, not '
-        'compressed.',
+        help='Publish image chunks to IPFS. This applies to images that '
+        'have a complete replica at this site and whose placement policy '
+        'allows every site. The IPFS node stores an additional, '
+        'uncompressed copy of the data. Requires ``geo_ipfs_api``.',
     ),
     cfg.BoolOpt(
         'geo_ipfs_prefer',
         default=False,
-        help='With ``geo_ipfs_api``: ask the swarm for missing chunks before '
-        "other sites' agents, not after them.",
+        help='Request missing chunks from IPFS first. If false, other '
+        "sites' agents are tried first. Requires ``geo_ipfs_api``.",
     ),
 ]
 
@@ -144,16 +156,20 @@ store_opts = [
 def _only_store(
     conf: cfg.ConfigOpts, kind: str, opts: list[Any]
 ) -> str | None:
-    """Return the name of the node's store of a type, if it has one.
+    """Return the name of this node's store of type ``kind``, or None.
 
-    :raises ConfigurationInvalid: it has several
+    Also registers the store's options.
+
+    :raises ConfigurationInvalid: several stores have that type
     """
     backends: Any = conf.enabled_backends or {}
-    names = [name for name, its in backends.items() if its == kind]
+    names = [
+        name for name, store_type in backends.items() if store_type == kind
+    ]
     if len(names) > 1:
         raise errors.ConfigurationInvalid(
-            f'enabled_backends names several stores of type {kind}: a node '
-            f'has one'
+            f'enabled_backends names several stores of type {kind}, but a '
+            'node supports only one: remove the others'
         )
     if not names:
         return None
@@ -162,31 +178,42 @@ def _only_store(
 
 
 def geo_store(conf: cfg.ConfigOpts) -> str | None:
-    """Return the node's geo store; raises as ``_only_store``."""
+    """Return the name of the ``geo`` store in ``enabled_backends``, or None.
+
+    :raises ConfigurationInvalid: several stores have that type
+    """
     return _only_store(conf, 'geo', store_opts)
 
 
 def ipfs_store(conf: cfg.ConfigOpts) -> str | None:
-    """Return the node's ipfs store; raises as ``_only_store``."""
+    """Return the name of the ``ipfs`` store in ``enabled_backends``, or None.
+
+    :raises ConfigurationInvalid: several stores have that type
+    """
     return _only_store(conf, 'ipfs', ipfs_opts)
 
 
-def answering_scheme(conf: cfg.ConfigOpts) -> str | None:
-    """Return the scheme of a driver of ours that the node has, if any."""
+def enabled_scheme(conf: cfg.ConfigOpts) -> str | None:
+    """Return ``geo`` or ``ipfs``, whichever store type is enabled on this
+    node.
+
+    Returns ``geo`` if both are enabled, and None if neither is.
+    """
     try:
         backends: Any = conf.enabled_backends or {}
     except cfg.NoSuchOptError:
-        return None  # no process of Glance
+        return None  # not a Glance process
     return next(
         (kind for kind in ('geo', 'ipfs') if kind in backends.values()), None
     )
 
 
 def ipfs_node(conf: cfg.ConfigOpts, store: str) -> tuple[str, str, str, float]:
-    """Return (address, secret, authority's file, time limit in seconds) of
-    the node of IPFS that a store uses; the address is '' where it uses none.
+    """Return the settings that connect a store to its IPFS node.
 
-    :raises ConfigurationInvalid: a file can't be read; no secret is shown
+    :returns: (API address, credentials, CA file, timeout in seconds); the
+        address is '' if the store does not use IPFS
+    :raises ConfigurationInvalid: the credentials file cannot be read
     """
     prefix = 'geo_' if store == geo_store(conf) else ''
     group = conf[store]
@@ -206,10 +233,11 @@ def ipfs_node(conf: cfg.ConfigOpts, store: str) -> tuple[str, str, str, float]:
     )
 
 
-def store_folder(conf: cfg.ConfigOpts) -> tuple[str, str]:
-    """Return (store name, folder) of the node's geo store.
+def store_directory(conf: cfg.ConfigOpts) -> tuple[str, str]:
+    """Return (store name, data directory) of this node's ``geo`` store.
 
-    :raises ConfigurationInvalid: there is none, or it has no folder
+    :raises ConfigurationInvalid: no such store is enabled, or
+        ``geo_store_datadir`` is not set
     """
     name = geo_store(conf)
     if name is None:
@@ -217,17 +245,19 @@ def store_folder(conf: cfg.ConfigOpts) -> tuple[str, str]:
             'enabled_backends must name one store of type geo, such as '
             'enabled_backends = geo:geo'
         )
-    folder = conf[name].geo_store_datadir
-    if not folder:
+    directory = conf[name].geo_store_datadir
+    if not directory:
         raise errors.ConfigurationInvalid(
-            f'[{name}] geo_store_datadir is not set'
+            f'[{name}] geo_store_datadir is not set: set it to the directory '
+            'for image data'
         )
-    return name, folder
+    return name, directory
 
 
 def store_owner(conf: cfg.ConfigOpts, store: str) -> str:
-    """Return the owner's name with which the folder of a geo store is
-    marked."""
+    """Return the label (store and node name) that marks a data directory as
+    belonging to this store.
+    """
     register(conf)
     return f'{store} at {node_name(conf)}'
 

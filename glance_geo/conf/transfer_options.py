@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Options that bound what moves between this node and other sites."""
+"""Options that limit the bandwidth between this node and other sites."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from glance_geo.core.transfer import rates
 from glance_geo.core.transfer.rates import RateSchedule
 
 _UNITS = (
-    'K, M and G are thousands, millions and billions of bytes: a link of '
-    '100 Mbit/s carries ``12.5M``'
+    'The suffixes K, M and G are decimal multiples of bytes, so 100 Mbit/s '
+    'is ``12.5M``'
 )
 
 transfer_opts = [
@@ -23,19 +23,23 @@ transfer_opts = [
         default=[],
         mutable=True,
         sample_default='20M,22:00-06:00 100M',
-        help='Bytes per second that chunks of images may take of the links to '
-        'all other sites together, as many each way; after a time of day, '
-        'as it is at this node, those that count then: the first that fits, '
-        f'or ``unlimited``. {_UNITS}. Who waits for an image goes before '
-        'planned copies. Empty: no limit.',
+        help='Total bandwidth limit for image data between this node and '
+        'all other sites, in bytes per second in each direction, or '
+        '``unlimited``. Prefix a value with a local time range to schedule '
+        'it, as in ``20M,22:00-06:00 100M``. If ranges overlap, the first '
+        f'match applies. {_UNITS}. Downloads by users take priority over '
+        'background replication. If empty, there is no limit.',
     ),
     cfg.ListOpt(
         'site_transfer_rate',
         default=[],
         mutable=True,
         sample_default='paris 2M,paris 22:00-06:00 10M,rennes 500K',
-        help='The same for the link to one site, whose name comes first. '
-        'Sites that are not named have no limit but ``transfer_rate``.',
+        help='Bandwidth limits for image data between this node and '
+        'individual sites. Each entry is a site name followed by a limit in '
+        'the format of ``transfer_rate``, as in ``paris 2M,paris '
+        '22:00-06:00 10M``. Sites that are not listed are limited only by '
+        '``transfer_rate``.',
     ),
 ]
 
@@ -43,9 +47,10 @@ transfer_opts = [
 def transfer_rates(
     conf: cfg.ConfigOpts,
 ) -> tuple[RateSchedule, Mapping[str, RateSchedule]]:
-    """Return the rates of the node, and those of links by site.
+    """Return this node's total bandwidth schedule, and the schedules by site.
 
-    :raises ConfigurationInvalid: an option does not say rates
+    :raises ConfigurationInvalid: ``transfer_rate`` or ``site_transfer_rate``
+        is malformed
     """
     group = conf[GROUP]
     try:

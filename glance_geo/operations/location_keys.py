@@ -97,7 +97,7 @@ def rotate(path: Path) -> KeyFile:
     def with_new(text: str, keys: Mapping[str, bytes]) -> str:
         if len(keys) > 1:
             return text
-        return location_keys.with_new(text, location_keys.fresh_id())
+        return location_keys.add_key(text, location_keys.new_key_id())
 
     return _change(path, with_new)
 
@@ -119,7 +119,7 @@ def remove(path: Path, key: str) -> KeyFile:
                 f'{key} is the only key in {path}: make another one first, '
                 f'with the same command without --remove'
             )
-        return location_keys.without(text, key)
+        return location_keys.remove_key(text, key)
 
     return _change(path, without)
 

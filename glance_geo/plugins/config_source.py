@@ -48,8 +48,8 @@ class GlanceGeoSourceDriver(sources.ConfigurationSourceDriver):
         # oslo.config logs and swallows an Exception from here, and Glance
         # would start on its SQL database: only SystemExit gets through.
         try:
-            if startup.is_glances(conf):
-                installation.check(unused=installation.OF_THE_AGENT)
+            if startup.is_glance_program(conf):
+                installation.check(unused=installation.AGENT_LIBRARIES)
             from glance_geo.assembly import glance
             from glance_geo.conf import options
 
@@ -62,5 +62,5 @@ class GlanceGeoSourceDriver(sources.ConfigurationSourceDriver):
         except Exception as error:
             if conf is not cfg.CONF:
                 raise  # Glance does not run with it: logged, and no more
-            startup.end(conf, error)
+            startup.exit_with_error(conf, error)
         return _NoValues()

@@ -154,8 +154,8 @@ class SignedStore(driver.Store):
             self._configure()
             self._keys.all()  # the last: what is here is read without
         except errors.GeoError as error:
-            if startup.is_glances(self.conf):
-                startup.end(self.conf, error)
+            if startup.is_glance_program(self.conf):
+                startup.exit_with_error(self.conf, error)
             raise exceptions.BadStoreConfiguration(
                 store_name=self.backend_group or self.SCHEME, reason=str(error)
             ) from error

@@ -249,7 +249,7 @@ def test_limits_are_read_in_gib():
     conf([], default_config_files=[])
     conf.set_override('project_replica_quota', 2, 'glance_geo')
     conf.set_override('project_replica_quotas', 'one:3,two:0', 'glance_geo')
-    found = placement_options.allowances(conf)
+    found = placement_options.replica_quotas(conf)
     assert [
         found.for_project(project) >> 30 for project in ('one', 'two', 'x')
     ] == [3, 0, 2]

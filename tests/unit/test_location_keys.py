@@ -122,13 +122,13 @@ def test_p1_a_file_that_can_not_be_used_changes_nothing(
         assert keys.signing()[0] == 'k1'
         keys.verify(signed())
     assert len(caplog.records) == 1  # said once, without the keys
-    said = keys.standing()[1]
+    said = keys.status()[1]
     assert str(path) in said and said in caplog.text
     assert KEYS['k2'][:20] not in caplog.text
     if path.is_dir():
         path.rmdir()
     path.write_text(text('k3'))
-    assert keys.signing()[0] == 'k3' and keys.standing()[1] is None
+    assert keys.signing()[0] == 'k3' and keys.status()[1] is None
 
 
 def test_without_a_file_nothing_is_signed_or_let_in(tmp_path):
@@ -138,7 +138,7 @@ def test_without_a_file_nothing_is_signed_or_let_in(tmp_path):
     with pytest.raises(errors.LocationInvalid) as refused:
         keys.verify(signed())
     assert str(tmp_path) not in str(refused.value)  # users read it
-    assert keys.standing()[0] == {}
+    assert keys.status()[0] == {}
 
 
 @settings(max_examples=50)
@@ -227,7 +227,7 @@ def test_p9_it_is_told_which_sites_have_other_keys():
 
 
 def test_p7_a_site_does_not_tell_its_keys(keys):
-    told, _ = keys.standing()
+    told, _ = keys.status()
     assert told == prints('k1')
     assert not any(part in str(told) for part in (KEYS['k1'][:8],))
 
