@@ -213,7 +213,7 @@ def assemble(conf: cfg.ConfigOpts, shows: Credentials) -> Agent:
     made.contacts.status.zone = group.zone
     made.chunks.filler.default_mode = group.geo_fill
     made.storage.allower.quotas = placement_options.replica_quotas(conf)
-    made.exchange.absent.patience = group.site_dead_after_hours * 3600
+    made.exchange.absent.dead_after = group.site_dead_after_hours * 3600
     made.storage.passer.stall_timeout = group.read_stall_timeout
     materializer = made.storage.materializer
     materializer.stores = site_local_stores.names(conf)

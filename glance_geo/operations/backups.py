@@ -148,7 +148,7 @@ def create(
             if store is not None or records is None
             else [
                 copy.image
-                for copy in retirement.only_copies(records, site, True)
+                for copy in retirement.find_sole_replicas(records, site, True)
             ]
         ),
         done.repaired if done else (),

@@ -13,7 +13,7 @@ from glance_geo.core.replicas import is_complete, read_reports
 from glance_geo.db.records import node_registry
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership, retirement
-from glance_geo.replication.cluster.retirement import OnlyCopy
+from glance_geo.replication.cluster.retirement import SoleReplica
 
 
 @dataclasses.dataclass(frozen=True)
@@ -39,7 +39,7 @@ def standings(agent: AgentCalls) -> list[NodeStanding]:
 
 def remove(
     records: RecordStore, agent: AgentCalls, node: str, force: bool
-) -> Sequence[OnlyCopy]:
+) -> Sequence[SoleReplica]:
     """Strike out a node that will not return: nothing is there any more.
 
     May be repeated.
@@ -59,14 +59,14 @@ def remove(
     if lost and not force:
         raise errors.PeerRefused(
             f'node {node} may have the only replica of some images'
-            f'{retirement.also_holds(lost)}. Start it until other nodes have '
+            f'{retirement.describe_sole_replicas(lost)}. Start it until other nodes have '
             f'them, or give them up with --force'
         )
     node_registry.remove_node(records.local_state, node)
     records.update(
         'site', records.site, lambda present: _without(present, node)
     )
-    retirement.end_holdings(records, 'node', node)
+    retirement.remove_replica_reports(records, 'node', node)
     return lost
 
 
@@ -84,7 +84,7 @@ def _without(present: Any, node: str) -> dict[str, Any] | None:
 
 def _only_there(
     records: RecordStore, node: str, skip_unreadable: bool
-) -> list[OnlyCopy]:
+) -> list[SoleReplica]:
     """Return the images whose only replica may be on a node.
 
     A missing report proves nothing: glance-api accepts uploads while the
@@ -107,5 +107,5 @@ def _only_there(
             report['node'] == node and report['total'] for report in reports
         )
         if may_be_there and not is_complete(records, bits, others):
-            at_risk.append(OnlyCopy(bits.image, bits.name, bits.size))
+            at_risk.append(SoleReplica(bits.image, bits.name, bits.size))
     return sorted(at_risk, key=lambda copy: copy.image)

@@ -18,7 +18,7 @@ from glance_geo.db.records import limits
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine, record_files
 from glance_geo.replication.cluster import admission, membership, retirement
-from glance_geo.replication.cluster.retirement import OnlyCopy
+from glance_geo.replication.cluster.retirement import SoleReplica
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync import bootstrap
 
@@ -101,7 +101,7 @@ def retire(
     by: str,
     peer: Callable[[], PeerClient] | None,
     named: Collection[str] = (),
-) -> tuple[Sequence[OnlyCopy], Sequence[str]]:
+) -> tuple[Sequence[SoleReplica], Sequence[str]]:
     """Release a site: nothing waits for it any more. May be repeated.
 
     :param by: the site that does
@@ -122,7 +122,9 @@ def retire(
             raise errors.Unreachable(
                 f'{error}. It may have writes that are at no other site: '
                 f'bring its link up, or give them up with --force'
-                + retirement.also_holds(retirement.only_copies(records, site))
+                + retirement.describe_sole_replicas(
+                    retirement.find_sole_replicas(records, site)
+                )
             ) from error
     taken_over = admission.take_over(records, by, site, named)
     lost = retirement.retire(records, site, by, peer is None, has)
@@ -162,7 +164,7 @@ def admit(
         )
     known = {*configured}
     for record in records.list('site'):
-        known |= {record.id, *admission.named_by(record)}
+        known |= {record.id, *admission.vouched_sites(record)}
     if site not in known and not is_new:
         similar = difflib.get_close_matches(site, known, 1)
         hint = f' Did you mean {similar[0]}?' if similar else ''
@@ -173,7 +175,7 @@ def admit(
     returns = membership.retired(records.get('site', site)) is not None
     begins_anew = returns and membership.admit(records, site, by)
     # Whoever let it in before may have left.
-    admission.name(records, by, site)
+    admission.vouch_for(records, by, site)
     if begins_anew:
         return Admitted('admitted', way_back(records, site))
     return Admitted('member' if returns else 'trusted')
@@ -194,7 +196,7 @@ def join(
     came = None
     if not records.replicates:
         came = begin_anew(records, peer, export, progress).records
-    admission.name(records, records.site, peer.site)
+    admission.vouch_for(records, records.site, peer.site)
     return came
 
 
@@ -212,7 +214,7 @@ def resume(records: RecordStore) -> str | None:
 def way_back(records: SiteRecords, site: str) -> str:
     """Return the steps by which a retired site comes back."""
     since = membership.retired(records.get('site', site))
-    return f'{membership.way_back(records, site, since or {})}.'
+    return f'{membership.rejoin_instructions(records, site, since or {})}.'
 
 
 @dataclasses.dataclass(frozen=True)

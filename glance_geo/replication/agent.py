@@ -20,7 +20,7 @@ from glance_geo.core.records.record import Context
 from glance_geo.core.topology import Address
 from glance_geo.replication import status
 from glance_geo.replication.cluster import liveness, site_keys
-from glance_geo.replication.cluster.peer_directory import Contacts
+from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.monitoring.monitor import Monitor
 from glance_geo.replication.pki.credentials import Credentials
 from glance_geo.replication.pki.expiry import CertificateMonitor
@@ -96,7 +96,7 @@ class Agent:
         self._intervals = intervals
         self._started_at = time.monotonic()
         swarm = swarm or IPFSBackend()
-        self.contacts = Contacts(
+        self.contacts = PeerDirectory(
             site,
             node,
             records,

@@ -20,7 +20,7 @@ from glance_geo.db.records.node_registry import (
 )
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import leader_tasks
-from glance_geo.replication.cluster.site_status import Standing
+from glance_geo.replication.cluster.site_status import SiteRecordPublisher
 from tests.support import engines
 from tests.support.site_nodes import NAMES, Nodes
 
@@ -188,10 +188,12 @@ class Work:
     def __init__(self, site, name):
         self.node = site.start(name)
         self.records = RecordStore(site.engine, 'paris')
-        self._standing = Standing(
+        self._standing = SiteRecordPublisher(
             'paris',
             name,
-            leader_tasks.led(self.records, lambda: self.node.is_leader),
+            leader_tasks.leader_only(
+                self.records, lambda: self.node.is_leader
+            ),
             (),
         )
 
@@ -237,7 +239,7 @@ def test_a_leader_buries_nothing_once_another_one_leads(site):
     records.update('task', 'x', lambda present: {'deleted': True})
     (found,) = [its for its in records.list('task')]
     token = site.engine.get(found.key).token
-    led = leader_tasks.led(records, lambda: first.node.is_leader)
+    led = leader_tasks.leader_only(records, lambda: first.node.is_leader)
     take_over(site, second.node)
     assert not led.compact_tombstone(found, token)
     assert records.get('task', 'x')

@@ -370,7 +370,7 @@ def test_p7_only_what_those_say_counts_who_are_let_in(says, named, lies):
         site_record(name, peers, retired)
         for name, (peers, retired) in says.items()
     ]
-    before = admission.let_in('a', named, found)
+    before = admission.trusted_sites('a', named, found)
     assert {'a', *named} <= before.keys()
     for name, teller in before.items():
         assert teller in before
@@ -389,4 +389,7 @@ def test_p7_only_what_those_say_counts_who_are_let_in(says, named, lies):
     liars = [
         site_record(name, lies) for name in 'abcdefg' if name not in before
     ]
-    assert admission.let_in('a', named, others + liars).keys() == before.keys()
+    assert (
+        admission.trusted_sites('a', named, others + liars).keys()
+        == before.keys()
+    )

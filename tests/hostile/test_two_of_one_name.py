@@ -12,7 +12,9 @@ from glance_geo.core.topology import Address
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import leader
-from glance_geo.replication.cluster.duplicate_identity import Twins
+from glance_geo.replication.cluster.duplicate_identity import (
+    DuplicateSiteDetector,
+)
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, wait
 
@@ -102,7 +104,7 @@ def test_p7_a_peer_makes_no_site_take_itself_for_its_twin(begin):
         asked.append(address)
         return lyon.client(site, lyon.port)
 
-    twins = Twins(lyon.records, 'lyon', 'lyon/lyon', connect)
+    twins = DuplicateSiteDetector(lyon.records, 'lyon', 'lyon/lyon', connect)
     twins.answering = lambda: [
         types.SimpleNamespace(standing=lambda: codec.encode(forged))
     ]
@@ -114,6 +116,8 @@ def test_p9_a_twin_is_one_whatever_its_record_is_like():
     log = RecordStore(MemoryEngine(), 'lyon')
     log.create('site', 'lyon', lambda _: {'site': {'address': '127.0.0.1:1'}})
     twin = types.SimpleNamespace(standing=lambda: b'later', close=lambda: None)
-    twins = Twins(log, 'lyon', 'lyon/lyon', lambda site, address: twin)
+    twins = DuplicateSiteDetector(
+        log, 'lyon', 'lyon/lyon', lambda site, address: twin
+    )
     with pytest.raises(errors.ConfigurationInvalid, match='runs already'):
         twins.check(Address('127.0.0.1', 2))

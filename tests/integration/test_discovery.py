@@ -119,7 +119,7 @@ def test_a_site_that_advertises_no_address_is_not_contacted(make):
         not in resolved_values(rennes.records.get('site', 'old'))['site']
     )
     assert 'old' not in rennes.agent.peers
-    assert rennes.agent.contacts.admission.lets_in('old')
+    assert rennes.agent.contacts.admission.is_trusted('old')
     assert not old.agent.peers
 
 
@@ -219,8 +219,10 @@ def test_p6_who_makes_up_sites_displaces_its_own_only():
         **{f'y{number}': 'good' for number in range(100)},
     }
     addresses = dict.fromkeys(let_in, Address('a', 1))
-    found = discovery.chosen(let_in, addresses, discovery.MOST)
-    assert len(found) == discovery.MOST
+    found = discovery.select_peers(
+        let_in, addresses, discovery.MAX_DISCOVERED_SITES
+    )
+    assert len(found) == discovery.MAX_DISCOVERED_SITES
     assert {'evil', 'good', *(f'y{n}' for n in range(100))} <= found.keys()
 
 

@@ -205,10 +205,10 @@ def test_p7_a_token_outlives_the_agent_and_is_used_once(tmp_path, paris):
     token = tokens.encode(
         good._replace(address=good.address._replace(port=paris.port))
     )
-    waits = str(paris.records.local_state.get(invitations.NOTE))
+    waits = str(paris.records.local_state.get(invitations.STATE_KEY))
     assert 'lyon' in waits and 'PRIVATE KEY' not in waits
     New('lyon', tmp_path).accept(token)
-    assert not paris.records.local_state.get(invitations.NOTE)
+    assert not paris.records.local_state.get(invitations.STATE_KEY)
     with pytest.raises(errors.PeerRefused, match='used already'):
         New('lyon', tmp_path / 'thief').accept(token)
     paris.begin_again()

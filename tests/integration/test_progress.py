@@ -468,7 +468,7 @@ def test_p9_what_is_told_in_a_page_is_shown_like_the_rest(sites, monkeypatch):
     assert rows(nantes) == before
     assert answer(images.ImageList, nantes, monkeypatch) == lists
     assert {row['state'] for row in before} == {'complete', 'none'}
-    assert retirement.only_copies(nantes.records, 'paris') == []
+    assert retirement.find_sole_replicas(nantes.records, 'paris') == []
 
 
 def test_p9_a_pull_that_failed_half_way_is_told_alike_everywhere(

@@ -311,7 +311,9 @@ def test_where_the_engine_replicates_an_admitted_site_takes_part_at_once(
     retirement.retire(paris, 'nantes', 'paris', True)
     monkeypatch.setattr(type(paris), 'replicates', True)
     since = membership.retired(paris.get('site', 'nantes'))
-    assert 'bootstrap' not in membership.way_back(paris, 'nantes', since)
+    assert 'bootstrap' not in membership.rejoin_instructions(
+        paris, 'nantes', since
+    )
     assert not membership.admit(paris, 'nantes', 'paris')
     assert not membership.retired(paris.get('site', 'nantes'))
     with pytest.raises(errors.PeerRefused, match='revoked'):

@@ -254,7 +254,9 @@ def test_p7_what_it_said_in_the_name_of_others_ends(sites):
     def believed():
         return (
             set(
-                admission.let_in('lyon', ['paris'], paris.records.list('site'))
+                admission.trusted_sites(
+                    'lyon', ['paris'], paris.records.list('site')
+                )
             ),
             replica_status.complete_at(paris.records),
         )

@@ -30,14 +30,14 @@ def record(name, peers, retired=False):
 def announce(peers, found, order):
     """Let some sites say anew whom they name."""
     for site in order:
-        named = admission.to_name(site, peers[site], found.values())
+        named = admission.peers_to_list(site, peers[site], found.values())
         assert {*named} <= {*peers[site]}
         found[site] = record(site, named)
 
 
 def let_in(peers, found):
     return {
-        site: admission.let_in(site, its, found.values()).keys()
+        site: admission.trusted_sites(site, its, found.values()).keys()
         for site, its in peers.items()
     }
 
@@ -79,9 +79,12 @@ def test_p7_who_has_hundreds_of_peers_names_few():
     peers = {site: [each for each in sites if each != site] for site in sites}
     found = {site: record(site, its) for site, its in peers.items()}
     announce(peers, found, sites)
-    assert max(len({*admission.named_by(its)}) for its in found.values()) == 8
-    assert len(admission.let_in('new', ['s007'], found.values())) == 61
+    assert (
+        max(len({*admission.vouched_sites(its)}) for its in found.values())
+        == 8
+    )
+    assert len(admission.trusted_sites('new', ['s007'], found.values())) == 61
     # Also when many go at once, before anybody says anything anew.
     for site in sites[::3]:
         found[site] = record(site, (), True)
-    assert len(admission.let_in('new', ['s007'], found.values())) == 61
+    assert len(admission.trusted_sites('new', ['s007'], found.values())) == 61

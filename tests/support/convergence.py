@@ -35,7 +35,7 @@ class Wire:
     @contextlib.contextmanager
     def records(self, vector, bootstrap=False):
         if bootstrap:
-            membership.take_back(self.origin, self.here.site)
+            membership.reinstate(self.origin, self.here.site)
         self._check()
         mine = self.origin.vector()
         found = [codec.encode(r) for r in self.origin.newer(vector)]

@@ -8,7 +8,7 @@ import pytest
 from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.local_state import LocalStateStore
 from glance_geo.replication.cluster import dead_sites
-from glance_geo.replication.cluster.dead_sites import AbsentSites
+from glance_geo.replication.cluster.dead_sites import DeadSiteDetector
 
 SITES = ('paris', 'rennes', 'nantes', 'lyon')
 HOUR = 3600.0
@@ -50,7 +50,7 @@ class Watch:
         self.start()
 
     def start(self):
-        self.absent = AbsentSites(
+        self.absent = DeadSiteDetector(
             self.notes, self.syncs, lambda sync: sync.reached_by
         )
 
@@ -81,7 +81,7 @@ def test_p8_a_silent_site_is_gone_after_a_day_and_no_restart_counts(watch):
     assert watch.look(3) == {'lyon'} == {*watch.absent.known()}
     watch.syncs['lyon'].reachable = True
     assert watch.look(1 / 6) == {*watch.absent.known()} == set()
-    watch.absent.patience = 0
+    watch.absent.dead_after = 0
     watch.syncs['lyon'].reachable = False
     assert watch.look(50) == set()
 

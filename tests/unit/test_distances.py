@@ -14,7 +14,7 @@ from glance_geo.db.backends.memory import MemoryEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import distances
 from glance_geo.replication.cluster.distances import Distances
-from glance_geo.replication.cluster.leader_tasks import led
+from glance_geo.replication.cluster.leader_tasks import leader_only
 from glance_geo.replication.replicas.source_finder import Holders
 from glance_geo.replication.sync.peer_sync import PeerSync
 
@@ -107,9 +107,9 @@ def test_where_all_exchange_with_all_nothing_is_written(log, syncs, due):
 
 
 def test_only_the_node_that_leads_writes(log, syncs, due):
-    Distances('paris', led(log, lambda: False), syncs).estimate()
+    Distances('paris', leader_only(log, lambda: False), syncs).estimate()
     assert position(log) is None
-    Distances('paris', led(log, lambda: True), syncs).estimate()
+    Distances('paris', leader_only(log, lambda: True), syncs).estimate()
     assert position(log) is not None
 
 

@@ -22,7 +22,7 @@ from glance_geo.db.backends.sqlite import puts
 from glance_geo.db.backends.sqlite.backend import SQLiteEngine
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.disk.sqlite import ConnectionPool
-from glance_geo.replication.cluster.site_status import Standing
+from glance_geo.replication.cluster.site_status import SiteRecordPublisher
 from glance_geo.store.chunks import compression, packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 
@@ -263,7 +263,7 @@ def cloud(
         progress(f'{len(held):,} of {images:,} images')
         log = RecordStore(engine, name) if place else mine
         let_in = [*names, *names][place + 1 : place + 1 + _NAMED]
-        Standing(name, node_name(name), log, let_in).announce()
+        SiteRecordPublisher(name, node_name(name), log, let_in).announce()
         part = range(len(held), (place + 1) * images // len(names))
         its = {all_ids[number]: names_of_bits[number] for number in part}
         for number, (id, manifest) in zip(part, its.items(), strict=True):

@@ -11,11 +11,11 @@ from glance_geo.core.interfaces.nodes import Node
 from glance_geo.core.records import stability_rounds, vectors
 from glance_geo.core.records.record import Context, Record
 from glance_geo.core.records.stability_rounds import RoundEntry, RoundHistory
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import stability_rounds as round_notes
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.db.records.vectors import ROUND
-from glance_geo.replication.cluster.site_status import Standing
+from glance_geo.replication.cluster.site_status import SiteRecordPublisher
 from glance_geo.replication.sync.gossip import Intervals
 from studylib.clock import Clock
 from studylib.layers import Ground, LayeredEngine, SharedEngine
@@ -55,7 +55,7 @@ def _announce(
     """Write what a site's first node says of it."""
     known = nodes_of(site, nodes)
     first, address = next(iter(known.items()))
-    Standing(
+    SiteRecordPublisher(
         site,
         first,
         log,
@@ -111,13 +111,15 @@ class Cloud:
             }
             self._settle(vector)
 
-    def _written(self, images: int) -> tuple[dict[str, MemoryEngine], Context]:
+    def _written(
+        self, images: int
+    ) -> tuple[dict[str, MemoryBackend], Context]:
         """Write each site's part of what all have."""
         collected = RecordStore(self._ground, 'all')
         origins, vector = {}, {}
         for place, name in enumerate(self.names):
             self._progress(f'records of site {place} of {len(self.names)}')
-            engine = MemoryEngine()
+            engine = MemoryBackend()
             origin = RecordStore(engine, name)
             _announce(origin, name, self._nodes, self._named(name))
             for number in range(place * images, (place + 1) * images):
@@ -129,7 +131,7 @@ class Cloud:
             vector[origin.incarnation] = origin.engine.last_number()
         return origins, vector
 
-    def _engine(self, ground: Ground, origin: MemoryEngine) -> LayeredEngine:
+    def _engine(self, ground: Ground, origin: MemoryBackend) -> LayeredEngine:
         if self._nodes == 1:
             return LayeredEngine(ground, origin)
         return SharedEngine(ground, origin, self.clock)
@@ -158,7 +160,7 @@ class Cloud:
     def begin(self, name: str, engine: LayeredEngine | None = None) -> None:
         """Start a site's agents on its data; None: it has none yet."""
         if engine is None:
-            engine = self._engine(Ground(), MemoryEngine())
+            engine = self._engine(Ground(), MemoryBackend())
         self.sites[name] = self._site(name, engine)
         self.sites[name].start()
 

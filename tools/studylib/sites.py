@@ -14,12 +14,12 @@ from glance_geo.db.records.node_registry import BackendNodeRegistry
 from glance_geo.replication.cluster import admission, leader_tasks, site_keys
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.cluster.leader import (
-    Alone,
-    Presence,
+    NodeHeartbeat,
+    SingleNodeRegistry,
     own_nodes,
-    reaching_all,
+    with_node_failover,
 )
-from glance_geo.replication.cluster.site_status import Standing
+from glance_geo.replication.cluster.site_status import SiteRecordPublisher
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.signing import Signed, Signer
 from glance_geo.replication.rpc.node_clients import NodeClients
@@ -98,7 +98,7 @@ class Node:
         pool = SimulatedPool(clock, self.process)
         # Who is alone says nothing of its address: all know it.
         address = nodes[name] if len(nodes) > 1 else None
-        self.presence = Presence(
+        self.presence = NodeHeartbeat(
             BackendNodeRegistry(
                 self.records.local_state,
                 name,
@@ -107,7 +107,7 @@ class Node:
                 sleep=clock.wait,
             )
             if self.records.has_change_feed
-            else Alone(name),
+            else SingleNodeRegistry(name),
             lambda: address,
             self._nodes_changed,
         )
@@ -118,7 +118,7 @@ class Node:
             name,
             functools.partial(own_nodes, site, admitted, self.presence),
             admitted.nodes_of,
-            reaching_all(admitted, self._client),
+            with_node_failover(admitted, self._client),
         )
         self._beside.worker = pool.worker('same-site', self._beside._hint)
         peers = [self._client(*each) for each in others.items()]
@@ -138,12 +138,12 @@ class Node:
             leads=self.presence.is_leader,
             attested=attested,
         )
-        led = leader_tasks.led(self.records, self._look)
-        self._work = leader_tasks.SiteWork(
+        led = leader_tasks.leader_only(self.records, self._look)
+        self._work = leader_tasks.LeaderTasks(
             site,
             led,
             self.syncs,
-            Standing(
+            SiteRecordPublisher(
                 site,
                 name,
                 led,

@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a node asks others, and processes their own agent.
+"""Cluster membership: which sites and nodes exist, are trusted and are
+running.
 
-- ``client`` of another site's agent; ``nodes``: of one node's;
-  ``exchanges``: how both ask; ``wire``: frames of the protocol, both ends;
-  ``told``: vectors by what changed; ``places``: of chunks;
-  ``differences``: of chunks, put together again; ``links``,
-  ``kept_connections``: connections; ``patience``, ``limits``: how long and how
-  much; ``addresses``: who is one host; ``clocks``: whose is wrong
-- ``local``: between glance-api and the agent of one node
-- ``expiry``: which certificates end
+- ``membership``, ``admission``: member sites, and which sites may connect
+- ``invitations``, ``retirement``: adding and removing a site
+- ``discovery``, ``peer_directory``: finding and contacting other nodes
+- ``liveness``, ``dead_sites``: short-term and long-term failure detection
+- ``distances``: estimated round-trip times to other sites
+- ``leader``, ``leader_tasks``: the leader node of a site, and its tasks
+- ``duplicate_identity``: detection of two agents with the same site name
+- ``site_status``, ``site_keys``: the facts that a site publishes about itself
 """

@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who is let in: not everybody whom the authority gave a certificate.
+"""Admission control: decides which sites may connect to this site.
 
-A site is let in if this site names it in its ``peers``, or a site that is
-itself let in and takes part does. So one that is taken out of ``peers``
-everywhere is shut out, wherever it calls, and what it says of itself, or what
-a site that nobody named says, counts for nothing.
+A certificate from the CA is not sufficient. A site is trusted only if this
+site lists it in the ``peers`` option, or if a trusted member site vouches for
+it by listing or inviting it. A site that is removed from ``peers`` everywhere
+is therefore rejected everywhere. A site cannot vouch for itself, and the lists
+of untrusted sites are ignored.
 """
 
 import threading
@@ -31,199 +32,224 @@ from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.addresses import host
 
-# What the sites say is read again after so long; sooner for one that is not
-# let in, which may have been named just now.
+# How long the site records are cached. The shorter time applies when an
+# untrusted site connects, because it may just have been admitted.
 _KNOWN_SECONDS = 30.0
 _UNKNOWN_SECONDS = 5.0
 _INVITED = 'invited'
-# So many of its ``peers`` a site names at least.
+# Minimum number of its ``peers`` that a site lists in its record.
 _NAMED = 8
 REVOKED_KEYS = 'revoked keys'
 
 
-def named_by(record: Record) -> Iterable[str]:
-    """Return the sites that a site names: in its ``peers``, or invited."""
+def vouched_sites(record: Record) -> Iterable[str]:
+    """Return the sites that a site record vouches for: its configured peers
+    and the sites that it invited.
+    """
     peers = (resolved_values(record).get('site') or {}).get('peers') or ()
     return {*peers, *invited_by(record)}
 
 
 def invited_by(record: Record | None) -> Iterable[str]:
-    """Return the sites that a site names beside those in its ``peers``."""
+    """Return the sites that a site record lists as invited or admitted, in
+    addition to its configured peers.
+    """
     return (
         () if record is None else resolved_values(record).get(_INVITED) or ()
     )
 
 
-def name(log: SiteRecords, own: str, *sites: str) -> None:
-    """Let sites in, at all that let this one in. May be repeated.
+def vouch_for(records: SiteRecords, own: str, *sites: str) -> None:
+    """Add sites to this site's record as invited, so that every site that
+    trusts this site also trusts them. Idempotent.
 
-    :param own: this site
+    :param own: name of this site
+    :param sites: names of the sites to trust
     """
 
     def change(present: Record | None) -> dict[str, Any] | None:
-        known = {*invited_by(present)}
+        invited = {*invited_by(present)}
         return (
             None
-            if known.issuperset(sites)
-            else {_INVITED: sorted(known.union(sites))}
+            if invited.issuperset(sites)
+            else {_INVITED: sorted(invited.union(sites))}
         )
 
-    log.update('site', own, change)
+    records.update('site', own, change)
 
 
 def address_of(record: Record) -> Address | None:
-    """Return where a site says that it is reached; None: it advertises no
-    address."""
+    """Return the address advertised in a site record, or None if there is
+    none.
+    """
     return topology.parse_address(
         (resolved_values(record).get('site') or {}).get('address')
     )
 
 
-def let_in(
-    site: str, named: Collection[str], found: Collection[Record]
+def trusted_sites(
+    site: str, named: Collection[str], site_records: Collection[Record]
 ) -> dict[str, str]:
-    """Return the sites that are let in, each with one that names it.
+    """Return the trusted sites, each mapped to a site that vouches for it.
 
-    :param named: the sites in this site's own ``peers``
-    :param found: the records of all sites
+    Trust is transitive: it starts at this site and follows the peer and
+    invitation lists in the site records.
+
+    :param site: name of this site
+    :param named: the sites in this site's ``peers`` option
+    :param site_records: the records of all sites
     """
-    # Whoever released a site takes its place for those that named it.
-    says = {
+    # A retired site vouches only for the site that retired it, which takes its
+    # place in the chain of trust.
+    vouches = {
         record.id: (
             {since['by']}
             if (since := membership.retired(record))
-            else named_by(record)
+            else vouched_sites(record)
         )
-        for record in found
+        for record in site_records
     }
-    # What its record says of ``peers`` may be older than these.
-    own = next((record for record in found if record.id == site), None)
-    says[site] = {*named, *invited_by(own)}
-    by: dict[str, str] = {site: site}
+    # The ``peers`` option may be newer than the list in this site's record.
+    own_record = next(
+        (record for record in site_records if record.id == site), None
+    )
+    vouches[site] = {*named, *invited_by(own_record)}
+    vouched_by: dict[str, str] = {site: site}
     waiting = deque([site])
     while waiting:
-        teller = waiting.popleft()
-        for name in says.get(teller, ()):
-            if name not in by:
-                by[name] = teller
+        voucher = waiting.popleft()
+        for name in vouches.get(voucher, ()):
+            if name not in vouched_by:
+                vouched_by[name] = voucher
                 waiting.append(name)
-    return by
+    return vouched_by
 
 
-def to_name(
-    site: str, peers: Collection[str], found: Iterable[Record]
+def peers_to_list(
+    site: str, peers: Collection[str], site_records: Iterable[Record]
 ) -> Collection[str]:
-    """Return which of its ``peers`` a site names in its record, so that all of
-    them are let in by whoever lets this one in.
+    """Return the subset of ``peers`` that a site must list in its record for
+    all of them to be trusted transitively.
 
-    Hundreds of sites that have each other in ``peers`` would have as many
-    names in each record. So each names the next few on a ring, which none of
-    them leaves out; the others only where those do not lead to them.
+    If hundreds of sites all listed each other, every record would hold
+    hundreds of names. Each site therefore always lists its next few peers on a
+    ring, and lists other peers only if they cannot be reached through those.
 
-    :param found: the records of sites that are here
+    :param site_records: the site records that are stored locally
     """
     if len(peers) <= _NAMED:
         return peers
-    says = {
-        record.id: named_by(record)
-        for record in found
+    vouches = {
+        record.id: vouched_sites(record)
+        for record in site_records
         if not membership.retired(record)
     }
 
-    def next_ones(teller: str, its: Iterable[str]) -> Iterator[str]:
-        # Those that say nothing lead to nobody.
-        speaking = 0
-        for name in overlay.ring_order(teller, {*its}):
+    def next_ones(voucher: str, candidates: Iterable[str]) -> Iterator[str]:
+        # A site without a record vouches for no other site, so it does not
+        # count.
+        with_record = 0
+        for name in overlay.ring_order(voucher, {*candidates}):
             yield name
-            speaking += name in says
-            if speaking == _NAMED:
+            with_record += name in vouches
+            if with_record == _NAMED:
                 return
 
     named = {*next_ones(site, peers)}
-    left, reached, waiting = {*peers} - named, {site, *named}, deque(named)
-    while left and waiting:
-        teller = waiting.popleft()
-        found_there = {*next_ones(teller, says.get(teller, ()))} - reached
-        left -= found_there
-        reached |= found_there
-        waiting.extend(found_there)
-    return named | left
+    unreached, reached, waiting = (
+        {*peers} - named,
+        {site, *named},
+        deque(named),
+    )
+    while unreached and waiting:
+        voucher = waiting.popleft()
+        newly_reached = {
+            *next_ones(voucher, vouches.get(voucher, ()))
+        } - reached
+        unreached -= newly_reached
+        reached |= newly_reached
+        waiting.extend(newly_reached)
+    return named | unreached
 
 
 def take_over(
-    log: SiteRecords, own: str, site: str, named: Collection[str]
+    records: SiteRecords, own: str, site: str, named: Collection[str]
 ) -> list[str]:
-    """Let those sites in that another one alone lets in, which is about to be
-    retired: or they were shut out with it. May be repeated.
+    """Vouch for the sites that are trusted only through ``site``, which is
+    about to be retired.
 
-    :param own: this site
-    :param named: the sites in its ``peers``
-    :returns: which these are
+    Otherwise these sites would be rejected after the retirement. Idempotent.
+
+    :param own: name of this site
+    :param named: the sites in this site's ``peers`` option
+    :returns: the names of the sites that this site now vouches for
     """
-    known = list(log.list('site'))
-    rest = [record for record in known if record.id != site]
-    found = sorted(
-        let_in(own, named, known).keys()
-        - let_in(own, named, rest).keys()
-        - membership.retired_sites(known)
+    site_records = list(records.list('site'))
+    rest = [record for record in site_records if record.id != site]
+    dependants = sorted(
+        trusted_sites(own, named, site_records).keys()
+        - trusted_sites(own, named, rest).keys()
+        - membership.retired_sites(site_records)
         - {site}
     )
-    if found:
-        name(log, own, *found)
-    return found
+    if dependants:
+        vouch_for(records, own, *dependants)
+    return dependants
 
 
-def check_certificate(record: Record | None, its: Certificate) -> None:
-    """Check that a certificate still counts.
+def check_certificate(record: Record | None, certificate: Certificate) -> None:
+    """Check that a peer's certificate has neither expired nor been revoked.
 
-    A connection may be older than what ended it.
+    Either can happen after the TLS connection was established.
 
-    :param record: of the site that the certificate names
-    :raises PeerRefused: it ended, or was revoked; the text says whose it is
+    :param record: record of the site that the certificate names
+    :raises PeerRefused: the certificate has expired or is revoked
     """
     until = membership.revoked(record)
-    if its.issued <= until:
+    if certificate.issued <= until:
         raise errors.PeerRefused(
-            f'the certificate of {its.site}/{its.node}, issued '
-            f'{certificates.date(its.issued)}, is revoked, as all until '
-            f'{certificates.date(until)}, when the site was retired: make '
-            f'new keys with "glance-geo site init {its.site} --overwrite"'
+            f'the certificate of {certificate.site}/{certificate.node}, issued '
+            f'{certificates.date(certificate.issued)}, is revoked, like all of the '
+            f"site's certificates issued until {certificates.date(until)}, "
+            'when the site was retired: create new keys with "glance-geo '
+            f'site init {certificate.site} --overwrite"'
         )
-    if its.ends <= time.time_ns() // 1000:
-        raise errors.PeerRefused(certificates.expired_message(its))
+    if certificate.ends <= time.time_ns() // 1000:
+        raise errors.PeerRefused(certificates.expired_message(certificate))
 
 
-def check_peer(log: SiteRecords, peer: Certificate) -> None:
-    """Check the certificate of a site that was called.
+def check_peer(records: SiteRecords, peer: Certificate) -> None:
+    """Check the certificate of a remote site against that site's record.
 
-    :raises PeerRefused: it does not count any more
+    :raises PeerRefused: the certificate is not a member certificate, has
+        expired or is revoked
     """
     certificates.check_member(peer)
     try:
-        record = log.get('site', peer.site)
+        record = records.get('site', peer.site)
     except errors.GeoError:
-        # It may be the one that has what can't be read here. Nothing that it
-        # sends can be stored while the engine is away, but for chunks, which
-        # are held against their names.
+        # The peer may have an intact copy of the unreadable record. If the
+        # backend is unavailable, only chunks can be stored, and chunks are
+        # verified against their hashes.
         return
     check_certificate(record, peer)
 
 
 class Admission:
-    """Says who may call a site, and whom it may call. Safe for several
-    threads.
+    """Decides which sites may exchange requests with this site. Thread-safe.
 
-    :param named: the sites in this site's own ``peers``
-    :ivar hosts: address -> the site that is reached there
-    :ivar addresses: of the sites that are let in, as they said when it was
-        looked last
-    :ivar nodes: site -> its nodes, and where each is, if it says so
-    :ivar retired: the sites that were retired then
+    The attributes are cached from the last read of the site records.
+
+    :param named: the sites in this site's ``peers`` option
+    :ivar hosts: maps a host address to the only site at that address
+    :ivar addresses: the advertised address of each trusted site
+    :ivar nodes: the nodes of each site, with their advertised addresses
+    :ivar retired: the names of the retired sites
     """
 
     def __init__(
         self,
-        log: SiteRecords,
+        records: SiteRecords,
         site: str,
         named: Iterable[str],
         clock: Callable[[], float] = time.monotonic,
@@ -233,125 +259,146 @@ class Admission:
         self.nodes: Mapping[str, Nodes] = {}
         self.retired: Collection[str] = ()
         self._revoked: dict[str, int] = {}
-        self._log = log
+        self._records = records
         self._site = site
         self._clock = clock
         self._lock = threading.Lock()
-        self._let_in: dict[str, str] = {}
+        self._trusted: dict[str, str] = {}
         self._read_at = float('-inf')
         self.named = {site, *named}
 
-    def check(self, caller: Certificate, begins_anew: bool = False) -> None:
-        """Check that a site may call this one.
+    def check(self, caller: Certificate, is_bootstrap: bool = False) -> None:
+        """Check that the site in the caller's certificate may send requests to
+        this site.
 
-        :param begins_anew: what it calls is for a site that does
-        :raises SiteRetired: it has to begin anew first
-        :raises PeerRefused: its certificate does not count, or nobody lets
-            it in
+        :param is_bootstrap: True for a bootstrap request, which a retired site
+            may send once it has been readmitted
+        :raises SiteRetired: the calling site is retired
+        :raises PeerRefused: the certificate has expired or is revoked, or the
+            site is not trusted
         """
         site = caller.site
-        record = self._log.get('site', site)
+        record = self._records.get('site', site)
         self._revoked[site] = membership.revoked(record)
         since = membership.retired(record)
-        if since and not (begins_anew and since.get('admitted')):
+        if since and not (is_bootstrap and since.get('admitted')):
             raise errors.SiteRetired(
-                membership.refusal(self._log, site, since)
+                membership.refusal(self._records, site, since)
             )
         check_certificate(record, caller)
-        if not self.lets_in(site):
+        if not self.is_trusted(site):
             raise errors.PeerRefused(
-                f'no site lets site {site} in: run "glance-geo site '
-                f'admit {site} --new" at site {self._site}, or at another '
-                f'one that takes part, or add {site}@host:port to '
-                f'[glance_geo] peers there'
+                f'site {site} is not a trusted member: run "glance-geo site '
+                f'admit {site} --new" at site {self._site} or another active '
+                f'site, or add {site}@host:port to [glance_geo] peers there'
             )
 
-    def expect(self, places: Iterable[tuple[str, str]]) -> None:
-        """Note the addresses of sites, where only one is at an address.
+    def expect(self, site_hosts: Iterable[tuple[str, str]]) -> None:
+        """Set ``hosts`` from the peers' addresses, omitting hosts that several
+        sites share.
 
-        :param places: (site, host name or address)
+        :param site_hosts: pairs of site name and host name or IP address
         """
-        found: dict[str, list[str]] = {}
-        for site, name in places:
-            found.setdefault(host(name), []).append(site)
+        sites_by_host: dict[str, list[str]] = {}
+        for site, name in site_hosts:
+            sites_by_host.setdefault(host(name), []).append(site)
         self.hosts = {
             address: sites[0]
-            for address, sites in found.items()
+            for address, sites in sites_by_host.items()
             if len(sites) == 1
         }
 
     def account(self, caller: Certificate) -> str:
-        """Return on whose account a connection goes: its site's, or that of
-        all who were refused with revoked keys, who must not use up what the
-        site may have. Asks nobody."""
+        """Return the name under which a connection counts towards the
+        connection limits.
+
+        This is the caller's site. Callers with certificates known to be
+        revoked share ``REVOKED_KEYS``, so that they cannot exhaust the site's
+        limit. Performs no I/O.
+        """
         if caller.issued <= self._revoked.get(caller.site, 0):
             return REVOKED_KEYS
         return caller.site
 
-    def lets_in(self, site: str) -> bool:
-        """Say whether a site is let in; reads what others say at times."""
+    def is_trusted(self, site: str) -> bool:
+        """Return True if a site is trusted. Reloads the site records if the
+        cache is stale.
+        """
         return site in self.named or site in self.sites(site)
 
     def sites(self, wanted: str | None = None) -> Mapping[str, str]:
-        """Return the sites that are let in, each with one that names it.
+        """Return the trusted sites, each mapped to a site that vouches for it.
 
-        :param wanted: if it is not among them, look again soon
+        :param wanted: a site of interest; if it is not trusted, the cache
+            expires after 5 seconds instead of 30
         """
         with self._lock:
             age = self._clock() - self._read_at
             if age >= _KNOWN_SECONDS or (
                 age >= _UNKNOWN_SECONDS
                 and wanted is not None
-                and wanted not in self._let_in
+                and wanted not in self._trusted
             ):
                 self._read_sites()
-            return self._let_in
+            return self._trusted
 
     def nodes_of(self, site: str) -> Nodes:
-        """Return the nodes of a site, and where each is."""
+        """Return the nodes of a site, each mapped to its address or None."""
         self.sites()
         return self.nodes.get(site) or membership.nodes_of(None, site)
 
     def reached(self, site: str) -> Sequence[Address]:
-        """Return where a site's nodes are, if it has several."""
-        known = self.nodes.get(site, {})
-        found = [address for address in known.values() if address is not None]
-        return found if len(found) > 1 else []
+        """Return the addresses of a site's nodes, or an empty list if fewer
+        than two are known.
+        """
+        nodes = self.nodes.get(site, {})
+        addresses = [
+            address for address in nodes.values() if address is not None
+        ]
+        return addresses if len(addresses) > 1 else []
 
     def look(self) -> Mapping[str, str]:
-        """Read what the sites say now; return as ``sites`` does."""
+        """Reload the site records, and return the trusted sites as ``sites``
+        does.
+        """
         with self._lock:
             self._read_sites()
-            return self._let_in
+            return self._trusted
 
     def _read_sites(self) -> None:
         before: dict[str, str] = {}
         reached: Mapping[str, Address] = {}
         try:
-            found = list(self._log.sites())
+            site_records = list(self._records.sites())
         except (errors.RecordCorrupt, errors.RecordTooNew):
-            # Whom the site names that can't be read is not known: nobody is
-            # shut out by that.
-            found, before = list(self._log.list('site')), self._let_in
-            readable = {record.id for record in found}
+            # The list of an unreadable record is unknown, so keep trusting all
+            # sites that were trusted before.
+            site_records, before = (
+                list(self._records.list('site')),
+                self._trusted,
+            )
+            readable = {record.id for record in site_records}
             reached = {
                 site: address
                 for site, address in self.addresses.items()
                 if site not in readable
             }
-        self._let_in = {**before, **let_in(self._site, self.named, found)}
-        self.retired = membership.retired_sites(found)
+        self._trusted = {
+            **before,
+            **trusted_sites(self._site, self.named, site_records),
+        }
+        self.retired = membership.retired_sites(site_records)
         self.nodes = {
             record.id: membership.nodes_of(record, record.id)
-            for record in found
+            for record in site_records
         }
-        said = {record.id: address_of(record) for record in found}
+        advertised = {record.id: address_of(record) for record in site_records}
         self.addresses = {
             **reached,
             **{
                 site: address
-                for site, address in said.items()
-                if address is not None and site in self._let_in
+                for site, address in advertised.items()
+                if address is not None and site in self._trusted
             },
         }
         self._read_at = self._clock()

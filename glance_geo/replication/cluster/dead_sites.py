@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which sites have been silent for so long that what they have is no copy to
-rely on."""
+"""Detects dead sites: sites that have been unreachable for so long that their
+replicas no longer count.
+"""
 
 import threading
 import time
@@ -11,91 +12,101 @@ from glance_geo.core.interfaces.records import LocalState
 from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.sync.peer_sync import PeerSync
 
-PATIENCE_SECONDS = 86_400.0
-"""What an operator has to find out that a site is down, and to mend it."""
+DEAD_AFTER_SECONDS = 86_400.0
+"""Default downtime after which a site is dead. It gives an operator time to
+notice and repair an outage.
+"""
 
-_NOTE = 'absences'
-# After a restart it goes on with the last whole hour.
-_NOTED_SECONDS = 3600.0
-# Silence counts so much where another site says that it reaches that one: it
-# may be wrong, or lie for ever, and the bits can't be had from here.
-_HEARSAY = 1 / 7
-# With hundreds of sites, those with which this one does not exchange are tried
-# so seldom, and so many at a time.
+_STATE_KEY = 'absences'
+# Downtime is persisted in full hours, and counting resumes from there after a
+# restart.
+_SAVE_UNIT_SECONDS = 3600.0
+# Weight of downtime while another site claims to reach the site. The claim may
+# be wrong or malicious, and this site still cannot download image data from
+# there.
+_INDIRECT_WEIGHT = 1 / 7
+# Sites that are not gossip peers are probed at this interval and in batches of
+# this size, which limits the traffic in large clusters.
 _TRIED_SECONDS = 3600.0
 _AT_ONCE = 8
 
 
 def _seconds(noted: Mapping[str, int]) -> dict[str, float]:
-    return {site: hours * _NOTED_SECONDS for site, hours in noted.items()}
+    return {site: hours * _SAVE_UNIT_SECONDS for site, hours in noted.items()}
 
 
-class AbsentSites:
-    """Watches for how long other sites are silent. Safe for several threads.
+class DeadSiteDetector:
+    """Tracks how long other sites have been unreachable, and reports those
+    that count as dead. Thread-safe.
 
-    :param notes: of this site
-    :param reached_by: returns another site that reaches a peer, as far as is
-        known; None: none does
-    :ivar patience: seconds of silence after which a site is absent; 0: it
-        never is
+    :param local_state: this site's local state, in which downtimes are persisted
+    :param reached_by: returns another site that is known to reach a peer, or
+        None
+    :ivar dead_after: seconds of downtime after which a site is dead; 0 means
+        never
     """
 
     def __init__(
         self,
-        notes: LocalState,
+        local_state: LocalState,
         syncs: PeerSyncs,
         reached_by: Callable[[PeerSync], str | None],
     ):
-        self._notes = notes
+        self._local_state = local_state
         self._syncs = syncs
         self._reached_by = reached_by
         self._lock = threading.Lock()
-        self._found: DowntimeTracker | None = None
-        self._noted: Mapping[str, int] = {}
-        self._looked = 0.0
-        self.patience = PATIENCE_SECONDS
+        self._tracker: DowntimeTracker | None = None
+        self._saved_hours: Mapping[str, int] = {}
+        self._checked_at = 0.0
+        self.dead_after = DEAD_AFTER_SECONDS
 
     def look(self, sites: Collection[str]) -> dict[str, float]:
-        """Return the absent sites, and for how many seconds each was silent.
-        For the node that leads.
+        """Update the downtimes, and return the dead sites with their downtime
+        in seconds.
 
-        :param sites: all that take part
+        Call this only on the site's leader node.
+
+        :param sites: the names of all member sites
         """
         with self._lock:
-            if self._found is None:
-                self._noted = self._notes.get(_NOTE)
-                self._found = DowntimeTracker(_seconds(self._noted))
-            now, last = time.monotonic(), self._looked
-            self._looked = now
-            self._found.update(
+            if self._tracker is None:
+                self._saved_hours = self._local_state.get(_STATE_KEY)
+                self._tracker = DowntimeTracker(_seconds(self._saved_hours))
+            now, last = time.monotonic(), self._checked_at
+            self._checked_at = now
+            self._tracker.update(
                 {
-                    site: self._silence(site, sync, last)
+                    site: self._downtime_weight(site, sync, last)
                     for site, sync in self._syncs.items()
                     if site in sites
                 },
                 now,
             )
-            found = self._found.seconds
-            self._note(found)
+            downtimes = self._tracker.seconds
+            self._save(downtimes)
         self._try_others(now)
-        return self._absent(found)
+        return self._dead(downtimes)
 
     def known(self) -> dict[str, float]:
-        """Return the same, as the node that leads had it last: by the hour."""
-        return self._absent(_seconds(self._notes.get(_NOTE)))
+        """Return the dead sites with their downtime in seconds, as last
+        persisted by the leader node (rounded down to hours).
+        """
+        return self._dead(_seconds(self._local_state.get(_STATE_KEY)))
 
-    def _absent(self, silent: Mapping[str, float]) -> dict[str, float]:
+    def _dead(self, silent: Mapping[str, float]) -> dict[str, float]:
         return {
             site: seconds
             for site, seconds in silent.items()
-            if 0 < self.patience <= seconds
+            if 0 < self.dead_after <= seconds
         }
 
-    def _silence(
+    def _downtime_weight(
         self, site: str, sync: PeerSync, since: float
     ) -> float | None:
-        """Return how much the silence of a site counts since some time; see
-        ``Absences.look``."""
+        """Return the weight (0 to 1) with which the time after ``since``
+        counts as downtime, or None if unknown; see ``DowntimeTracker.update``.
+        """
         if sync.reachable is None:
             return None
         if (
@@ -104,19 +115,23 @@ class AbsentSites:
             or self._syncs.has_asked(site)
         ):
             return 0.0
-        return 1.0 if self._reached_by(sync) is None else _HEARSAY
+        return 1.0 if self._reached_by(sync) is None else _INDIRECT_WEIGHT
 
-    def _note(self, found: Mapping[str, float]) -> None:
+    def _save(self, downtimes: Mapping[str, float]) -> None:
         hours = {
-            site: int(seconds / _NOTED_SECONDS)
-            for site, seconds in found.items()
-            if seconds >= _NOTED_SECONDS
+            site: int(seconds / _SAVE_UNIT_SECONDS)
+            for site, seconds in downtimes.items()
+            if seconds >= _SAVE_UNIT_SECONDS
         }
-        if hours != self._noted:
-            self._noted = self._notes.change(_NOTE, lambda present: hours)
+        if hours != self._saved_hours:
+            self._saved_hours = self._local_state.change(
+                _STATE_KEY, lambda present: hours
+            )
 
     def _try_others(self, now: float) -> None:
-        """Have some sites tried that nobody asked for long."""
+        """Schedule probes of a few sites that have not been contacted for a
+        long time.
+        """
         old = sorted(
             (
                 sync

@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the other sites by what the records tell: who is let in, and where
-each says that it is reached. So a new site is known everywhere without a
-change of ``peers`` or a restart.
+"""Discovers trusted sites and their addresses from the replicated site
+records.
 
-A record may tell a wrong address, or name a site that is none. Whoever answers
-has to show the certificate of the site that was meant, as every peer; those
-that never answered are few at a time, so that nothing else waits for them.
+A new site thus becomes known everywhere without a restart or a change of the
+``peers`` option.
+
+A record may contain a wrong address or name a site that does not exist. Like
+any peer, the responder must present the expected site's certificate. Only a
+few new sites are contacted at a time, so that they cannot delay other work.
 """
 
 import itertools
@@ -28,48 +30,49 @@ class _Called(NamedTuple):
     at: float
 
 
-MOST = 1024
-"""How many sites are found, beside those in ``peers``."""
-_LOOK_SECONDS = 30.0
-_GATHER_SECONDS = 5.0
-# How many are tried at a time that have not answered yet, and how soon the
-# next ones are.
+MAX_DISCOVERED_SITES = 1024
+"""Maximum number of discovered sites, in addition to those in ``peers``."""
+_POLL_SECONDS = 30.0
+_DEBOUNCE_SECONDS = 5.0
+# Maximum number of new sites being contacted at once, and the delay before the
+# next batch.
 _UNTRIED = 8
 _NEXT_SECONDS = 1.0
 
 
-def chosen(
-    let_in: Mapping[str, str], addresses: Mapping[str, Address], most: int
+def select_peers(
+    trusted: Mapping[str, str], addresses: Mapping[str, Address], limit: int
 ) -> dict[str, Address]:
-    """Return the sites that become peers, with their addresses.
+    """Select at most ``limit`` discovered sites as peers, and return their
+    addresses.
 
-    If there are too many, each site that let some in has as many of them as
-    the others have: one that makes up sites displaces its own.
+    The selection is round-robin over the vouching sites, so a site that
+    invents sites displaces only those that it vouches for.
 
-    :param let_in: site -> the one that names it
-    :param addresses: of those that say theirs
+    :param trusted: maps each trusted site to the site that vouches for it
+    :param addresses: the advertised addresses; sites without one are skipped
     """
-    by_teller: dict[str, list[str]] = {}
-    for site, teller in let_in.items():
+    by_voucher: dict[str, list[str]] = {}
+    for site, voucher in trusted.items():
         if site in addresses:
-            by_teller.setdefault(teller, []).append(site)
+            by_voucher.setdefault(voucher, []).append(site)
     in_turn = (
         site
-        for turn in itertools.zip_longest(*by_teller.values())
+        for turn in itertools.zip_longest(*by_voucher.values())
         for site in turn
         if site is not None
     )
-    return {site: addresses[site] for site in itertools.islice(in_turn, most)}
+    return {site: addresses[site] for site in itertools.islice(in_turn, limit)}
 
 
 class Discovery:
-    """Makes peers of the sites that are found, and drops those that are
-    retired or shut out, in a thread of its own.
+    """Background worker that adds newly trusted sites as peers, and removes
+    retired or untrusted ones.
 
-    :param admission: knows who is let in
-    :param syncs: the peers; those that it has at first are never changed
-    :param connect: makes the clients
-    :param interval: seconds between exchanges of records with a peer
+    :param admission: provides the trusted sites and their addresses
+    :param syncs: the peers; the initially configured ones are never changed
+    :param connect: creates the client for a site and address
+    :param interval: seconds between record exchanges with a peer
     """
 
     def __init__(
@@ -85,10 +88,10 @@ class Discovery:
         self._admission = admission
         self._syncs = syncs
         self._connect = connect
-        self._found: dict[str, Address] = {}
-        self._interval = min(_LOOK_SECONDS, 3 * interval)
+        self._discovered: dict[str, Address] = {}
+        self._interval = min(_POLL_SECONDS, 3 * interval)
         self.worker = Worker(
-            'discovery', self._run, debounce=min(_GATHER_SECONDS, interval)
+            'discovery', self._run, debounce=min(_DEBOUNCE_SECONDS, interval)
         )
 
     def start(self) -> None:
@@ -97,29 +100,33 @@ class Discovery:
     def stop(self) -> None:
         self.worker.stop()
 
-    def look_soon(self) -> None:
-        """Records changed: there may be another site."""
+    def refresh_soon(self) -> None:
+        """Schedule a discovery pass, because changed records may describe a
+        new site.
+        """
         self.worker.wake()
 
     def called(self, site: str, address: Address) -> None:
-        """A site that is let in called, and says where it is."""
+        """Record the address that a trusted site advertised in a request."""
         if site not in self._fixed:
             self._callers[site] = _Called(address, time.monotonic())
-            if self._found.get(site) != address and not self._has_node(
+            if self._discovered.get(site) != address and not self._has_node(
                 site, address
             ):
                 self.worker.wake()
 
     def _has_node(self, site: str, address: Address) -> bool:
-        """Say whether one of a site's several nodes is at an address."""
+        """Return True if the address belongs to a node of a multi-node site."""
         return address in self._admission.reached(site)
 
     def _called(self) -> dict[str, Address]:
-        """Return where those are that called of late. They know it best: the
-        record of one that is new, or was moved, can't be had before it is
-        reached."""
+        """Return the addresses that recent callers advertised.
+
+        They take precedence over the records, because the current record of a
+        new or moved site cannot be pulled until the site is reached.
+        """
         since = time.monotonic() - 2 * self._interval
-        calls = self._callers.copy()  # others go on to call
+        calls = self._callers.copy()  # other threads add entries
         for site in [site for site, call in calls.items() if call.at < since]:
             del calls[site], self._callers[site]
         return {site: call.address for site, call in calls.items()}
@@ -128,11 +135,14 @@ class Discovery:
         return self._interval if self.once() else _NEXT_SECONDS
 
     def once(self) -> bool:
-        """Let the peers be those that the records tell; say whether they all
-        are. May be repeated, by one thread."""
-        let_in = self._admission.look()
-        wanted = chosen(
-            let_in,
+        """Add and remove peers to match the site records. Idempotent, but not
+        thread-safe.
+
+        :returns: False if more sites remain to be added in a later pass
+        """
+        trusted = self._admission.look()
+        selected = select_peers(
+            trusted,
             {
                 site: address
                 for site, address in {
@@ -142,40 +152,42 @@ class Discovery:
                 if site not in self._fixed
                 and site not in self._admission.retired
             },
-            MOST,
+            MAX_DISCOVERED_SITES,
         )
-        gone = [
+        removed = [
             site
-            for site, address in self._found.items()
-            if wanted.get(site) != address
-            and not (site in wanted and self._has_node(site, address))
+            for site, address in self._discovered.items()
+            if selected.get(site) != address
+            and not (site in selected and self._has_node(site, address))
         ]
-        for site in gone:
+        for site in removed:
             LOG.info(
-                'Site %s is not asked at %s any more',
+                'Removed site %s at %s from the peers: it has moved, is '
+                'retired or is no longer trusted',
                 site,
-                self._found.pop(site),
+                self._discovered.pop(site),
             )
             self._syncs.remove(site)
-        new = [site for site in wanted if site not in self._found]
-        room = _UNTRIED - sum(
-            self._syncs[site].reachable is None for site in self._found
+        new = [site for site in selected if site not in self._discovered]
+        free_slots = _UNTRIED - sum(
+            self._syncs[site].reachable is None for site in self._discovered
         )
-        for site in new[: max(0, room)]:
+        for site in new[: max(0, free_slots)]:
             LOG.info(
-                'Site %s is at %s; site %s lets it in',
+                'Discovered site %s at %s, vouched for by site %s',
                 site,
-                wanted[site],
-                let_in[site],
+                selected[site],
+                trusted[site],
             )
-            self._found[site] = wanted[site]
-            self._syncs.add(self._connect(site, wanted[site]))
-            # Once, partner or not: it makes room for the next when it is known
-            # whether it answers, and can be a near one once it is measured.
+            self._discovered[site] = selected[site]
+            self._syncs.add(self._connect(site, selected[site]))
+            # Pull once even if it is not a gossip peer. The result frees the
+            # slot for the next site, and measures the round-trip time for peer
+            # selection.
             self._syncs[site].pull_soon()
-        if gone or new:
+        if removed or new:
             self._admission.expect(
                 (sync.peer.site, sync.peer.host)
                 for sync in self._syncs.values()
             )
-        return len(new) <= max(0, room)
+        return len(new) <= max(0, free_slots)

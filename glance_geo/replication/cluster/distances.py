@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How far those sites are that this node has not measured.
+"""Estimates round-trip times to sites that this node has not measured.
 
-The position of each site is in its record (``core.coordinates``). It is found
-from the exchanges that there are anyway, and written seldom: each write goes
-to all sites, and has them find out together what all have passed. That is done
-once for all who write within some minutes, so all look at about the same time.
+Each site publishes network coordinates in its record (``core.coordinates``),
+computed from its normal traffic. Updates are rare, because each is replicated
+to all sites and triggers a stability round. One round covers all writes within
+a few minutes, so all sites update at about the same time.
 """
 
 import random
@@ -19,16 +19,19 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.sync.peer_sync import PeerSync
 
 FIELD = 'position'
-# A site looks whether its position is right every so often; each time after
-# twice as long, so that the times of all fall together, up to 21 hours.
+# Interval between checks of this site's coordinates. It doubles up to 21
+# hours, which keeps the checks of all sites aligned.
 _FIRST_SECONDS = 600
 _LAST_SECONDS = _FIRST_SECONDS << 7
-# Within this, one after another: each goes by what those before it found.
-_APART_SECONDS = 300.0
+# Sites spread their checks over this period, so that each can use the results
+# of earlier ones.
+_JITTER_SECONDS = 300.0
 
 
 def position(record: Record | None) -> Position | None:
-    """Return where a site says that it is; None: it does not say."""
+    """Return the network coordinates published in a site record, or None if
+    there are none.
+    """
     return (
         None
         if record is None
@@ -37,57 +40,60 @@ def position(record: Record | None) -> Position | None:
 
 
 class Distances:
-    """Estimates them, by what the sites say.
+    """Estimates the round-trip time to each peer from the sites' published
+    network coordinates.
 
-    :param log: as ``site_work.led`` gives it
-    :param syncs: the exchange with each other site, which gets the estimate
-    :ivar is_planned: says whether somebody plans by the distances between
+    :param records: record store that writes only on the leader node (see
+        ``leader_tasks.leader_only``)
+    :param syncs: the per-site synchronizers, whose ``estimate`` is set
+    :ivar is_planned: returns True if placement needs the distances between
         other sites
     """
 
     def __init__(
-        self, site: str, log: SiteRecords, syncs: Mapping[str, PeerSync]
+        self, site: str, records: SiteRecords, syncs: Mapping[str, PeerSync]
     ):
         self._site = site
-        self._log = log
+        self._records = records
         self._syncs = syncs
         self.is_planned: Callable[[], bool] = lambda: False
         self._pause = _FIRST_SECONDS
-        self._apart = random.random() * _APART_SECONDS
-        self._looked = self._turn()
+        self._jitter = random.random() * _JITTER_SECONDS
+        self._checked_turn = self._turn()
 
     def _turn(self) -> int:
-        """Return the number of the last time to look."""
-        return int((time.time() - self._apart) // self._pause)
+        """Return the sequence number of the current check interval."""
+        return int((time.time() - self._jitter) // self._pause)
 
     def estimate(self) -> None:
-        """Estimate them anew; tell where this site is, if that is due. May be
-        repeated."""
+        """Update each peer's estimated round-trip time, and publish this
+        site's coordinates if an update is due.
+        """
         positions = {
-            record.id: found
-            for record in self._log.list('site')
-            if (found := position(record)) is not None
+            record.id: site_position
+            for record in self._records.list('site')
+            if (site_position := position(record)) is not None
         }
-        if self._turn() != self._looked:
+        if self._turn() != self._checked_turn:
             self._pause = min(2 * self._pause, _LAST_SECONDS)
-            self._looked = self._turn()
-            self._tell(positions)
-        here = positions.get(self._site)
+            self._checked_turn = self._turn()
+            self._publish(positions)
+        local = positions.get(self._site)
         for site, sync in self._syncs.items():
-            there = positions.get(site)
+            remote = positions.get(site)
             sync.estimate = (
                 None
-                if here is None or there is None
-                else coordinates.distance(here, there)
+                if local is None or remote is None
+                else coordinates.distance(local, remote)
             )
 
-    def _tell(self, positions: Mapping[str, Position]) -> None:
+    def _publish(self, positions: Mapping[str, Position]) -> None:
         syncs = self._syncs.items()
-        if self._log.stale_reason:
+        if self._records.stale_reason:
             return
-        if not self.is_planned() and all(its.is_partner for _, its in syncs):
-            return  # where all exchange with all, each is measured
-        found = coordinates.improve_position(
+        if not self.is_planned() and all(sync.is_partner for _, sync in syncs):
+            return  # in a full mesh, every link is measured
+        improved = coordinates.improve_position(
             positions.get(self._site),
             [
                 RTTSample(sync.peer.rtt, positions[site])
@@ -96,10 +102,10 @@ class Distances:
             ],
             self._site,
         )
-        if found is not None:
-            told = coordinates.encode_position(found)
-            self._log.update(
+        if improved is not None:
+            encoded = coordinates.encode_position(improved)
+            self._records.update(
                 'site',
                 self._site,
-                lambda present: None if present is None else {FIELD: told},
+                lambda present: None if present is None else {FIELD: encoded},
             )

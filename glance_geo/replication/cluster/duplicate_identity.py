@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds a twin: another agent that runs under this site's name, with metadata
-of its own.
+"""Detects another agent that uses this site's name with a separate metadata
+backend.
 
-The site's record says where the site is. But twins take each other's writes
-for ones that a restore has lost, and each may end with a record that names
-itself. So a site that has had to begin anew also asks a peer.
+The site record normally reveals the other agent's address. However, two such
+agents mistake each other's writes for writes lost in a restore, and each may
+end up with a record that names itself. A site that has started a new
+incarnation therefore also asks a peer for the record.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -18,64 +19,66 @@ from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync import ingest
 
 
-class Twins:
-    """Looks for those of one node.
+class DuplicateSiteDetector:
+    """Detects other agents that run under this site's name without sharing its
+    metadata backend.
 
-    :param connect: makes clients of other agents
-    :ivar answering: returns the peers that answered when they were asked last
+    :param connect: creates the client for a site and address
+    :ivar answering: returns the peers that responded to their last request
     """
 
     def __init__(
-        self, log: SiteRecords, site: str, node: NodeName, connect: Connect
+        self, records: SiteRecords, site: str, node: NodeName, connect: Connect
     ):
-        self._log = log
+        self._records = records
         self._site = site
         self._node = node
         self._connect = connect
         self.answering: Callable[[], Iterable[PeerClient]] = tuple
 
     def check(self, own: Address | None) -> None:
-        """Check that this is the only agent that may run. May be repeated.
+        """Check that no other agent runs under this site's name.
 
-        :param own: where this node is reached
-        :raises ConfigurationInvalid: another one does; the text says what to
-            do
+        :param own: this node's advertised address, if any
+        :raises ConfigurationInvalid: another agent runs; the message explains
+            the fix
         """
-        for name, address in self._found(own):
+        for name, address in self._duplicates(own):
             if name == self._node:
                 raise errors.ConfigurationInvalid(
-                    f'[glance_geo] node_name: an agent of node {name} runs '
-                    f'already, at {address}: give each node of a site a name '
-                    f'of its own, and a certificate for it ("glance-geo site '
-                    f'init --node")'
+                    f'[glance_geo] node_name: an agent for node {name} is '
+                    f'already running at {address}: give each node of a site '
+                    'a unique name and its own certificate ("glance-geo '
+                    'site init --node")'
                 )
             raise errors.ConfigurationInvalid(
-                f'site {self._site} runs on node {name} already, at '
-                f'{address}, and [glance_geo] metadata_backend of this node '
-                f'{self._node} is a file of its own: nodes of one site need a '
-                f'Redis, Riak or CockroachDB that they share. "glance-geo '
-                f'metadata migrate" moves what is at {name} there; then set '
-                f'metadata_backend at both. A site of its own needs another '
-                f'site_name'
+                f'site {self._site} is already running on node {name} at '
+                f'{address}, but [glance_geo] metadata_backend of this node '
+                f'({self._node}) is a local file: the nodes of a site must '
+                'share a Redis, Riak or CockroachDB backend. Move the '
+                f'metadata of {name} there with "glance-geo metadata '
+                'migrate", then set metadata_backend on both nodes. To run '
+                'a separate site, set a different site_name'
             )
 
-    def _found(
+    def _duplicates(
         self, own: Address | None
     ) -> Iterator[tuple[NodeName, Address]]:
-        """Yield the nodes of this site that answer at another address."""
-        record = self._log.get('site', self._site)
+        """Yield the nodes of this site that respond at another address."""
+        record = self._records.get('site', self._site)
         for name, address in membership.nodes_of(record, self._site).items():
             if address and address != own:
-                # One that does not answer was renamed, or moved here.
+                # A node that does not respond was renamed, or has moved to
+                # this host.
                 if self._ask(name, address) is not None:
                     yield name, address
-        if own is None or incarnation_order(self._log.incarnation) == 1:
+        if own is None or incarnation_order(self._records.incarnation) == 1:
             return
         peer = next(iter(self.answering()), None)
-        told = None if peer is None else self._nodes_at(peer)
-        for name, address in (told or {}).items():
-            # A peer may tell an address that leads here: who answers there
-            # has to say itself that it is there.
+        reported = None if peer is None else self._nodes_at(peer)
+        for name, address in (reported or {}).items():
+            # The peer may report an address that leads to this node, so the
+            # responder must confirm the address itself.
             if address and address != own:
                 if (self._ask(name, address) or {}).get(name) == address:
                     yield name, address
@@ -83,8 +86,7 @@ class Twins:
     def _ask(
         self, name: NodeName, address: Address
     ) -> membership.Nodes | None:
-        """Return this site's nodes as one of them has them; see
-        ``_nodes_at``."""
+        """Ask the node at an address for this site's nodes; see ``_nodes_at``."""
         peer = self._connect(self._site, address)
         peer.node = name
         try:
@@ -93,9 +95,11 @@ class Twins:
             peer.close()
 
     def _nodes_at(self, peer: PeerClient) -> membership.Nodes | None:
-        """Return this site's nodes as another agent has them; none if its
-        record can't be read here, as a later release's; None: it does not
-        answer."""
+        """Return this site's nodes according to another agent.
+
+        The result is empty if the record is unreadable (for example, from a
+        newer release), and None if the agent does not respond.
+        """
         try:
             answer = peer.standing()
         except errors.GeoError:

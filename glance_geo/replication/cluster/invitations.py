@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Invited sites: each comes once, with the certificate of its token, and gets
-the one with which it takes part.
+"""Invitations: a new site redeems a one-time token for its member certificate.
 
-What it gets waits beside the site's records, for any of its nodes to give out.
-It is sealed: only the token opens it. It goes once the site has it, or when
-another one is invited after it has ended.
+The credentials are kept in the inviting site's local state, so any of its
+nodes can hand them out. They are encrypted, and only the token can decrypt
+them. They are deleted when redeemed, or by the next invitation after they have
+expired.
 """
 
 import time
@@ -19,67 +19,77 @@ from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki.certificates import Certificate
 
 CALL = '/v1/join'
-"""What a site asks for its keys that was invited."""
-NOTE = 'invitations'
-"""The note of what waits: site -> ``issued``, when the certificate of its
-token was, which tells one token from another; ``ends``, when the token does,
-both in microseconds since 1970; and ``sealed``, what it gets."""
+"""Request path at which an invited site fetches its keys."""
+STATE_KEY = 'invitations'
+"""Local state key of the pending invitations, a mapping by site name.
+
+Each has ``issued`` (issue time of the token's certificate, which identifies
+the token) and ``ends`` (expiry), both in microseconds since 1970, and
+``sealed`` (the encrypted credentials).
+"""
 
 
-def check_new(log: SiteRecords, site: str) -> None:
-    """Check that no site has a name yet, as far as is known here.
+def check_new(records: SiteRecords, site: str) -> None:
+    """Check that a site name is unused according to the local records.
 
-    :raises PeerRefused: one has
+    :raises PeerRefused: an active or retired site has this name
     """
-    record = log.get('site', site)
+    record = records.get('site', site)
     if record is None:
         return
     if membership.retired(record):
         raise errors.PeerRefused(
-            f'there was a site {site}, which was retired: use another name, '
-            f'or take that one back with "glance-geo site admit {site}"'
+            f'the name {site} belongs to a retired site: use another name, '
+            f'or readmit that site with "glance-geo site admit {site}"'
         )
     if resolved_values(record).get('site'):
         raise errors.PeerRefused(
-            f'there is a site {site} already: use another name'
+            f'site {site} already exists: use another name'
         )
 
 
-def _check_unused(record: Record | None, its: Certificate) -> None:
-    """Check that nobody joined with a token, or with another one since."""
-    if its.issued <= membership.revoked(record):
+def _check_unused(record: Record | None, certificate: Certificate) -> None:
+    """Check that neither this token nor a newer one has been redeemed."""
+    if certificate.issued <= membership.revoked(record):
         raise errors.PeerRefused(
-            f'this token of site {its.site} was used already, or another one '
-            f'was. If you did not use it, somebody else has: retire site '
-            f'{its.site}. "glance-geo site invite" makes another token'
+            f'this invitation token for site {certificate.site}, or a newer one, was '
+            'already used. If you did not use it, it may have been stolen: '
+            f'retire site {certificate.site}. Run "glance-geo site invite" to create '
+            'a new token'
         )
 
 
 class Invitations:
-    """The invitations of one site. Safe for several threads, and nodes."""
+    """Stores and redeems the one-time invitations that this site issues to new
+    sites.
 
-    def __init__(self, site: str, log: SiteRecords, admission: Admission):
+    Safe for concurrent use by several threads and nodes.
+    """
+
+    def __init__(self, site: str, records: SiteRecords, admission: Admission):
         self._site = site
-        self._log = log
+        self._records = records
         self._admission = admission
 
     def offer(self, document: dict[str, Any]) -> dict[str, Any]:
-        """Expect a site, instead of whoever was invited under its name
-        before.
+        """Store an invitation, replacing any earlier one for the same site
+        name.
 
-        :param document: ``site``, and what ``NOTE`` has of it
-        :raises PeerRefused: there is one of that name
+        :param document: has the keys ``site``, ``issued``, ``ends`` and
+            ``sealed``; see ``STATE_KEY``
+        :returns: an empty response
+        :raises PeerRefused: a site with this name already exists
         """
         site = document['site']
-        check_new(self._log, site)
+        check_new(self._records, site)
         now_us = time.time_ns() // 1000
-        self._log.local_state.change(
-            NOTE,
+        self._records.local_state.change(
+            STATE_KEY,
             lambda present: {
                 **{
-                    name: its
-                    for name, its in present.items()
-                    if its['ends'] > now_us
+                    name: invitation
+                    for name, invitation in present.items()
+                    if invitation['ends'] > now_us
                 },
                 site: {
                     name: document[name]
@@ -90,42 +100,49 @@ class Invitations:
         return {}
 
     def take(self, caller: Certificate) -> dict[str, Any]:
-        """Let a site in that was invited; return what its token opens. Not
-        repeatable.
+        """Redeem an invitation token and trust the new site. Succeeds only
+        once per token.
 
-        :param caller: the certificate of its token
-        :raises PeerRefused: it was not invited, or came already
-        :raises EngineUnavailable: it may try again
+        :param caller: the certificate contained in the token
+        :returns: ``{'sealed': ...}``, the credentials that the token decrypts
+        :raises PeerRefused: the token is unknown, has expired or was already
+            used
+        :raises BackendUnavailable: the metadata backend failed; the caller may
+            retry
         """
         site = caller.site
-        _check_unused(self._log.get('site', site), caller)
-        found = self._log.local_state.get(NOTE).get(site)
-        if found is None or found['issued'] != caller.issued:
+        _check_unused(self._records.get('site', site), caller)
+        invitation = self._records.local_state.get(STATE_KEY).get(site)
+        if invitation is None or invitation['issued'] != caller.issued:
             raise errors.PeerRefused(
-                f'site {self._site} does not expect site {site} with this '
-                f'token: a newer one took its place. "glance-geo site invite" '
-                f'makes another'
+                f'site {self._site} has no invitation for site {site} that '
+                'matches this token: a newer token has replaced it. Use the '
+                'newest token, or create one with "glance-geo site invite"'
             )
-        if found['ends'] <= time.time_ns() // 1000:
+        if invitation['ends'] <= time.time_ns() // 1000:
             raise errors.PeerRefused(
-                f'the token of site {site} has ended; "glance-geo site '
-                f'invite" makes another'
+                f'the invitation token for site {site} has expired: create a '
+                'new one with "glance-geo site invite"'
             )
-        check_new(self._log, site)
+        check_new(self._records, site)
 
         def spend(present: Record | None) -> dict[str, Any]:
-            # Another node of this site may have let somebody in meanwhile.
+            # Another node of this site may have redeemed the token meanwhile.
             _check_unused(present, caller)
             return {}
 
-        # The token counts nowhere from now on.
-        self._log.update('site', site, spend, extra={REVOKED: caller.issued})
-        admission.name(self._log, self._site, site)
+        # Revoke the token's certificate at all sites.
+        self._records.update(
+            'site', site, spend, extra={REVOKED: caller.issued}
+        )
+        admission.vouch_for(self._records, self._site, site)
         self._admission.look()
-        self._log.local_state.change(
-            NOTE,
+        self._records.local_state.change(
+            STATE_KEY,
             lambda present: {
-                name: its for name, its in present.items() if name != site
+                name: pending
+                for name, pending in present.items()
+                if name != site
             },
         )
-        return {'sealed': found['sealed']}
+        return {'sealed': invitation['sealed']}

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""This node among those of its site: it tells them that it runs, and does what
-a site does once if it leads."""
+"""Registers this node among the nodes of its site, and follows the leader
+election.
+
+The leader runs the tasks that a site needs only once.
+"""
 
 import functools
 from collections.abc import Callable, Mapping
@@ -14,17 +17,19 @@ from glance_geo.replication.rpc.node_clients import Connect
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.worker import Worker
 
-# After the engine did not answer.
-_AGAIN_SECONDS = 1.0
+# Retry delay after a failed heartbeat.
+_RETRY_SECONDS = 1.0
 _CHECK_SECONDS = 60.0
 
 
-class Alone:
-    """A node that does all that there is to do: the one of a site whose
-    metadata no other node can reach.
+class SingleNodeRegistry:
+    """Node registry for a single-node site, whose metadata backend cannot be
+    shared.
 
-    :param check: raises ConfigurationInvalid where another agent runs that
-        must not, given the address of this one
+    The node is the leader unless ``check`` fails.
+
+    :param check: called with this node's address; raises ConfigurationInvalid
+        if another agent runs under the same site name
     """
 
     def __init__(
@@ -57,11 +62,12 @@ class Alone:
         pass
 
 
-class Presence:
-    """Keeps a node among those of its site, in a thread of its own.
+class NodeHeartbeat:
+    """Background worker that sends this node's heartbeats to its site's node
+    registry.
 
-    :param address: returns where the node is reached; None: nobody is told
-    :param changed: called when another node leads, stops or comes
+    :param address: returns this node's advertised address, or None
+    :param changed: called when the leader changes, or a node joins or leaves
     """
 
     def __init__(
@@ -76,24 +82,30 @@ class Presence:
         self.worker = Worker('nodes', self._run)
 
     def is_leader(self) -> bool:
-        """Say whether this node does what its site does once."""
+        """Return True if this node is the leader, which runs the once-per-site
+        tasks.
+        """
         return self._nodes.is_leader
 
     def list_nodes(self) -> Mapping[NodeName, Node]:
-        """Return the nodes of the site, this one too."""
+        """Return the nodes of this site by name, including this node."""
         return self._nodes.list_nodes()
 
     def join(self) -> None:
-        """Begin to take part; see ``SiteNodes.join``."""
+        """Add this node to its site's node registry; see ``SiteNodes.join``."""
         self._nodes.join(self._address())
 
     def start(self) -> None:
         self.worker.start()
 
     def stop(self) -> None:
-        """End, and let another node lead."""
+        """Stop the heartbeats and leave the registry, so that another node can
+        become the leader.
+        """
         self.worker.stop()
-        self.worker.attempt('Leaving the nodes', self._nodes.leave)
+        self.worker.attempt(
+            "Leaving the site's node registry", self._nodes.leave
+        )
 
     def _run(self) -> float | None:
         before = self._nodes.list_nodes()
@@ -103,31 +115,36 @@ class Presence:
             nonlocal pause
             pause = self._nodes.send_heartbeat(self._address())
 
-        if not self.worker.attempt('Telling the other nodes', tell):
-            return _AGAIN_SECONDS
+        if not self.worker.attempt('Sending the node heartbeat', tell):
+            return _RETRY_SECONDS
         if self._nodes.list_nodes() != before:
-            self.worker.attempt('Following the nodes', self._changed)
+            self.worker.attempt(
+                "Handling a change of the site's nodes", self._changed
+            )
         return pause
 
 
 def own_nodes(
-    site: str, admission: Admission, presence: Presence
+    site: str, admission: Admission, presence: NodeHeartbeat
 ) -> dict[NodeName, Node]:
-    """Return the nodes of this site: also those that its record has, where
-    they do not tell each other."""
-    said = admission.nodes_of(site)
+    """Return the nodes of this site: those in the node registry, and those
+    known only from the site record.
+    """
+    advertised = admission.nodes_of(site)
     return {
         **{
             name: Node(address, None)
-            for name, address in said.items()
+            for name, address in advertised.items()
             if address is not None
         },
         **presence.list_nodes(),
     }
 
 
-def reaching_all(admission: Admission, connect: Connect) -> Connect:
-    """Return what connects to a site by any of the nodes that it has."""
+def with_node_failover(admission: Admission, connect: Connect) -> Connect:
+    """Wrap a client factory so that its clients can fail over to the other
+    nodes of a site.
+    """
 
     def connected(site: str, address: Address) -> PeerClient:
         peer = connect(site, address)
@@ -140,14 +157,17 @@ def reaching_all(admission: Admission, connect: Connect) -> Connect:
 def check_certificate(
     own: Certificate, nodes: Mapping[NodeName, Node], node: str
 ) -> None:
-    """Check that a node shows its own name, where others ask for it by that.
+    """Check that a node of a multi-node site has a certificate for its own
+    name.
 
-    :raises ConfigurationInvalid: it has the certificate of another one
+    :param own: this node's certificate
+    :param node: this node's name, as ``site/node``
+    :raises ConfigurationInvalid: the certificate belongs to another node
     """
     if len(nodes) > 1 and node_name(own.site, own.node) != node:
         raise errors.ConfigurationInvalid(
-            f'[glance_geo] cert_file is of node {own.site}/{own.node}, and '
-            f'this is node {node}, one of {len(nodes)}: make it one of its '
-            f'own with "glance-geo site init {own.site} --node '
+            f'[glance_geo] cert_file belongs to node {own.site}/{own.node}, '
+            f'but this is node {node}, one of {len(nodes)} nodes: create its '
+            f'own certificate with "glance-geo site init {own.site} --node '
             f'{node.partition("/")[2]}"'
         )

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a site does once, however many nodes it has, now and then: it says
-where it is, tells what it has, and forgets what all have passed.
+"""Periodic tasks that only the leader node of a site runs.
 
-The node that leads does it, and exchanges records with other sites. One that
-stood still finds that it leads no more before it changes anything
-(``LedRecords``). What else it does may be done by two: pulls and rounds unite
-what is there with what comes.
+The leader publishes the site's record, reports its version vector, collects
+tombstones and exchanges records with other sites. A leader that was paused
+notices that it lost the leadership before it writes (``LeaderOnlyRecords``).
+The remaining work is safe on two nodes at once, because pulls and stability
+rounds only merge.
 """
 
 from collections.abc import Callable, Mapping
@@ -14,27 +14,28 @@ from typing import Any, cast
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
 from glance_geo.replication.cluster.site_keys import SiteKeys
-from glance_geo.replication.cluster.site_status import Standing
+from glance_geo.replication.cluster.site_status import SiteRecordPublisher
 from glance_geo.replication.sync import record_compaction, tombstone_gc
 from glance_geo.replication.sync.gossip import PeerSyncs
 
 
-class LedRecords:
-    """The records of a site, which change here only while this node leads.
+class LeaderOnlyRecords:
+    """Record store wrapper that skips updates unless this node is the site's
+    leader.
 
-    That is looked at between the read of a record and its write. The write is
-    refused if another node changed the record meanwhile, as one does that has
-    taken the lead, and then it is looked at again. So a node that stood still
-    changes nothing, wherever it did so, that was changed since it led. An
-    engine that refuses no write keeps both, and they are united.
+    Leadership is checked between reading and writing a record. If another
+    node, such as a new leader, changes the record in between, the backend
+    rejects the write and the check is repeated. A paused former leader
+    therefore never overwrites newer changes. A backend without conditional
+    writes keeps both versions, which are then merged.
     """
 
-    def __init__(self, log: SiteRecords, leads: Callable[[], bool]):
-        self._log = log
-        self._leads = leads
+    def __init__(self, records: SiteRecords, is_leader: Callable[[], bool]):
+        self._records = records
+        self._is_leader = is_leader
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._log, name)
+        return getattr(self._records, name)
 
     def update(
         self,
@@ -43,71 +44,95 @@ class LedRecords:
         change: Callable[[Any], Mapping[str, Any] | None],
         **more: Any,
     ) -> Any:
-        """See ``RecordWriter.update``."""
-        return self._log.update(
+        """Update a record as ``RecordWriter.update`` does, but change nothing
+        unless this node is the leader.
+        """
+        return self._records.update(
             kind,
             id,
-            lambda present: change(present) if self._leads() else None,
+            lambda present: change(present) if self._is_leader() else None,
             **more,
         )
 
     def compact_tombstone(self, record: Record, token: Any) -> bool:
-        """See ``RecordUpkeep.bury``."""
-        return self._leads() and self._log.compact_tombstone(record, token)
+        """Replace a tombstone with a compact deletion marker if this node is
+        the leader. Return True if it was replaced.
+        """
+        return self._is_leader() and self._records.compact_tombstone(
+            record, token
+        )
 
 
-def led(log: SiteRecords, leads: Callable[[], bool]) -> SiteRecords:
-    """Return the records as ``LedRecords`` has them."""
-    return cast(SiteRecords, LedRecords(log, leads))
+def leader_only(
+    records: SiteRecords, is_leader: Callable[[], bool]
+) -> SiteRecords:
+    """Wrap a record store so that updates apply only while ``is_leader()``
+    returns True.
+    """
+    return cast(SiteRecords, LeaderOnlyRecords(records, is_leader))
 
 
-class SiteWork:
-    """Does it, where this node leads.
+class LeaderTasks:
+    """Runs the once-per-site tasks: publishing the site record, and metadata
+    garbage collection.
 
-    :param log: as ``led`` gives it
-    :param trash_days: days for which what was deleted stays at least
-    :param found: gets what the last look for tombstones found
+    Does nothing unless this node is the site's leader.
+
+    :param records: record store wrapped by ``leader_only``
+    :param trash_days: minimum number of days to keep deleted records
+    :param tombstone_stats: updated by each tombstone collection
     """
 
     def __init__(
         self,
         site: str,
-        log: SiteRecords,
+        records: SiteRecords,
         syncs: PeerSyncs,
-        standing: Standing,
+        publisher: SiteRecordPublisher,
         location_keys: SiteKeys,
         trash_days: float,
-        found: tombstone_gc.Tombstones,
-        leads: Callable[[], bool],
+        tombstone_stats: tombstone_gc.Tombstones,
+        is_leader: Callable[[], bool],
     ):
         self._site = site
-        self._log = log
+        self._records = records
         self._syncs = syncs
-        self._standing = standing
+        self._publisher = publisher
         self._location_keys = location_keys
         self._trash_days = trash_days
-        self._leads = leads
-        self._found = found
+        self._is_leader = is_leader
+        self._tombstone_stats = tombstone_stats
 
     def announce(self) -> None:
-        """Write what this site says of itself, if that is news."""
-        if self._leads():
-            self._standing.announce()
+        """Write this site's details and location keys to its record if they
+        have changed. Leader only.
+        """
+        if self._is_leader():
+            self._publisher.announce()
             self._location_keys.announce()
 
     def once(self) -> None:
-        """Do what is due. May be repeated."""
-        if not self._leads():
+        """Publish the site record, start a stability round if due, and compact
+        records. Leader only; idempotent.
+        """
+        if not self._is_leader():
             return
         self.announce()
-        # Alone, this site is all that there are.
-        self._log.join_round(None, begin=True)
-        if self._log.stale_reason:
+        # A site without peers completes the round by itself.
+        self._records.join_round(None, begin=True)
+        if self._records.stale_reason:
             return
-        record_compaction.relieve(self._log, self._site, self._syncs.members())
-        if self._log.replicates:
-            return  # other sites' reads are not known here
-        tombstone_gc.collect(
-            self._log, self._syncs.members(), self._trash_days, self._found
+        record_compaction.relieve(
+            self._records, self._site, self._syncs.members()
         )
-        record_compaction.fold(self._log, self._site, self._syncs.members())
+        if self._records.replicates:
+            return  # reads in progress at other sites are unknown
+        tombstone_gc.collect(
+            self._records,
+            self._syncs.members(),
+            self._trash_days,
+            self._tombstone_stats,
+        )
+        record_compaction.fold(
+            self._records, self._site, self._syncs.members()
+        )

@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which sites run, as far as it can be found out from here.
+"""Classifies other sites as alive, suspect or down.
 
-Each site finds out whether those answer with which it exchanges
-(``core.failure_detector``). Of one that does not, it asks some others, so that a link
-which is cut is not taken for a site that is down. Hundreds of sites would talk
-about nothing else if each watched all: those with which it does not exchange
-are tried when somebody asks.
+Each site monitors its gossip peers (``core.failure_detector``). If a peer does
+not respond, the site asks a few others about it (an indirect probe), so that a
+broken link is not mistaken for a failed site. Monitoring all sites would not
+scale to hundreds, so the remaining sites are probed only on demand.
 """
 
 import enum
@@ -23,31 +22,33 @@ from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.sync.peer_sync import PeerSync
 
 CALL = '/v1/reach'
-# Who answered so lately is not tried for somebody who asks now, and who did
-# within the longer time answers still, as far as is known.
+# A site contacted within the first period is not probed again. A site that
+# responded within the second period is assumed to be alive.
 _FRESH_SECONDS = 3.0
 _RECENT_SECONDS = 60.0
-# How long is waited for those that are tried, and for how many at once: others
-# have to be exchanged with meanwhile.
+# Timeout, poll interval and concurrency of direct probes. The limit leaves
+# threads for replication.
 _WAIT_SECONDS = 5.0
-_LOOK_SECONDS = 0.02
+_POLL_SECONDS = 0.02
 _AT_ONCE = 16
-# How soon others are asked about one that is away, and again, since they may
-# not know yet; how often in the end; how many, and for how many sites at most.
+# First and longest interval between indirect probes, which are repeated
+# because other sites may not know yet. Then the number of sites to ask, and
+# the maximum number of sites per request.
 _WATCH_SECONDS = 5.0
 _CONFIRM_SECONDS = 60.0
 _WITNESSES = 3
 _ASKED_MAXIMUM = 64
-# One site is tried on behalf of others in so long, whatever they ask: each may
-# keep a thread for many seconds.
-_FAVOUR_SECONDS = 5.0
+# Minimum interval between probes on behalf of other sites. Each probe can
+# occupy a thread for many seconds.
+_PROXY_PROBE_SECONDS = 5.0
 
 
 class State(enum.StrEnum):
-    """How a site fares.
+    """Liveness of a remote site.
 
-    A suspected one does not answer here, and it calls here itself, another
-    site reaches it, or nobody else could be asked.
+    An unresponsive site is SUSPECT rather than DOWN if it still sends requests
+    to this site, if another site reaches it, or if no other site could be
+    asked.
     """
 
     ALIVE = 'alive'
@@ -55,154 +56,169 @@ class State(enum.StrEnum):
     DOWN = 'down'
 
 
-class Found(NamedTuple):
-    """What was found out about a site.
+class SiteLiveness(NamedTuple):
+    """The liveness of a remote site.
 
-    :ivar reached_by: another site that reaches it, where this one does not
+    :ivar reached_by: another site that can reach it although this site cannot,
+        or None
     """
 
     state: State
     reached_by: str | None = None
 
 
-class Reach:
-    """Finds out which peers run.
+class LivenessMonitor:
+    """Determines which peers are alive, by direct probes and by asking other
+    peers.
 
-    :param syncs: the exchange with them
-    :ivar worker: asks others about those that are away
+    :param syncs: the per-site synchronizers, which send the direct probes
+    :ivar worker: periodically asks other peers about unreachable sites
     """
 
     def __init__(self, syncs: PeerSyncs):
         self._syncs = syncs
-        # Site that is away -> what others say of it.
-        self._confirmed: dict[str, Found] = {}
-        self._confirm_due = self._favour_due = -math.inf
+        # Result of the indirect probes for each unreachable site.
+        self._confirmed: dict[str, SiteLiveness] = {}
+        self._confirm_due = self._proxy_probe_due = -math.inf
         self._pause = _CONFIRM_SECONDS
         self.worker = Worker('probes', self._run)
 
     def _run(self) -> float:
-        away = [
+        unreachable = [
             site
             for site, sync in self._syncs.items()
             if sync.reachable is False and not sync.retired
         ]
         now = time.monotonic()
-        if self._confirmed.keys() != {*away}:
+        if self._confirmed.keys() != {*unreachable}:
             self._confirm_due, self._pause = now, _WATCH_SECONDS
         if now >= self._confirm_due:
-            self._confirm(away)
+            self._confirm(unreachable)
             self._confirm_due = now + self._pause
             self._pause = min(2 * self._pause, _CONFIRM_SECONDS)
         return _WATCH_SECONDS
 
     def status(self, sync: PeerSync) -> dict[str, Any]:
-        """Return what a status tells of a peer: how it fares, as far as is
-        known without asking anybody; None: it was not tried yet."""
-        found = None
+        """Return a peer's cached ``state`` and ``reached_by`` for the agent
+        status. Both are None before the first contact.
+        """
+        liveness = None
         if sync.reachable:
-            found = Found(State.ALIVE)
+            liveness = SiteLiveness(State.ALIVE)
         elif sync.reachable is False:
-            found = self._away(sync.peer.site)
+            liveness = self._unreachable_state(sync.peer.site)
         return {
-            'state': None if found is None else found.state.value,
-            'reached_by': None if found is None else found.reached_by,
+            'state': None if liveness is None else liveness.state.value,
+            'reached_by': None if liveness is None else liveness.reached_by,
         }
 
     def reached_by(self, sync: PeerSync) -> str | None:
-        """Return another site that reaches a peer which does not answer here,
-        as far as is known."""
-        return self._away(sync.peer.site).reached_by
+        """Return another site that is known to reach an unreachable peer, or
+        None.
+        """
+        return self._unreachable_state(sync.peer.site).reached_by
 
-    def _away(self, site: str) -> Found:
-        found = self._confirmed.get(site, Found(State.SUSPECT))
-        if found.state is State.DOWN and self._syncs.has_asked(site):
-            return Found(State.SUSPECT)
-        return found
+    def _unreachable_state(self, site: str) -> SiteLiveness:
+        liveness = self._confirmed.get(site, SiteLiveness(State.SUSPECT))
+        if liveness.state is State.DOWN and self._syncs.has_asked(site):
+            return SiteLiveness(State.SUSPECT)
+        return liveness
 
-    # -- asking -----------------------------------------------------------
-    def look(self) -> dict[str, Found]:
-        """Return how the peers fare, all of them. Takes seconds where some
-        don't answer."""
+    # -- probing ----------------------------------------------------------
+    def look(self) -> dict[str, SiteLiveness]:
+        """Probe all peers that are not retired, and return their liveness by
+        site name.
+
+        Blocks for several seconds if a peer does not respond.
+        """
         syncs = {
             site: sync
             for site, sync in self._syncs.items()
             if not sync.retired
         }
         tried = self._try(syncs)
-        away = sorted(
+        unreachable = sorted(
             site
             for site, sync in syncs.items()
             if not (_answers(sync) if site in tried else sync.reachable)
         )
-        self._confirm(away)
+        self._confirm(unreachable)
         return {
-            site: self._away(site) if site in away else Found(State.ALIVE)
+            site: self._unreachable_state(site)
+            if site in unreachable
+            else SiteLiveness(State.ALIVE)
             for site in syncs
         }
 
     @staticmethod
     def _try(syncs: Mapping[str, PeerSync]) -> set[str]:
-        """Have those peers tried that did not answer just now, and wait for
-        that; return which were."""
+        """Probe the peers that were not just contacted, wait for the results,
+        and return the probed sites.
+        """
         fresh = time.monotonic() - _FRESH_SECONDS
         left = [site for site, sync in syncs.items() if sync.tried < fresh]
-        # Some seconds for each of those that are tried at once.
-        ends = time.monotonic() + _WAIT_SECONDS * math.ceil(
+        # Scale the deadline with the number of sites to probe.
+        deadline = time.monotonic() + _WAIT_SECONDS * math.ceil(
             len(left) / (4 * _AT_ONCE)
         )
         tried = set[str]()
         waiting: list[str] = []
-        while (left or waiting) and time.monotonic() < ends:
+        while (left or waiting) and time.monotonic() < deadline:
             for site in left[: _AT_ONCE - len(waiting)]:
                 syncs[site].ask_soon()
                 waiting.append(site)
                 tried.add(site)
             left = [site for site in left if site not in tried]
-            time.sleep(_LOOK_SECONDS)
+            time.sleep(_POLL_SECONDS)
             waiting = [site for site in waiting if syncs[site].tried < fresh]
         return tried
 
-    def _confirm(self, away: Collection[str]) -> None:
-        """Ask others about the sites that are away."""
-        others = self._ask_others(away) if away else {}
-        found = {}
-        for site in away:
-            says = {
-                other: bool(its[site])
-                for other, its in others.items()
-                if site in its
+    def _confirm(self, unreachable: Collection[str]) -> None:
+        """Update the state of unreachable sites by asking other peers."""
+        others = self._ask_others(unreachable) if unreachable else {}
+        results = {}
+        for site in unreachable:
+            reaches = {
+                other: bool(reached[site])
+                for other, reached in others.items()
+                if site in reached
             }
-            by = next((other for other, does in says.items() if does), None)
+            by = next(
+                (other for other, can_reach in reaches.items() if can_reach),
+                None,
+            )
             if by is not None:
-                found[site] = Found(State.SUSPECT, by)
-            elif says:
-                found[site] = Found(State.DOWN)
+                results[site] = SiteLiveness(State.SUSPECT, by)
+            elif reaches:
+                results[site] = SiteLiveness(State.DOWN)
             else:
-                found[site] = Found(State.SUSPECT)
+                results[site] = SiteLiveness(State.SUSPECT)
                 if others:
-                    # Those who do not know change nothing.
-                    found[site] = self._confirmed.get(site, found[site])
-        self._confirmed = found
+                    # No peer had information, so keep the previous state.
+                    results[site] = self._confirmed.get(site, results[site])
+        self._confirmed = results
 
     def _ask_others(
-        self, away: Collection[str]
+        self, unreachable: Collection[str]
     ) -> dict[str, Mapping[str, Any]]:
-        """Return what others say: site -> which of those that are away it
-        reaches."""
+        """Ask some peers about unreachable sites. Return, for each peer, which
+        of the sites it reaches.
+        """
         peers = sorted(
             (
                 sync.peer
                 for site, sync in self._syncs.items()
-                if sync.reachable and site not in away
+                if sync.reachable and site not in unreachable
             ),
             key=lambda peer: peer.rtt or math.inf,
         )
-        # Near ones and far ones, since a cut may have the near ones on this
-        # side; others each time, since none knows all; and who reached one
-        # that is away, or what is told of it would change each time.
+        # Ask both near and far peers, because the near ones may be on this
+        # side of a partition. Rotate them, because no peer knows all sites.
+        # Also ask the peers that reached a site last time, so that its state
+        # does not flap.
         step = -(-len(peers) // _WITNESSES) or 1
         turn = int(time.monotonic() / _WATCH_SECONDS) % step
-        reached_by = {its.reached_by for its in self._confirmed.values()}
+        reached_by = {result.reached_by for result in self._confirmed.values()}
         before = [peer for peer in peers if peer.site in reached_by]
         peers = [
             *peers[turn::step],
@@ -212,26 +228,31 @@ class Reach:
                 if peer not in peers[turn::step]
             ),
         ]
-        asked = {'sites': sorted(away)[:_ASKED_MAXIMUM]}
+        request = {'sites': sorted(unreachable)[:_ASKED_MAXIMUM]}
 
         def ask(peer: PeerClient) -> Any:
             try:
-                return peer.ask(CALL, asked).get('reached')
+                return peer.ask(CALL, request).get('reached')
             except errors.GeoError:
                 return None  # this peer may be down as well
 
         with ThreadPoolExecutor(_WITNESSES) as pool:
-            said = zip(peers, pool.map(ask, peers), strict=True)
+            responses = zip(peers, pool.map(ask, peers), strict=True)
             return {
-                peer.site: its for peer, its in said if isinstance(its, dict)
+                peer.site: result
+                for peer, result in responses
+                if isinstance(result, dict)
             }
 
-    # -- answering --------------------------------------------------------
+    # -- request handling -------------------------------------------------
     def answer(self, document: Mapping[str, Any]) -> dict[str, Any]:
-        """Tell another site which of some this one reaches, as far as is
-        known here.
+        """Handle a peer's indirect probe: report which of the listed sites
+        this site can reach.
 
-        :raises PeerMisbehaved: it asks for none, or for too many
+        :param document: request with ``sites``, a list of at most 64 site
+            names
+        :returns: ``{'reached': {site: bool}}``, without sites of unknown state
+        :raises PeerMisbehaved: the list is missing, malformed or too long
         """
         sites = document.get('sites')
         if (
@@ -239,7 +260,10 @@ class Reach:
             or len(sites) > _ASKED_MAXIMUM
             or not all(map(fields.is_name, sites))
         ):
-            raise errors.PeerMisbehaved('sites is missing or malformed')
+            raise errors.PeerMisbehaved(
+                'the "sites" field of the probe request is missing or '
+                'malformed'
+            )
         reached, unknown = {}, []
         for site in sites:
             sync = self._syncs.get(site)
@@ -250,15 +274,15 @@ class Reach:
             else:
                 unknown.append(sync)
         now = time.monotonic()
-        if unknown and now >= self._favour_due:
-            self._favour_due = now + _FAVOUR_SECONDS
-            # For whoever asks again.
+        if unknown and now >= self._proxy_probe_due:
+            self._proxy_probe_due = now + _PROXY_PROBE_SECONDS
+            # Probe now, so that a repeated request gets a result.
             unknown[0].ask_soon()
         return {'reached': reached}
 
 
 def _answers(sync: PeerSync) -> bool:
-    """Say whether a peer answered of late."""
+    """Return True if a peer has responded recently."""
     return bool(sync.reachable) and (
         time.monotonic() - sync.answered < _RECENT_SECONDS
     )

@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which sites take part: their records, retirement, and what each has seen.
+"""Reads and changes site records: membership, retirement, readmission and
+revocation.
 
-A site's record is written by the site itself (where its node is, and which
-sites it lets in), and by whoever retires it. A retired site holds nothing up,
-and is not listened to: what it wrote meanwhile must not slip in beside what
-was forgotten without it. Its certificates never count again. It comes back
-when an operator admits it at another site, with new ones, and begins anew.
+A site writes its own record (its nodes and the sites that it trusts), and
+another site writes to it to retire it. A retired site no longer blocks
+tombstone collection. Its requests are rejected, because its writes could
+resurrect records that were collected without it, and its certificates are
+revoked permanently. To return, it must be readmitted at another site, get new
+certificates and bootstrap again.
 """
 
 import logging
@@ -31,13 +33,18 @@ from glance_geo.replication.sync.ingest import take_one
 LOG = logging.getLogger(__name__)
 
 NODES_MAXIMUM = 16
-"""How many nodes of one site are known to others."""
+"""Maximum number of nodes per site that other sites take into account."""
 Nodes = Mapping[NodeName, Address | None]
-"""The nodes of a site, and where each is reached, if it says so."""
+"""Maps each node of a site to its advertised address, or None."""
 
 
 def retired(record: Record | None) -> dict[str, Any] | None:
-    """Return when and where a site was retired; None: it was not."""
+    """Return the retirement details of a site record, or None if the site is
+    not retired.
+
+    The keys are ``by`` (the retiring site), ``at`` (Unix time) and, after
+    readmission, ``admitted``.
+    """
     return (
         None
         if record is None
@@ -46,181 +53,210 @@ def retired(record: Record | None) -> dict[str, Any] | None:
 
 
 def revoked(record: Record | None) -> int:
-    """Return until when a site's certificates are revoked, in microseconds
-    since 1970; 0: none is."""
+    """Return a site's revocation time in microseconds since 1970, or 0 if
+    there is none.
+
+    All of the site's certificates issued up to that time are revoked.
+    """
     return 0 if record is None else record.extra.get(REVOKED, 0)
 
 
 def nodes_of(record: Record | None, site: str) -> Nodes:
-    """Return the nodes of a site, as it says.
+    """Return the nodes listed in a site's record, each mapped to its address
+    or None.
 
-    :param record: the site's; None: there is none yet
+    :param record: the site's record; if None, one node with the default name
+        is assumed
     """
-    said = {} if record is None else resolved_values(record).get('site') or {}
-    # It tells of its own nodes only, and not of so many that all have to
-    # keep connections to them.
-    found = [
+    advertised = (
+        {} if record is None else resolved_values(record).get('site') or {}
+    )
+    # Accept only the site's own nodes, and limit their number, because other
+    # sites keep connections to them.
+    names = [
         name
-        for name in sorted(said.get('nodes') or ())
+        for name in sorted(advertised.get('nodes') or ())
         if name.startswith(f'{site}/')
     ][:NODES_MAXIMUM]
-    if found:
+    if names:
         return {
-            NodeName(name): topology.parse_address(said['nodes'][name])
-            for name in found
+            NodeName(name): topology.parse_address(advertised['nodes'][name])
+            for name in names
         }
     # The site has a single node.
     return {
-        NodeName(said.get('node') or node_name(site)): topology.parse_address(
-            said.get('address')
-        )
+        NodeName(
+            advertised.get('node') or node_name(site)
+        ): topology.parse_address(advertised.get('address'))
     }
 
 
 def nodes_at(records: Iterable[Record]) -> list[NodeName]:
-    """Return the nodes of some sites, one site after another.
+    """Return the node names of several sites, grouped by site.
 
-    :param records: the sites'
+    :param records: the records of the sites
     """
     return [node for site in records for node in nodes_of(site, site.id)]
 
 
-def retired_sites(found: Iterable[Record]) -> set[str]:
-    """Return the names of those sites that are retired."""
-    return {record.id for record in found if retired(record)}
+def retired_sites(site_records: Iterable[Record]) -> set[str]:
+    """Return the names of the retired sites among the given site records."""
+    return {record.id for record in site_records if retired(record)}
 
 
-def members(log: RecordReader, named: Iterable[str]) -> list[str]:
-    """Return the names of the sites that take part.
+def members(records: RecordReader, named: Iterable[str]) -> list[str]:
+    """Return the sorted names of all member sites, that is, the known sites
+    that are not retired.
 
-    :param named: sites that count though they have no record yet
-    :raises RecordCorrupt, RecordTooNew: a site's record can't be read:
-        nothing may be decided without it
+    :param named: sites to include even if they have no record yet
+    :raises RecordCorrupt, RecordTooNew: a site record is unreadable, so the
+        membership is unknown
     """
-    known = list(log.sites())
+    site_records = list(records.sites())
     return sorted(
-        ({record.id for record in known} | {*named}) - retired_sites(known)
+        ({record.id for record in site_records} | {*named})
+        - retired_sites(site_records)
     )
 
 
-def read_pages(log: RecordReader) -> bool:
-    """Say whether every site that takes part reads pages of holdings: each
-    says so in its record.
+def all_support_index_pages(records: RecordReader) -> bool:
+    """Return True if every member site advertises support for replica index
+    pages (compacted replica reports).
 
-    :raises RecordCorrupt, RecordTooNew: a site's record can't be read
+    :raises RecordCorrupt, RecordTooNew: a site record is unreadable
     """
     return all(
         (resolved_values(record).get('site') or {}).get('pages')
-        for record in log.sites()
+        for record in records.sites()
         if not retired(record)
     )
 
 
 def leaving(record: Record | None) -> bool:
-    """Say whether a site is about to leave, and hands on what it has."""
+    """Return True if a site record marks the site as draining: handing off its
+    replicas before a shutdown.
+    """
     return record is not None and bool(resolved_values(record).get('leaving'))
 
 
-def set_leaving(log: SiteRecords, site: str, leaves: bool) -> bool:
-    """Say at this site that it is about to leave, or not any more; return
-    whether that is new."""
-    if leaving(log.get('site', site)) is leaves:
+def set_leaving(records: SiteRecords, site: str, leaves: bool) -> bool:
+    """Set or clear the draining flag in a site's record. Return True if the
+    flag changed.
+    """
+    if leaving(records.get('site', site)) is leaves:
         return False
-    log.update('site', site, lambda present: {'leaving': leaves})
+    records.update('site', site, lambda present: {'leaving': leaves})
     return True
 
 
-def learn(log: SiteRecords, encoded: bytes) -> bool:
-    """Take in what a peer that refuses this site has of its record.
+def learn(records: SiteRecords, encoded: bytes) -> bool:
+    """Merge this site's own record, as sent by a peer that rejects this site
+    as retired.
 
-    By merging: a peer that has not heard yet that the site was taken back
-    says nothing new.
+    Because the record is merged, an outdated copy cannot undo a readmission.
 
-    :returns: whether it was new
-    :raises PeerMisbehaved: it is another record
+    :returns: True if the local record changed
+    :raises PeerMisbehaved: the peer sent a different or invalid record
     """
-    own = incarnation_site(log.incarnation)
-    return take_one(log, encoded, f'site/{own}')
+    own = incarnation_site(records.incarnation)
+    return take_one(records, encoded, f'site/{own}')
 
 
-def farewell(log: SiteRecords, site: str, since: Mapping[str, Any]) -> str:
-    """Say what to do at a site that was retired."""
+def retired_write_message(
+    records: SiteRecords, site: str, since: Mapping[str, Any]
+) -> str:
+    """Return the error message for writes at a retired site, with recovery
+    instructions.
+
+    :param since: the retirement details from ``retired``
+    """
     return (
-        f'site {site} was retired at site {since["by"]} and takes no more '
-        f'writes: no other site would hear of them. Use another site. '
-        f'{way_back(log, site, since)}'
+        f'site {site} was retired at site {since["by"]} and no longer '
+        'accepts writes, because they would not be replicated. Use another '
+        f'site. {rejoin_instructions(records, site, since)}'
     )
 
 
-def mark(log: SiteRecords, site: str, marker: Path) -> None:
-    """Say in a file whether a site may take writes: it is there if not, and
-    says what to do."""
-    since = retired(log.get('site', site))
+def mark(records: SiteRecords, site: str, marker: Path) -> None:
+    """Create the marker file if the site is retired, and remove it otherwise.
+
+    glance-api rejects writes while the file exists. The file contains the
+    error message.
+    """
+    since = retired(records.get('site', site))
     if since is None:
         marker.unlink(missing_ok=True)
         return
     if not marker.exists():
         LOG.error(
-            'Site %s was retired at site %s: it takes no more writes',
+            'Site %s was retired at site %s and no longer accepts writes',
             site,
             since['by'],
         )
-    # What to do changes once it is admitted.
+    # Always rewrite the file, because the instructions change after
+    # readmission.
     fresh = marker.with_suffix('.new')
     with open(fresh, 'w', encoding='utf-8', opener=ownership.opener) as file:
-        file.write(farewell(log, site, since))
+        file.write(retired_write_message(records, site, since))
     fresh.replace(marker)
 
 
-def refusal(log: SiteRecords, site: str, since: Mapping[str, Any]) -> str:
-    """Say to a retired site why it is not answered."""
+def refusal(records: SiteRecords, site: str, since: Mapping[str, Any]) -> str:
+    """Return the error message with which requests from a retired site are
+    rejected.
+
+    :param since: the retirement details from ``retired``
+    """
     return (
         f'site {site} was retired at site {since["by"]}. '
-        f'{way_back(log, site, since)}'
+        f'{rejoin_instructions(records, site, since)}'
     )
 
 
-def way_back(log: SiteRecords, site: str, since: Mapping[str, Any]) -> str:
-    """Say how a retired site comes back."""
+def rejoin_instructions(
+    records: SiteRecords, site: str, since: Mapping[str, Any]
+) -> str:
+    """Return operator instructions for making a retired site a member again.
+
+    :param since: the retirement details from ``retired``
+    """
     admitted = since.get('admitted')
     by = (admitted or since)['by']
     first = (
-        f'It was admitted at site {by}: to take it back,'
+        f'It was admitted at site {by}: to rejoin,'
         if admitted
-        else f'To take it back, run "glance-geo site admit {site}" at '
-        f'site {by} or another one that takes part,'
+        else f'To rejoin, run "glance-geo site admit {site}" at site {by} or '
+        'another active site,'
     )
     last = (
         'restart glance-geo-agent'
-        if log.replicates
+        if records.replicates
         else f'stop glance-api and glance-geo-agent, run "glance-geo site '
         f'bootstrap --from {by}", and start them again'
     )
     return (
-        f'{first} make new keys for it where the authority is '
-        f'("glance-geo site init {site} --overwrite"), and at {site} '
-        f'{last}'
+        f'{first} create new keys for it on the host with the CA '
+        f'("glance-geo site init {site} --overwrite"), and at {site} {last}'
     )
 
 
-def admit(log: SiteRecords, site: str, by: str) -> bool:
-    """Let a retired site come back: it may begin anew, with new keys.
+def admit(records: SiteRecords, site: str, by: str) -> bool:
+    """Readmit a retired site, so that it can rejoin with new keys.
 
-    May be repeated.
-
-    :returns: whether it has to begin anew; where the engine replicates it
-        has all that there is, and takes part at once
-    :raises PeerRefused: it is not retired, as far as is known here
+    :param by: name of this site
+    :returns: True if the site must bootstrap first; False if the metadata
+        backend replicates itself, so that the site is a member immediately
+    :raises PeerRefused: the site is not retired according to the local records
     """
 
     def change(present: Record | None) -> dict[str, Any]:
         since = retired(present)
         if since is None:
             raise errors.PeerRefused(
-                f'site {site} is not retired, as far as site {by} knows: a '
-                f'new site is let in by [glance_geo] peers'
+                f'site {site} is not retired according to site {by}: to add '
+                'a new site, list it in [glance_geo] peers'
             )
-        if log.replicates:
+        if records.replicates:
             return {'retired': None}
         return {
             'retired': {
@@ -230,26 +266,28 @@ def admit(log: SiteRecords, site: str, by: str) -> bool:
         }
 
     # Revoke the old keys now if the retirement did not revoke them.
-    log.update(
+    records.update(
         'site',
         site,
         change,
         extra=None
-        if revoked(log.get('site', site))
+        if revoked(records.get('site', site))
         else {REVOKED: time.time_ns() // 1000},
     )
-    return not log.replicates
+    return not records.replicates
 
 
-def revoke(log: SiteRecords, current: Certificate) -> None:
-    """Revoke a site's certificates from before its current one: whoever has
-    a copy of those keys is refused. May be repeated.
+def revoke(records: SiteRecords, current: Certificate) -> None:
+    """Revoke all certificates of a site that were issued before ``current``.
+    Idempotent.
 
-    :raises PeerRefused: no such site is known
+    :raises PeerRefused: the site is unknown
     """
-    if log.get('site', current.site) is None:
-        raise errors.PeerRefused(f'no site {current.site} is known here')
-    log.update(
+    if records.get('site', current.site) is None:
+        raise errors.PeerRefused(
+            f'site {current.site} is unknown at this site'
+        )
+    records.update(
         'site',
         current.site,
         lambda present: {},
@@ -257,10 +295,11 @@ def revoke(log: SiteRecords, current: Certificate) -> None:
     )
 
 
-def take_back(log: SiteRecords, site: str) -> None:
-    """Let a site take part again that begins anew.
+def reinstate(records: SiteRecords, site: str) -> None:
+    """Clear the retirement of a readmitted site when it bootstraps. Does
+    nothing for an active site.
 
-    :raises SiteRetired: it was retired, and nobody has admitted it
+    :raises SiteRetired: the site is retired and has not been readmitted
     """
 
     def change(present: Record | None) -> dict[str, Any] | None:
@@ -268,7 +307,7 @@ def take_back(log: SiteRecords, site: str) -> None:
         if since is None:
             return None
         if not since.get('admitted'):
-            raise errors.SiteRetired(refusal(log, site, since))
+            raise errors.SiteRetired(refusal(records, site, since))
         return {'retired': None}
 
-    log.update('site', site, change)
+    records.update('site', site, change)

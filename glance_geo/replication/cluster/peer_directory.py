@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whom a node talks to: other sites, and the other nodes of its own."""
+"""Assembles the components with which a node finds and contacts other sites
+and the other nodes of its site.
+"""
 
 import functools
 from collections.abc import Callable, Mapping, Sequence
@@ -11,44 +13,48 @@ from glance_geo.core.topology import Address, NodeName
 from glance_geo.replication import status
 from glance_geo.replication.cluster import leader_tasks
 from glance_geo.replication.cluster.admission import Admission
-from glance_geo.replication.cluster.duplicate_identity import Twins
+from glance_geo.replication.cluster.duplicate_identity import (
+    DuplicateSiteDetector,
+)
 from glance_geo.replication.cluster.leader import (
-    Alone,
-    Presence,
+    NodeHeartbeat,
+    SingleNodeRegistry,
     check_certificate,
     own_nodes,
-    reaching_all,
+    with_node_failover,
 )
-from glance_geo.replication.cluster.site_status import Standing
+from glance_geo.replication.cluster.site_status import SiteRecordPublisher
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.node_clients import Connect, NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.worker import Worker
 
 
-class Contacts:
-    """Knows the other nodes, and has them know this one.
+class PeerDirectory:
+    """A node's view of the cluster: trusted sites, the nodes of its own site,
+    and clients for them.
 
-    :param site: of this node; ``node``: its name
-    :param peers: the sites in its own ``peers``
-    :param address: returns where this node is reached; None: nobody is told
-    :param connect: makes clients of other agents; None: ``peers`` has all
-    :param shared: the nodes of this site; None: it has no other
-    :param changed: called when another node leads, stops or comes
-    :ivar admission: says which sites are let in
-    :ivar connect: reaches a site by any of its nodes
-    :ivar twins: finds agents that must not run; None: it is not looked for
-    :ivar presence: this node among those of its site
-    :ivar nodes: clients of single nodes
-    :ivar led: the site's records, which change here while this node leads
-    :ivar standing: what the site says of itself
+    :param site: name of this site
+    :param node: name of this node
+    :param peers: clients for the sites in the ``peers`` option
+    :param address: returns this node's advertised address, or None
+    :param connect: creates clients for other agents; None disables discovery
+    :param shared: the site's node registry; None for a single-node site
+    :param changed: called when the leader changes, or a node joins or leaves
+    :ivar admission: decides which sites are trusted
+    :ivar connect: creates clients that fail over between a site's nodes
+    :ivar twins: detects another agent with this site's name; None if disabled
+    :ivar presence: sends this node's heartbeats and knows the leader
+    :ivar nodes: clients for individual nodes
+    :ivar led: record store that writes only while this node is the leader
+    :ivar standing: publishes this site's record
     """
 
     def __init__(
         self,
         site: str,
         node: str,
-        log: SiteRecords,
+        records: SiteRecords,
         peers: Sequence[PeerClient],
         address: Callable[[], Address | None],
         connect: Connect | None,
@@ -57,21 +63,23 @@ class Contacts:
     ):
         self.site, self.node = site, NodeName(node)
         named = [peer.site for peer in peers]
-        self.admission = Admission(log, site, named)
+        self.admission = Admission(records, site, named)
         self.admission.expect((peer.site, peer.host) for peer in peers)
         for peer in peers:
             peer.others = functools.partial(self.admission.reached, peer.site)
         self.twins = (
-            Twins(log, site, self.node, connect)
+            DuplicateSiteDetector(records, site, self.node, connect)
             if shared is None and connect is not None
             else None
         )
         check = self.twins.check if self.twins else lambda address: None
-        self.presence = Presence(
-            shared or Alone(self.node, check), address, changed
+        self.presence = NodeHeartbeat(
+            shared or SingleNodeRegistry(self.node, check), address, changed
         )
         self.connect = (
-            None if connect is None else reaching_all(self.admission, connect)
+            None
+            if connect is None
+            else with_node_failover(self.admission, connect)
         )
         self.nodes = NodeClients(
             site,
@@ -80,8 +88,8 @@ class Contacts:
             self.admission.nodes_of,
             self.connect,
         )
-        self.led = leader_tasks.led(log, self.presence.is_leader)
-        self.standing = Standing(
+        self.led = leader_tasks.leader_only(records, self.presence.is_leader)
+        self.standing = SiteRecordPublisher(
             site,
             node,
             self.led,
@@ -95,11 +103,11 @@ class Contacts:
         return own_nodes(self.site, self.admission, self.presence)
 
     def join(self, own: Certificate) -> None:
-        """Begin to take part in the site.
+        """Register this node with its site, and verify its certificate.
 
-        :param own: what this node shows others
-        :raises ConfigurationInvalid: it is another one's, or another agent
-            runs that must not
+        :param own: this node's certificate
+        :raises ConfigurationInvalid: the certificate belongs to another node,
+            or another agent runs under the same name
         """
         self.presence.join()
         check_certificate(own, self.presence.list_nodes(), self.node)
@@ -109,7 +117,9 @@ class Contacts:
         self.nodes.worker.start()
 
     def stop(self) -> None:
-        """End, and let another node lead."""
+        """Close the node clients and leave the registry, so that another node
+        can become the leader.
+        """
         self.nodes.close()
         self.presence.stop()
 
@@ -118,7 +128,9 @@ class Contacts:
         return [self.presence.worker, self.nodes.worker]
 
     def status(self) -> dict[str, Any]:
-        """Return what ``glance-geo status`` shows of them."""
+        """Return the nodes, software release and trusted sites for
+        ``glance-geo status``.
+        """
         return {
             'nodes': status.nodes_status(self._own_nodes()),
             'release': self.standing.release,

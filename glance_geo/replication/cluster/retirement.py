@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Retiring a site, and what is lost with it: what it alone has."""
+"""Retires a site, after checking that no writes or image data exist only
+there.
+"""
 
 import dataclasses
 import time
@@ -21,45 +23,52 @@ from glance_geo.core.replicas import (
 from glance_geo.core.topology import pruned_key
 from glance_geo.replication.cluster.membership import nodes_at, retired
 
-# How many images a refusal names.
+# Maximum number of images listed in an error message.
 _NAMED = 20
 
 
 @dataclasses.dataclass(frozen=True, order=True)
-class OnlyCopy:
-    """An image whose bits a single site has, as far as is known."""
+class SoleReplica:
+    """An image whose data is known to exist at only one site: its ID, name and
+    size in bytes.
+    """
 
     image: str
     name: str | None
     size: int | None
 
 
-def only_copies(
-    log: RecordReader, site: str, gives_up: bool = False
-) -> list[OnlyCopy]:
-    """Return the images whose bits are lost with a site.
+def find_sole_replicas(
+    records: RecordReader, site: str, skip_unreadable: bool = False
+) -> list[SoleReplica]:
+    """Return the images whose data would be lost if a site were retired.
 
-    Those that no other site that takes part is known to hold whole, nor
-    several in parts. What a site outside serves (``http``) is not lost.
+    These are images at that site for which no other member site has a complete
+    replica, and the other sites together have too few shards. Images with an
+    HTTP location are never lost.
 
-    :param gives_up: leave out what can't be read
-    :raises PeerRefused: of a record that can't be read it is not known
+    :param skip_unreadable: ignore unreadable records instead of failing
+    :raises PeerRefused: a record is unreadable, so the result is unknown
     """
     try:
-        return _only_copies(
-            log, log.list if gives_up else log.list_strict, site
+        return _find_sole_replicas(
+            records,
+            records.list if skip_unreadable else records.list_strict,
+            site,
         )
     except (errors.RecordCorrupt, errors.RecordTooNew) as error:
         raise errors.PeerRefused(
-            f'what is lost with site {site} is not known: {error}. If '
-            f'another site has that record, "glance-geo audit" brings it; '
-            f'or give up what it may tell with --force'
+            f'cannot determine which images would be lost with site {site}: '
+            f'{error}. If another site has that record, run "glance-geo '
+            'audit" to restore it, or use --force to ignore the record'
         ) from error
 
 
-def _only_copies(
-    log: RecordReader, records_of: Callable[[str], Iterable[Record]], site: str
-) -> list[OnlyCopy]:
+def _find_sole_replicas(
+    records: RecordReader,
+    records_of: Callable[[str], Iterable[Record]],
+    site: str,
+) -> list[SoleReplica]:
     staying = [
         record
         for record in records_of('site')
@@ -67,149 +76,172 @@ def _only_copies(
     ]
     members = {record.id for record in staying}
     images = [
-        bits
-        for bits in map(read_image_info, records_of('image'))
-        if bits.ready and not bits.has_http_location
+        image_info
+        for image_info in map(read_image_info, records_of('image'))
+        if image_info.ready and not image_info.has_http_location
     ]
-    copies = ReplicaMap(log, images, records_of('holding'))
+    replicas = ReplicaMap(records, images, records_of('holding'))
     nodes = nodes_at(staying)
-    found = []
-    for bits in images:
-        there = bool(
-            site in copies.present_at(bits.image)
-            or any(own.site == site for own in bits.site_local)
-            or (bits.home == site and (bits.locations or bits.files))
+    lost = []
+    for image_info in images:
+        is_at_site = bool(
+            site in replicas.present_at(image_info.image)
+            or any(own.site == site for own in image_info.site_local)
+            or (
+                image_info.home == site
+                and (image_info.locations or image_info.files)
+            )
         )
         elsewhere = not members.isdisjoint(
-            copies.complete_at(bits.image)
-        ) or any(own.site in members for own in bits.site_local)
+            replicas.complete_at(image_info.image)
+        ) or any(own.site in members for own in image_info.site_local)
         if (
-            there
+            is_at_site
             and not elsewhere
             and not has_enough_shards(
-                log,
-                bits,
-                (told.report for told in read_reports(log, bits, nodes)),
+                records,
+                image_info,
+                (
+                    entry.report
+                    for entry in read_reports(records, image_info, nodes)
+                ),
             )
         ):
-            found.append(OnlyCopy(bits.image, bits.name, bits.size))
-    return sorted(found, key=lambda copy: copy.image)
+            lost.append(
+                SoleReplica(image_info.image, image_info.name, image_info.size)
+            )
+    return sorted(lost, key=lambda copy: copy.image)
 
 
-def also_holds(lost: Sequence[OnlyCopy]) -> str:
-    """Return, for the end of a refusal, what a site alone holds."""
+def describe_sole_replicas(lost: Sequence[SoleReplica]) -> str:
+    """Return a sentence that lists the images that would be lost, to append to
+    an error. Empty if there are none.
+    """
     if not lost:
         return ''
     named = ', '.join(
         f'{copy.image} ({shorten(str(copy.name))})' for copy in lost[:_NAMED]
     )
     more = ', …' if len(lost) > _NAMED else ''
-    return f'. It alone holds {len(lost)} images: {named}{more}'
+    return f'. It has the only replica of {len(lost)} images: {named}{more}'
 
 
 def retire(
-    log: SiteRecords,
+    records: SiteRecords,
     site: str,
     by: str,
     force: bool,
     has: Context | None = None,
-) -> list[OnlyCopy]:
-    """Release a site from all that waits for it; its holdings end.
+) -> list[SoleReplica]:
+    """Retire a site: remove it from the members, revoke its certificates and
+    mark its replicas as removed.
 
-    :param force: also when it may have writes, or has bits, that are nowhere
-        else
-    :param has: its vector, if it was asked; None: as far as is known
-    :returns: the images whose bits are lost with it
-    :raises PeerRefused: the text says what is missing
+    :param by: name of this site
+    :param force: proceed even if writes or image data exist only at that site
+    :param has: the site's current version vector; None uses its last report
+    :returns: the images whose data is lost with the site
+    :raises PeerRefused: the site is unknown or is this site, or data would be
+        lost without ``force``
     """
-    mine = log.vector()
-    theirs = log.reported_vector(site) if has is None else has
+    local_vector = records.vector()
+    site_vector = records.reported_vector(site) if has is None else has
     if site == by:
         raise errors.PeerRefused(
-            f'site {site} can not retire itself: do it at another one'
+            f'site {site} cannot retire itself: run the command at another '
+            'site'
         )
-    behind = lacking(site, theirs or {}, mine)
-    if log.get('site', site) is None:
-        raise errors.PeerRefused(f'no site {site} is known here')
-    lost = only_copies(log, site, force)
-    if not force and (theirs is None or behind):
+    missing = incarnations_with_missing_writes(
+        site, site_vector or {}, local_vector
+    )
+    if records.get('site', site) is None:
+        raise errors.PeerRefused(f'site {site} is unknown at this site')
+    lost = find_sole_replicas(records, site, force)
+    if not force and (site_vector is None or missing):
         raise errors.PeerRefused(
-            f'site {site} may have writes that are not at site {by}'
+            f'site {site} may have writes that have not been replicated to '
+            f'site {by}'
             + (
-                f' ({", ".join(behind)})'
-                if behind
+                f' ({", ".join(missing)})'
+                if missing
                 else ' (nothing is known of what it has)'
             )
-            + '; bring its link up and try again, or give up what it alone '
-            'has with --force' + also_holds(lost)
+            + '; reconnect the site and try again, or use --force to '
+            'accept the loss of data that exists only there'
+            + describe_sole_replicas(lost)
         )
     if lost and not force:
         raise errors.PeerRefused(
-            f'site {site} has what no other site has{also_holds(lost)}'
-            + '. Have them held elsewhere first (geo_policy=everywhere, or '
-            'geo_sites), copy what is in its own stores into a store that '
-            'all sites share, or give them up with --force'
+            f'retiring site {site} would lose image data{describe_sole_replicas(lost)}'
+            + '. First replicate them to another site '
+            '(geo_policy=everywhere, or geo_sites) and copy data in its '
+            'site-local stores to a store that all sites share, or use '
+            '--force to accept the loss'
         )
     now_us = time.time_ns() // 1000
-    log.update(
+    records.update(
         'site',
         site,
         lambda present: {'retired': {'by': by, 'at': now_us // 1_000_000}},
         extra={REVOKED: now_us},
     )
-    end_holdings(log, 'site', site)
+    remove_replica_reports(records, 'site', site)
     return lost
 
 
-def lacking(site: str, wrote: Context, seen: Context) -> list[str]:
-    """Return the incarnations of a site of which somebody lacks writes.
+def incarnations_with_missing_writes(
+    site: str, wrote: Context, seen: Context
+) -> list[str]:
+    """Return the incarnations (writer IDs) of ``site`` that have writes
+    missing from ``seen``.
 
-    :param wrote: the site's vector
-    :param seen: that of whoever may lack some
+    :param wrote: the version vector of ``site``
+    :param seen: the version vector of the site that may be missing writes
     """
     return [
         name
         for name, number in wrote.items()
         if name.startswith(f'{site}.')
-        and name != pruned_key(site)  # all had that whole
+        and name != pruned_key(site)  # every site has all pruned writes
         and vectors.gapless(seen.get(name, 0)) < vectors.gapless(number)
     ]
 
 
-def release(log: SiteRecords, site: str, by: str, vector: object) -> None:
-    """Retire a site that asks for it, where nothing is lost with it.
+def release(records: SiteRecords, site: str, by: str, vector: object) -> None:
+    """Retire a site at its own request, provided that no data would be lost.
 
-    :param vector: what it has
-    :raises PeerRefused: the text says what is missing here
+    :param by: name of this site
+    :param vector: the unvalidated version vector that the site sent
+    :raises PeerRefused: writes or image data exist only at that site
     """
-    retire(log, site, by, False, validation.parse_vector(vector))
+    retire(records, site, by, False, validation.parse_vector(vector))
 
 
-def end_holdings(log: SiteRecords, of: str, name: str) -> None:
-    """Write that nothing is at a site, or a node, any more.
+def remove_replica_reports(records: SiteRecords, of: str, name: str) -> None:
+    """Mark all replica reports of a site or node as removed.
 
-    :param of: ``site``, or ``node``
+    :param of: ``'site'`` or ``'node'``
+    :param name: name of the site or node
     """
-    for record in log.list('holding'):
+    for record in records.list('holding'):
         if _is_held_by(record, of, name):
-            log.update('holding', record.id, _ended)
+            records.update('holding', record.id, _ended)
 
 
 def _is_held_by(record: Record, of: str, name: str) -> bool:
-    """Say whether a record tells what a site holds, or a node."""
+    """Return True if a record reports replicas of the given site or node."""
     page = replica_index.read_page(record)
     if page is None:
-        return any(holding[of] == name for holding in live_reports([record]))
+        return any(report[of] == name for report in live_reports([record]))
     if of == 'site':
         return replica_index.site_of(page.owner) == name
     return page.owner.removesuffix(replica_index.IPFS_SUFFIX) == name
 
 
 def _ended(present: Record | None) -> dict[str, Any] | None:
-    """Change a holding, or a page, to that of a node which has nothing."""
+    """Return the change that empties a replica report or replica index page."""
     if replica_index.read_page(present) is not None:
         return {replica_index.FIELD: None}
-    holding = resolved_values(present).get('holding') if present else None
-    if not holding or not holding['total']:
+    report = resolved_values(present).get('holding') if present else None
+    if not report or not report['total']:
         return None
-    return {'holding': as_removed(holding)}
+    return {'holding': as_removed(report)}

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which location keys each site accepts: every site says so in its record.
+"""Publishes and compares the keys with which each site verifies signed image
+locations.
 
-Nothing waits for it. It tells an operator who changes the keys how far that
-is: as long as one site accepts a key that was stolen, whoever has it can set
-locations there.
+The result is informational, and shows an operator the progress of a key
+rotation. While any site accepts a stolen key, the thief can set image
+locations at that site.
 """
 
 from __future__ import annotations
@@ -17,51 +18,64 @@ from glance_geo.replication.cluster import membership
 
 FIELD = 'location_keys'
 
-Prints = Mapping[str, str]
-"""Key id -> fingerprint."""
+KeyFingerprints = Mapping[str, str]
+"""Maps a key ID to the key's fingerprint."""
 
-Keys = Callable[[], tuple[Prints, str | None]]
-"""Returns what this site accepts now, the key that signs first, and what is
-wrong with its file."""
+Keys = Callable[[], tuple[KeyFingerprints, str | None]]
+"""Returns the keys that this site accepts (the signing key first), and the
+error from reading the key file, if any.
+"""
 
 
-def no_keys() -> tuple[Prints, str | None]:
+def no_keys() -> tuple[KeyFingerprints, str | None]:
+    """Return an empty set of location keys and no error, for a site without a
+    key file.
+    """
     return {}, None
 
 
-def difference(own: Prints, theirs: Prints | None) -> dict[str, Any]:
-    """Return how a site's keys differ from this one's; empty: in nothing.
+def difference(
+    own: KeyFingerprints, remote: KeyFingerprints | None
+) -> dict[str, Any]:
+    """Compare another site's location key fingerprints with this site's.
 
-    :param theirs: None: the site has not reported its keys
+    :param remote: the other site's keys; None gives ``{'unreported': True}``
+    :returns: key IDs under ``missing``, ``extra`` and ``different``; empty if
+        the keys match
     """
-    if theirs is None:
+    if remote is None:
         return {'unreported': True}
-    found = {
-        'missing': sorted(own.keys() - theirs.keys()),
-        'extra': sorted(theirs.keys() - own.keys()),
+    differences = {
+        'missing': sorted(own.keys() - remote.keys()),
+        'extra': sorted(remote.keys() - own.keys()),
         'different': sorted(
             name
-            for name in own.keys() & theirs.keys()
-            if own[name] != theirs[name]
+            for name in own.keys() & remote.keys()
+            if own[name] != remote[name]
         ),
     }
-    return {how: names for how, names in found.items() if names}
+    return {kind: names for kind, names in differences.items() if names}
 
 
 class SiteKeys:
-    """Says which keys this site accepts, and knows what others say."""
+    """Publishes the fingerprints of the location signing keys that this site
+    accepts, and compares them with other sites'.
+    """
 
-    def __init__(self, site: str, log: SiteRecords, keys: Keys):
+    def __init__(self, site: str, records: SiteRecords, keys: Keys):
         self._site = site
-        self._log = log
+        self._records = records
         self._keys = keys
 
     def announce(self) -> None:
-        """Write what this site accepts, if that is news."""
+        """Write this site's location key fingerprints to its record if they
+        have changed.
+        """
         present = dict(self._keys()[0])
-        # Without any, the file can't be read: what was said may be true.
-        if present and not self._log.stale_reason:
-            self._log.update(
+        # No keys means that the file is unreadable, so the published keys may
+        # still be correct.
+        if present and not self._records.stale_reason:
+            self._records.update(
                 'site',
                 self._site,
                 lambda record: (
@@ -72,17 +86,21 @@ class SiteKeys:
             )
 
     def status(self) -> dict[str, Any]:
-        """Return this site's keys, and how those of others differ."""
+        """Return the ``accepted`` key IDs, the key file's ``error``, and the
+        ``mismatches`` with each other site.
+        """
         own, error = self._keys()
-        differ = {
+        differences = {
             record.id: difference(own, resolved_values(record).get(FIELD))
-            for record in self._log.list('site')
+            for record in self._records.list('site')
             if record.id != self._site and not membership.retired(record)
         }
         return {
             'accepted': list(own),
             'error': error,
             'mismatches': {
-                site: how for site, how in sorted(differ.items()) if how
+                site: mismatch
+                for site, mismatch in sorted(differences.items())
+                if mismatch
             },
         }

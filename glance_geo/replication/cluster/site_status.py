@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a site says of itself to all others, and to its own glance-api."""
+"""Publishes a site's details to other sites, and its retirement to the local
+glance-api.
+"""
 
 from collections.abc import Callable, Collection, Mapping
 from importlib import metadata
@@ -17,39 +19,43 @@ from glance_geo.replication.cluster import admission, membership
 
 
 def release() -> str | None:
-    """Return the release of glance_geo that runs here; None: it was not
-    installed."""
+    """Return the installed version of glance_geo, or None if the package is
+    not installed.
+    """
     try:
         return metadata.version('glance_geo')
     except metadata.PackageNotFoundError:
         return None
 
 
-def _free(stated: Record | None) -> int | None:
-    """Return how much room a site said it has; None: it did not."""
-    said = {} if stated is None else resolved_values(stated).get('site') or {}
-    return said.get('free')
+def _free(record: Record | None) -> int | None:
+    """Return the free space in bytes that a site record advertises, or None."""
+    advertised = (
+        {} if record is None else resolved_values(record).get('site') or {}
+    )
+    return advertised.get('free')
 
 
-class Standing:
-    """Keeps the site's record, and the mark of a retired one, as they are.
+class SiteRecordPublisher:
+    """Keeps this site's record and the local retirement marker file up to
+    date.
 
-    :param address: returns where other sites reach this node; None: they are
-        not told
-    :param nodes: returns the nodes of this site; the record names them if
+    :param address: returns this node's advertised address, or None
+    :param nodes: returns the nodes of this site, which the record lists if
         there are several
-    :ivar peers: the sites that it lets in
-    :ivar release: the one that runs here; None: not known
-    :ivar zone: the one that it is in; '': none
-    :ivar free: returns how many bytes of copies it takes
-    :ivar marker: the file by which glance-api knows; None: not yet
+    :ivar peers: the sites in the ``peers`` option
+    :ivar release: the installed version of glance_geo, or None if unknown
+    :ivar zone: the site's placement zone, or an empty string
+    :ivar free: returns the bytes available for new replicas
+    :ivar marker: path of the file that tells glance-api that the site is
+        retired; None until configured
     """
 
     def __init__(
         self,
         site: str,
         node: str,
-        log: SiteRecords,
+        records: SiteRecords,
         peers: Collection[str],
         address: Callable[[], Address | None] = lambda: None,
         nodes: Callable[[], Mapping[NodeName, Node]] = dict,
@@ -59,7 +65,7 @@ class Standing:
         self._check = check
         self._site = site
         self._node = node
-        self._log = log
+        self._records = records
         self._address = address
         self.release = release()
         self._told: Address | None = None
@@ -69,20 +75,21 @@ class Standing:
         self.marker: Path | None = None
 
     def announce(self) -> None:
-        """Write this site's record, so that every site knows it, where it is,
-        and whom it lets in; a site that is behind does so once it has synced
-        in.
+        """Write this site's address, peers, release and free space to its
+        record if they have changed.
 
-        :raises ConfigurationInvalid: another agent does so for this site
+        Does nothing while the site's metadata is stale.
+
+        :raises ConfigurationInvalid: another agent runs under this site's name
         """
-        if self._log.stale_reason:
+        if self._records.stale_reason:
             return
         address = self._address()
-        stated = self._log.get('site', self._site)
+        stated = self._records.get('site', self._site)
         invited = admission.invited_by(stated)
         nodes = self._reached()
-        named = admission.to_name(
-            self._site, self.peers, self._log.list('site')
+        named = admission.peers_to_list(
+            self._site, self.peers, self._records.list('site')
         )
         present = {
             'name': self._site,
@@ -98,28 +105,34 @@ class Standing:
         }
 
         def change(record: Record | None) -> Mapping[str, Any] | None:
-            is_so = record and resolved_values(record).get('site') == present
-            return None if is_so else {'site': present}
+            is_current = (
+                record and resolved_values(record).get('site') == present
+            )
+            return None if is_current else {'site': present}
 
         if change(stated):
-            stands = {*membership.nodes_of(stated, self._site).values()}
-            if self._told and stands - {None, address, self._told}:
+            recorded_addresses = {
+                *membership.nodes_of(stated, self._site).values()
+            }
+            if self._told and recorded_addresses - {None, address, self._told}:
                 self._check(address)
-            self._log.update('site', self._site, change)
+            self._records.update('site', self._site, change)
         self._told = address
 
     def _reached(self) -> dict[str, str]:
-        """Return where each node of this site is."""
+        """Return the address of each node of this site."""
         return {
-            name: str(its.address)
-            for name, its in sorted(self._nodes().items())
-            if its.address is not None
+            name: str(node.address)
+            for name, node in sorted(self._nodes().items())
+            if node.address is not None
         }
 
     def mark(self) -> None:
-        """Tell this node's glance-api whether the site may take writes.
+        """Update the marker file that makes the local glance-api reject writes
+        if the site is retired.
 
-        By a file: asking costs it no round trip, and no agent has to run.
+        A file can be checked without a round trip, and without a running
+        agent.
         """
         if self.marker is not None:
-            membership.mark(self._log, self._site, self.marker)
+            membership.mark(self._records, self._site, self.marker)

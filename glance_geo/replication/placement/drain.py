@@ -480,6 +480,8 @@ class DrainController:
                 )
             except errors.GeoError:
                 continue
-            if not retirement.lacking(self._site, local_vector, peer_vector):
+            if not retirement.incarnations_with_missing_writes(
+                self._site, local_vector, peer_vector
+            ):
                 return sync.peer.site
         return None

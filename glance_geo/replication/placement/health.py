@@ -23,7 +23,7 @@ from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.placement import policy
 from glance_geo.core.records.record import Record
 from glance_geo.replication.cluster import membership
-from glance_geo.replication.cluster.dead_sites import AbsentSites
+from glance_geo.replication.cluster.dead_sites import DeadSiteDetector
 from glance_geo.replication.placement.coordinator import Coordinator
 from glance_geo.replication.placement.under_replication import (
     Nodes,
@@ -67,7 +67,7 @@ class ReplicaHealthMonitor(Holder):
     def __init__(
         self,
         coordinator: Coordinator,
-        absent: AbsentSites,
+        absent: DeadSiteDetector,
         on_dead_sites_changed: Callable[[Collection[str]], None],
         exclude_site: Callable[[str, str], None],
     ):

@@ -126,7 +126,7 @@ class Gatherer:
                 )
             )
             or self._log.stale_reason
-            or not membership.read_pages(self._log)
+            or not membership.all_support_index_pages(self._log)
         ):
             return
         shrunk, self._shrunk = self._shrunk, set()

@@ -11,7 +11,7 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication import status
-from glance_geo.replication.cluster.peer_directory import Contacts
+from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.monitoring.events import Events
 from glance_geo.replication.placement.controller import PlacementController
 from glance_geo.replication.placement.coordinator import Coordinator
@@ -57,7 +57,7 @@ class Storage:
 
     def __init__(
         self,
-        contacts: Contacts,
+        contacts: PeerDirectory,
         exchange: SiteExchange,
         transfers: TransferService,
         log: SiteRecords,

@@ -6,7 +6,7 @@ from typing import Any
 
 from glance_geo.core import errors, progress_context
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.replication.cluster.liveness import Reach
+from glance_geo.replication.cluster.liveness import LivenessMonitor
 from glance_geo.replication.cluster.site_keys import SiteKeys
 from glance_geo.replication.placement.drain import DrainController
 from glance_geo.replication.replicas.chunk_backend import ChunkBackend
@@ -31,7 +31,7 @@ class Actions:
         evictor: Evictor,
         swarm: IPFSBackend,
         departure: DrainController,
-        reach: Reach,
+        reach: LivenessMonitor,
     ):
         self._site = site
         self._log = log

@@ -365,7 +365,7 @@ class PeerServer:
                 f'use another site, or wait until it has synced in'
             )
         if not fetches:
-            membership.take_back(self._log, peer)
+            membership.reinstate(self._log, peer)
 
     def _keep(self, peer: str, document: dict[str, Any]) -> webob.Response:
         image = messages.text(document, 'image')

@@ -15,12 +15,12 @@ from glance_geo.replication.cluster import (
     retirement,
     site_keys,
 )
-from glance_geo.replication.cluster.dead_sites import AbsentSites
+from glance_geo.replication.cluster.dead_sites import DeadSiteDetector
 from glance_geo.replication.cluster.discovery import Discovery
 from glance_geo.replication.cluster.distances import Distances
 from glance_geo.replication.cluster.invitations import Invitations
-from glance_geo.replication.cluster.liveness import Reach
-from glance_geo.replication.cluster.peer_directory import Contacts
+from glance_geo.replication.cluster.liveness import LivenessMonitor
+from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.worker import Worker
@@ -47,7 +47,7 @@ class SiteExchange:
 
     def __init__(
         self,
-        contacts: Contacts,
+        contacts: PeerDirectory,
         log: SiteRecords,
         peers: Sequence[PeerClient],
         intervals: Intervals,
@@ -91,8 +91,8 @@ class SiteExchange:
                 intervals.sync,
             )
         )
-        self.reach = Reach(self.syncs)
-        self.absent = AbsentSites(
+        self.reach = LivenessMonitor(self.syncs)
+        self.absent = DeadSiteDetector(
             log.local_state, self.syncs, self.reach.reached_by
         )
         self.distances = Distances(site, contacts.led, self.syncs)
@@ -100,7 +100,7 @@ class SiteExchange:
         self.location_keys = site_keys.SiteKeys(site, log, location_keys)
         self.index = IndexWatch(log, intervals.audit, leads)
         self.tombstones = Tombstones()
-        self.site_work = leader_tasks.SiteWork(
+        self.site_work = leader_tasks.LeaderTasks(
             site,
             contacts.led,
             self.syncs,
@@ -144,7 +144,7 @@ class SiteExchange:
         self.digests.changed()
         self._contacts.nodes.hint_soon()
         if self.discovery is not None:
-            self.discovery.look_soon()
+            self.discovery.refresh_soon()
 
     def nodes_changed(self) -> None:
         """Another node of this site leads, came or went."""

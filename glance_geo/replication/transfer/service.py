@@ -13,7 +13,7 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.interfaces.sources import Candidate, ChunkProvider
 from glance_geo.core.topology import site_of
-from glance_geo.replication.cluster.peer_directory import Contacts
+from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.replication.replicas.source_finder import Holders
 from glance_geo.replication.replicas.sources import Sources
@@ -38,7 +38,7 @@ class TransferService:
 
     def __init__(
         self,
-        contacts: Contacts,
+        contacts: PeerDirectory,
         syncs: PeerSyncs,
         records: SiteRecords,
         store: LocalChunks,
