@@ -25,7 +25,7 @@ _sql_records: RecordStore | None = None
 
 def _records(conf: cfg.ConfigOpts, url: str) -> RecordStore:
     from glance_geo.core.records.limits import WIDEST
-    from glance_geo.db.backends import open_engine
+    from glance_geo.db.backends import open_backend
     from glance_geo.db.records.record_store import RecordStore
 
     registration.register(conf)
@@ -33,7 +33,7 @@ def _records(conf: cfg.ConfigOpts, url: str) -> RecordStore:
     # Records that an operator imports were stored elsewhere before, maybe
     # under wider limits.
     return RecordStore(
-        open_engine(url),
+        open_backend(url),
         conf[options.GROUP].site_name,
         fence_dir=conf[options.GROUP].fence_dir,
         has_peers=bool(agent_options.peers(conf)),
@@ -102,12 +102,12 @@ def present_records(conf: cfg.ConfigOpts) -> Iterator[BackendReader | None]:
 
     :raises ConfigurationInvalid: what is there can't be read
     """
-    from glance_geo.db.backends import open_engine
+    from glance_geo.db.backends import open_backend
     from glance_geo.db.migration.read_only import BackendReader
 
     group = conf[options.GROUP]
     try:
-        engine = open_engine(group.metadata_backend, read_only=True)
+        engine = open_backend(group.metadata_backend, read_only=True)
     except errors.ConfigurationInvalid as error:
         if not isinstance(error.__cause__, FileNotFoundError):
             raise
@@ -150,20 +150,20 @@ def records(conf: cfg.ConfigOpts) -> RecordStore:
                 '[database] connection = cockroachdb://…; on other databases '
                 'geo stores serve what their node holds'
             )
-        from glance_geo.db.backends import open_engine
+        from glance_geo.db.backends import open_backend
         from glance_geo.db.glance_sql.records import SQLRecords
         from glance_geo.db.glance_sql.source import SQLSource
 
         sql.count_events(conf)
         url = conf.database.connection
         _sql_records = SQLRecords(
-            open_engine(url), conf[options.GROUP].site_name, SQLSource(url)
+            open_backend(url), conf[options.GROUP].site_name, SQLSource(url)
         )
     return _sql_records
 
 
 def sql_records_tables(conf: cfg.ConfigOpts) -> None:
     """Make the tables of what agents write beside Glance's own."""
-    from glance_geo.db.backends import open_engine
+    from glance_geo.db.backends import open_backend
 
-    open_engine(conf.database.connection).close()
+    open_backend(conf.database.connection).close()

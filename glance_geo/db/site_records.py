@@ -5,7 +5,7 @@ from typing import Any
 
 from glance_geo.core.interfaces.agent import NodeAgent
 from glance_geo.core.records.limits import Limits
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
 
 
@@ -26,7 +26,7 @@ def open_records(
 
     :raises ConfigurationInvalid: the URL is invalid or the backend is unusable
     """
-    backend = open_engine(url, node=node, **options)
+    backend = open_backend(url, node=node, **options)
     records = RecordStore(
         backend,
         site,

@@ -26,7 +26,7 @@ from glance_geo.core.records import codec
 from glance_geo.core.records.record import Context, Record, includes
 from glance_geo.core.records.vectors import Vector
 from glance_geo.core.topology import incarnation_site
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import bundle_files
 from glance_geo.operations.bundle_chunks import Bits, Image
@@ -215,7 +215,7 @@ def _preview(
     """Return the records on which some images rest, as they will be once the
     bundle is taken in."""
     keys = [f'site/{node.site}', *itertools.chain(*map(_keys, images))]
-    found = RecordStore(MemoryEngine(), node.site)
+    found = RecordStore(MemoryBackend(), node.site)
     for record in node.records.states(keys):
         if isinstance(record, Record):
             found.merge(record)

@@ -3,8 +3,8 @@
 
 import pytest
 
-from glance_geo.db.backends import open_engine
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends import open_backend
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync.digest_cache import OwnDigests
 from glance_geo.replication.sync.peer_maintenance import Upkeep
@@ -14,7 +14,7 @@ from tests.support import engines
 
 @pytest.mark.parametrize('name', engines.NAMES)
 def test_p4_an_audit_finds_what_an_engine_lost(name, tmp_path):
-    paris = RecordStore(open_engine(engines.url(name, tmp_path)), 'paris')
+    paris = RecordStore(open_backend(engines.url(name, tmp_path)), 'paris')
     own = OwnDigests(paris)
     for number in range(30):
         paris.create('image', f'{number}', lambda present: {'name': 'x'})
@@ -24,7 +24,7 @@ def test_p4_an_audit_finds_what_an_engine_lost(name, tmp_path):
         assert not upkeep.audit() and upkeep.last.compared == 30
         assert len({found.key for found in paris.newer({})}) == 30
         return
-    rennes = RecordStore(MemoryEngine(), 'rennes')
+    rennes = RecordStore(MemoryBackend(), 'rennes')
     pull(rennes, paris)
     upkeep = Upkeep(paris, Peer(rennes), 60, 3600, digests=own)
     assert not upkeep.audit() and upkeep.last.compared == 30

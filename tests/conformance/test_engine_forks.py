@@ -11,7 +11,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Trait
 from glance_geo.db import api
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from tests.support import engines, forked_workers, tiers
 
@@ -34,7 +34,7 @@ def test_p1_opened_before_a_fork_used_by_both_sides_the_parent_ends(
     name, how, tmp_path
 ):
     url = engines.url(name, tmp_path)
-    with_open = open_engine(url)
+    with_open = open_backend(url)
     durable = Trait.DURABLE in with_open.traits
     with_open.close()
     if not durable:
@@ -61,7 +61,7 @@ def test_p1_opened_before_a_fork_used_by_both_sides_the_parent_ends(
         for line in path.read_text().split()
     ]
     assert len(written) >= 3 * forked_workers.WRITES
-    store = RecordStore(open_engine(url), 'paris')
+    store = RecordStore(open_backend(url), 'paris')
     shared = store.get('image', 'shared')
     lost = [
         line
@@ -117,7 +117,7 @@ def test_a_call_that_hangs_holds_up_a_fork_only_so_long(tmp_path, monkeypatch):
     from glance_geo.disk import sqlite
 
     monkeypatch.setattr(sqlite, '_FORK_SECONDS', 0.2)
-    engine = open_engine(f'sqlite:///{tmp_path}/m.db')
+    engine = open_backend(f'sqlite:///{tmp_path}/m.db')
     with engine._transaction():
         pid = os.fork()  # by who has a connection in use
         if pid == 0:

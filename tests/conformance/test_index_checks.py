@@ -10,7 +10,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Trait
 from glance_geo.core.records.record import REMOVED
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from tests.support import engines
 from tests.support.seeds import seed_of
@@ -56,7 +56,7 @@ def found(store):
 @pytest.fixture(params=engines.NAMES)
 def store(request, tmp_path):
     made = RecordStore(
-        open_engine(engines.url(request.param, tmp_path)), 'paris'
+        open_backend(engines.url(request.param, tmp_path)), 'paris'
     )
     yield made
     made.engine.close()
@@ -66,7 +66,7 @@ def test_p4_an_index_check_finds_nothing_after_any_writes(store, request):
     """Local writes, which the engine numbers as it stores them, and what
     came from another site, whose numbers are known."""
     rng = random.Random(seed_of(request.node.name))
-    other = RecordStore(open_engine('memory://'), 'rennes')
+    other = RecordStore(open_backend('memory://'), 'rennes')
     for _ in range(60):
         write(rng, (store, store, other))
         if rng.random() < 0.3:

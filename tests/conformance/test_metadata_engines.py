@@ -10,13 +10,13 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Repair, Term, Trait
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from tests.support import engines
 
 
 @pytest.fixture(params=engines.NAMES)
 def engine(request, tmp_path):
-    made = open_engine(engines.url(request.param, tmp_path))
+    made = open_backend(engines.url(request.param, tmp_path))
     yield made
     made.close()
 
@@ -353,23 +353,23 @@ def test_of_concurrent_writers_one_wins_each_round(engine):
 
 def test_sqlite_refuses_a_second_node(tmp_path):
     url = f'sqlite:///{tmp_path}/m.db'
-    open_engine(url, node='paris/one').close()
-    open_engine(url, node='paris/one').close()
+    open_backend(url, node='paris/one').close()
+    open_backend(url, node='paris/one').close()
     with pytest.raises(errors.ConfigurationInvalid, match='paris/one'):
-        open_engine(url, node='paris/two')
+        open_backend(url, node='paris/two')
 
 
 @pytest.mark.parametrize('url', ['nosuch://x', 'sqlite://host/x', 'plain'])
 def test_a_bad_url_is_one_clear_error(url):
     with pytest.raises(errors.ConfigurationInvalid, match='metadata_backend'):
-        open_engine(url)
+        open_backend(url)
 
 
 def test_p1_sqlite_keeps_what_it_acknowledged(tmp_path):
     url = f'sqlite:///{tmp_path}/m.db'
-    first = open_engine(url)
+    first = open_backend(url)
     first.put('a', b'1', None, ())
-    second = open_engine(url)  # as after a crash: nothing was closed
+    second = open_backend(url)  # as after a crash: nothing was closed
     assert second.get('a').values == (b'1',)
     ((mode,),) = second._query('PRAGMA synchronous')
     assert mode == 2  # FULL
@@ -383,7 +383,7 @@ def test_many_may_begin_a_new_database_at_once(tmp_path, name, turns):
     def begin(url, start):
         start.wait()
         try:
-            open_engine(url).close()
+            open_backend(url).close()
         except errors.GeoError as error:
             failures.append(error)
 

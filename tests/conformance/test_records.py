@@ -13,7 +13,7 @@ from glance_geo.core.interfaces.backend import Trait
 from glance_geo.core.records.quarantine import REFUSED
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.glance_sql.records import SQLRecords
 from glance_geo.db.glance_sql.source import SQLSource
 from glance_geo.db.records.record_store import RecordStore
@@ -25,12 +25,12 @@ HOSTED = 'in the SQL database of Glance'
 
 def open_records(name, folder):
     if name != HOSTED:
-        return RecordStore(open_engine(engines.url(name, folder)), 'paris')
+        return RecordStore(open_backend(engines.url(name, folder)), 'paris')
     url = cockroach.database()
     engine = sa.create_engine(url)
     models.register_models(engine)
     engine.dispose()
-    return SQLRecords(open_engine(url), 'paris', SQLSource(url))
+    return SQLRecords(open_backend(url), 'paris', SQLSource(url))
 
 
 @pytest.fixture(params=[*engines.PRODUCTS, 'cockroachdb', HOSTED])
@@ -88,7 +88,7 @@ def test_p1_no_change_is_lost_to_another(log):
 
 
 def test_p4_what_comes_again_changes_nothing(log):
-    with_peer = RecordStore(open_engine('memory://'), 'rennes')
+    with_peer = RecordStore(open_backend('memory://'), 'rennes')
     write(with_peer, 'rennes', node='b')
     write(log, 'rennes', region='west')
     incoming = with_peer.get('site', 'rennes')
@@ -147,7 +147,7 @@ def test_p1_an_image_is_written_where_it_is_read_or_refused(log, call):
 
 
 def _elsewhere():
-    other = RecordStore(open_engine('memory://'), 'rennes')
+    other = RecordStore(open_backend('memory://'), 'rennes')
     return other.create('image', IMAGE, lambda present: {'name': 'x'})
 
 

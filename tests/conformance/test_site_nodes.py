@@ -10,7 +10,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Trait
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.records import node_registry
 from glance_geo.db.records.local_state import LocalStateStore
 from glance_geo.db.records.node_registry import (
@@ -36,7 +36,7 @@ SHARED = (
 
 @pytest.fixture(params=SHARED)
 def engine(request, tmp_path):
-    made = open_engine(engines.url(request.param, tmp_path))
+    made = open_backend(engines.url(request.param, tmp_path))
     yield made
     made.close()
 

@@ -13,7 +13,7 @@ from geolab import uploads
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.disk import free_space
 from glance_geo.operations import bundle_files, site_inventory
@@ -249,7 +249,7 @@ def open_site(site, folder):
     """Return what a site's processes open: (records, chunk store)."""
     return (
         RecordStore(
-            open_engine(f'sqlite:///{folder}/m.db'),
+            open_backend(f'sqlite:///{folder}/m.db'),
             site,
             fence_dir=str(folder),
         ),

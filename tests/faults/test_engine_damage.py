@@ -11,8 +11,8 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.backends import open_engine
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends import open_backend
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync import anti_entropy, stability_rounds
 from tests.property.sync import Peer, pull
@@ -172,7 +172,7 @@ def path(tmp_path):
 
 @pytest.fixture
 def store(path):
-    made = fill(open_engine(f'sqlite:///{path}'))
+    made = fill(open_backend(f'sqlite:///{path}'))
     yield made
     made.engine.close()
 
@@ -312,7 +312,7 @@ def test_p4_lists_of_terms_that_are_damaged_mislead_no_rebuilding(store, path):
     sql(path, "UPDATE entries SET terms = x'00' WHERE key = 'image/i19'")
     store.engine.close()
     sql(path, 'DROP TABLE terms')
-    again = RecordStore(open_engine(f'sqlite:///{path}'), 'paris')
+    again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
     check_lists(again)
     again.engine.close()
 
@@ -326,7 +326,7 @@ def test_p4_a_record_that_the_index_hides_is_passed_on_and_kept(store, path):
     """Two sites: what one's index hides is not lost there by an audit, and
     not lacking at the other after one that follows the check of the index."""
     sql(path, 'DELETE FROM terms WHERE key = ?', (KEY,))
-    other = RecordStore(MemoryEngine(), 'rennes')
+    other = RecordStore(MemoryBackend(), 'rennes')
     assert KEY not in {record.key for record in store.list('image')}
     for _ in range(2):
         anti_entropy.audit(other, Peer(store))
@@ -371,7 +371,7 @@ def test_p4_a_lost_index_is_made_anew_from_the_entries(store, path):
     }
     store.engine.close()
     sql(path, 'DROP TABLE terms')
-    engine = open_engine(f'sqlite:///{path}')
+    engine = open_backend(f'sqlite:///{path}')
     assert {
         index: engine.scan(index) for index in engine.indexes('')
     } == before
@@ -392,7 +392,7 @@ def test_p4_a_damaged_page_hides_no_record_on_others(store, path):
     )
     raw[at : at + 4096] = b'\xa5' * 4096
     path.write_bytes(raw)
-    again = RecordStore(open_engine(f'sqlite:///{path}'), 'paris')
+    again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
     read, hurt = [], []
     for id in IDS:
         try:
@@ -444,7 +444,7 @@ def test_p1_a_damaged_file_is_refused_and_never_begun_anew(store, path, what):
     FILES[what](path)
     for _ in range(2):  # nothing is made by the first try
         with pytest.raises(errors.ConfigurationInvalid, match='m.db'):
-            open_engine(f'sqlite:///{path}').close()
+            open_backend(f'sqlite:///{path}').close()
 
 
 def test_p1_a_log_without_its_database_is_kept(tmp_path):
@@ -452,7 +452,7 @@ def test_p1_a_log_without_its_database_is_kept(tmp_path):
     (tmp_path / 'm.db-wal').write_bytes(b'\xa5' * 4096)
     path.touch()
     with pytest.raises(errors.ConfigurationInvalid, match='m.db-wal'):
-        open_engine(f'sqlite:///{path}')
+        open_backend(f'sqlite:///{path}')
     assert (tmp_path / 'm.db-wal').stat().st_size == 4096
 
 
@@ -460,7 +460,7 @@ def test_another_programs_database_is_left_alone(path):
     sql(path, 'CREATE TABLE images (id)')
     before = path.read_bytes()
     with pytest.raises(errors.ConfigurationInvalid, match="table 'images'"):
-        open_engine(f'sqlite:///{path}')
+        open_backend(f'sqlite:///{path}')
     assert sql(path, 'SELECT name FROM sqlite_master') == [('images',)]
     assert len(path.read_bytes()) == len(before)
 
@@ -519,7 +519,7 @@ HASHES = {
 @pytest.mark.parametrize('what', HASHES)
 def test_p4_a_damaged_hash_is_named_and_hides_no_other(redis, rng, what):
     prefix = f'hurt-{what.replace(" ", "-")}'
-    store = fill(open_engine(f'{redis.url}?prefix={prefix}'))
+    store = fill(open_backend(f'{redis.url}?prefix={prefix}'))
     other = store.get('image', HURT)
     readable, damage = HASHES[what]
     damage(redis.client(), f'{{{prefix}}}:e:{KEY}', rng)
@@ -528,7 +528,7 @@ def test_p4_a_damaged_hash_is_named_and_hides_no_other(redis, rng, what):
 
 
 def test_p4_an_entry_that_is_no_hash_stops_no_list(redis):
-    store = fill(open_engine(f'{redis.url}?prefix=kind'))
+    store = fill(open_backend(f'{redis.url}?prefix=kind'))
     redis.client().delete(f'{{kind}}:e:{KEY}')
     redis.client().set(f'{{kind}}:e:{KEY}', b'x')
     with pytest.raises(errors.RecordCorrupt, match=f'image {HURT}'):
@@ -538,7 +538,7 @@ def test_p4_an_entry_that_is_no_hash_stops_no_list(redis):
 
 
 def test_p4_positions_of_redis_that_are_lost_come_with_the_next_write(redis):
-    store = fill(open_engine(f'{redis.url}?prefix=positions'))
+    store = fill(open_backend(f'{redis.url}?prefix=positions'))
     before = store.engine.indexes('')
     redis.client().delete('{positions}:indexes')
     assert store.engine.indexes('') == before
@@ -574,13 +574,13 @@ COUNTERS = {
 def test_p4_damaged_counters_give_no_number_out_twice(redis, what):
     prefix = f'counters-{what.replace(" ", "-")}'
     url = f'{redis.url}?prefix={prefix}'
-    store = fill(open_engine(url))
-    other = RecordStore(MemoryEngine(), 'rennes')
+    store = fill(open_backend(url))
+    other = RecordStore(MemoryBackend(), 'rennes')
     stability_rounds.exchange(other, Peer(store))
     pull(other, store)
     COUNTERS[what](redis.client(), f'{{{prefix}}}:n')
     store.engine.close()
-    again = RecordStore(open_engine(url), 'paris')
+    again = RecordStore(open_backend(url), 'paris')
     for id in ('j1', 'j2'):
         again.insist()
         again.update('image', id, lambda present: {'name': 'new'})
@@ -635,7 +635,7 @@ def test_p4_lists_show_what_shows_show_after_an_audit_of_redis(
     redis, rng, what
 ):
     prefix = f'lists-{what.replace(" ", "-")}'
-    store = fill(open_engine(f'{redis.url}?prefix={prefix}'))
+    store = fill(open_backend(f'{redis.url}?prefix={prefix}'))
     client = redis.client()
     for _ in range(5):
         at = f'{{{prefix}}}:i:{some(store, rng)[0]}'.encode()

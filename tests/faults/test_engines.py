@@ -14,7 +14,7 @@ import webob.exc
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from tests.riak import RiakCluster
 from tests.support import servers
@@ -102,7 +102,7 @@ def test_p7_tls_with_certificates_of_both_sides(tmp_path):
         data_api = api.load(f'rediss://127.0.0.1:{port}?{options}')
         data_api.image_create(ADMIN, image(1))
         with pytest.raises(errors.BackendUnavailable):
-            open_engine(f'rediss://127.0.0.1:{port}')  # an unknown authority
+            open_backend(f'rediss://127.0.0.1:{port}')  # an unknown authority
         data_api.close()
     finally:
         server.stop()
@@ -149,7 +149,7 @@ def test_p1_of_writes_under_kills_none_that_was_acknowledged_is_lost(
 
 def test_p4_a_restarted_redis_writes_under_a_new_name(server):
     """Its last numbers may be gone: they must not be given twice."""
-    store = RecordStore(open_engine(server.url), 'paris')
+    store = RecordStore(open_backend(server.url), 'paris')
     store.update('image', 'i', lambda present: {'name': 'x'})
     first = store.incarnation
     store.update('image', 'i', lambda present: {'name': 'y'})
@@ -162,7 +162,7 @@ def test_p4_a_restarted_redis_writes_under_a_new_name(server):
 
 
 def test_p4_a_wiped_redis_begins_a_new_life(server):
-    store = RecordStore(open_engine(server.url), 'paris')
+    store = RecordStore(open_backend(server.url), 'paris')
     store.update('image', 'i', lambda present: {'name': 'x'})
     first = store.incarnation
     server.wipe()
@@ -242,13 +242,13 @@ def test_a_redis_that_may_lose_writes_is_refused(settings, allowed):
     server = servers.RedisServer(*settings)
     try:
         if allowed:
-            open_engine(server.url).close()
+            open_backend(server.url).close()
             return
         with pytest.raises(
             errors.ConfigurationInvalid, match='appendfsync.*allow_nondurable'
         ):
-            open_engine(server.url)
-        open_engine(f'{server.url}?allow_nondurable=true').close()
+            open_backend(server.url)
+        open_backend(f'{server.url}?allow_nondurable=true').close()
     finally:
         server.stop()
 
@@ -277,14 +277,14 @@ def test_p7_an_acl_user_with_the_rights_of_the_guide_is_enough(tmp_path):
             'ACL', 'SETUSER', 'default', 'resetpass', '>other'
         )
         address = f'redis://glance_geo:secret@127.0.0.1:{server.port}'
-        store = RecordStore(open_engine(address), 'paris')
+        store = RecordStore(open_backend(address), 'paris')
         store.update('image', 'i', lambda present: {'name': 'x'})
         assert resolved_values(store.get('image', 'i'))['name'] == 'x'
         assert store.engine.wait(0, 5) == 1
         with pytest.raises(errors.BackendRefused):
-            RecordStore(open_engine(f'{address}?prefix=nova'), 'paris')
+            RecordStore(open_backend(f'{address}?prefix=nova'), 'paris')
         with pytest.raises(errors.GeoError) as caught:
-            open_engine(address.replace('secret', 'wrong'))
+            open_backend(address.replace('secret', 'wrong'))
         assert 'wrong' not in str(caught.value)
     finally:
         server.stop()
@@ -308,7 +308,7 @@ def test_p7_an_acl_user_with_the_rights_of_the_guide_is_enough(tmp_path):
 )
 def test_a_bad_address_is_one_clear_error_without_secrets(url, text):
     with pytest.raises(errors.ConfigurationInvalid, match=text) as caught:
-        open_engine(url)
+        open_backend(url)
     assert 'hidden' not in str(caught.value)
 
 
@@ -329,14 +329,14 @@ def test_sqlite_that_is_locked_for_long_is_503(tmp_path, monkeypatch):
 
 def test_p4_a_restored_sqlite_file_begins_a_new_life(tmp_path):
     path = tmp_path / 'm.db'
-    store = RecordStore(open_engine(f'sqlite:///{path}'), 'paris')
+    store = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
     store.update('image', 'i', lambda present: {'name': 'x'})
     first = store.incarnation
     store.engine._query(f"VACUUM INTO '{tmp_path}/backup'")
     for number in range(40):
         store.update('image', f'i{number}', lambda present: {'name': 'x'})
     store.engine.close()
-    again = RecordStore(open_engine(f'sqlite:///{path}'), 'paris')
+    again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
     assert again.incarnation == first  # a plain restart
     again.engine.close()
     # Put back into the very same file: only its numbers tell.
@@ -344,13 +344,13 @@ def test_p4_a_restored_sqlite_file_begins_a_new_life(tmp_path):
         if os.path.exists(f'{path}{end}'):
             os.unlink(f'{path}{end}')
     path.write_bytes((tmp_path / 'backup').read_bytes())
-    again = RecordStore(open_engine(f'sqlite:///{path}'), 'paris')
+    again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
     assert again.incarnation != first
     second = again.incarnation
     again.engine.close()
     # Another file in its place.
     os.replace(tmp_path / 'backup', path)
-    again = RecordStore(open_engine(f'sqlite:///{path}'), 'paris')
+    again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
     assert again.incarnation not in (first, second)
     again.engine.close()
 
@@ -368,7 +368,7 @@ def test_a_paused_riak_node_is_passed_over_and_then_avoided():
     with RiakCluster() as riak:
         address = riak.url(options='timeout=0.2').removeprefix('riak://')
         store = RecordStore(
-            open_engine(f'riak://127.0.0.1:{silent.port},{address}'), 'paris'
+            open_backend(f'riak://127.0.0.1:{silent.port},{address}'), 'paris'
         )
         for number in range(5):
             store.update('image', f'i{number}', lambda present: {'name': 'x'})

@@ -7,7 +7,7 @@ import itertools
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.backends.sqlite import backend
 from glance_geo.db.records import limits
 from glance_geo.db.records.record_store import RecordStore
@@ -31,9 +31,9 @@ disk = disks.disk
 def test_p3_on_a_full_disk_metadata_can_still_be_deleted(disk):
     folder = disk('metadata', 64)
     store = RecordStore(
-        backend.open_engine(f'sqlite:///{folder}/m.db'), 'paris'
+        backend.open_backend(f'sqlite:///{folder}/m.db'), 'paris'
     )
-    other = RecordStore(MemoryEngine(), 'rennes')
+    other = RecordStore(MemoryBackend(), 'rennes')
 
     def image(at, id, text='x'):
         return at.create(
@@ -113,7 +113,7 @@ def test_a_file_that_is_asked_for_leaves_the_site_its_room(disk, rng):
 def test_p1_a_site_begins_anew_only_if_what_it_gets_has_room(disk, rng):
     folder = disk('site', 70)
     store = RecordStore(
-        backend.open_engine(f'sqlite:///{folder}/m.db'), 'rennes'
+        backend.open_backend(f'sqlite:///{folder}/m.db'), 'rennes'
     )
     store.create('image', 'mine', lambda present: {'name': 'x'})
     begun, peer = [], Marked(large(rng, 400))

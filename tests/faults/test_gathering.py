@@ -9,7 +9,7 @@ import pytest
 from glance_geo.core import errors, replicas
 from glance_geo.core.images.image_info import report_id
 from glance_geo.core.records import replica_index, report_compaction, vectors
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas.report_compaction import Gatherer
 from tests.support.tiers import variants
@@ -20,7 +20,7 @@ NODE = 'paris/paris'
 IMAGES = [f'{number:08x}-2222-3333-4444-555555555555' for number in range(40)]
 
 
-class Filling(MemoryEngine):
+class Filling(MemoryBackend):
     """An engine whose disk has room for so many writes; None: for all."""
 
     left = None

@@ -14,7 +14,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Term
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.sqlite import pending_writes, puts
 from glance_geo.disk import sqlite
 from tests.support.servers import until
@@ -30,7 +30,7 @@ def url(tmp_path):
 
 @pytest.fixture
 def engine(url):
-    made = open_engine(url)
+    made = open_backend(url)
     yield made
     made.close()
 
@@ -207,7 +207,7 @@ def test_slots_that_are_damaged_change_nothing(engine, url, rng):
 @pytest.fixture
 def impatient(engine, url):
     """The same data, written without a turn where somebody else has it."""
-    made = open_engine(url)
+    made = open_backend(url)
     made._connections._queue._timeout = 0
     yield made
     made.close()
@@ -290,7 +290,7 @@ def test_slots_are_free_again_after_a_burst_and_a_full_disk(
         for _ in range(pending_writes.SLOTS):
             with shown(engine, 'image/full'):
                 pass
-    another = open_engine(url)
+    another = open_backend(url)
     with contextlib.ExitStack() as waiting:
         assert all(
             [
@@ -303,7 +303,7 @@ def test_slots_are_free_again_after_a_burst_and_a_full_disk(
 
 def test_no_file_stays_open(url, monkeypatch):
     def write(number):
-        engine = open_engine(url)
+        engine = open_backend(url)
         together(
             engine,
             [lambda n=n: put(engine, f'image/{number}/{n}') for n in range(2)],
@@ -329,7 +329,7 @@ def test_a_backup_without_the_done_table_is_restored_meanwhile(engine):
 
 def _count(url, number, told):
     """Count up at a key of one's own; say how far that was acknowledged."""
-    engine = open_engine(url)
+    engine = open_backend(url)
     generation = engine.generation()
     entry = engine.get(f'image/{number}')
     token, value = (entry.token, int(entry.values[0])) if entry else (None, 0)
@@ -350,7 +350,7 @@ def _rounds(url, rng, rounds):
         return process
 
     processes = [start(number) for number in range(WRITERS)]
-    made = open_engine(url)
+    made = open_backend(url)
     for number in range(rounds):
         before = list(told)
         until(lambda: sum(told) > sum(before) + 5)  # noqa: B023
@@ -385,11 +385,11 @@ def _rounds(url, rng, rounds):
 
 
 def test_p1_killed_writers_take_nothing_back_and_do_nothing_twice(url, rng):
-    open_engine(url).close()
+    open_backend(url).close()
     _rounds(url, rng, 40)
 
 
 @pytest.mark.long
 def test_p1_killed_writers_take_nothing_back_in_a_thousand_rounds(url, rng):
-    open_engine(url).close()
+    open_backend(url).close()
     _rounds(url, rng, 1000)

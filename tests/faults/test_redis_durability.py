@@ -11,7 +11,7 @@ import webob.exc
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Trait
 from glance_geo.db import api
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.redis import durability
 from glance_geo.db.records.record_store import RecordStore
 from tests.support import servers
@@ -75,22 +75,22 @@ def test_p1_what_may_lose_writes_is_refused_at_start_on_any_node(
     for node in nodes(redis):
         with setting(node, name, value):
             with pytest.raises(errors.ConfigurationInvalid) as caught:
-                open_engine(redis.url)
+                open_backend(redis.url)
             for told in (
                 f'127.0.0.1:{node.port} has {name} {value}',
                 durability.SETTINGS[name],
                 f'allow_nondurable={name}',
             ):
                 assert told in str(caught.value)
-            allowed = open_engine(
+            allowed = open_backend(
                 with_options(redis, f'allow_nondurable={name}')
             )
             assert Trait.DURABLE not in allowed.traits
             allowed.close()
             others = ','.join(set(durability.ALLOWABLE) - {name})
             with pytest.raises(errors.ConfigurationInvalid, match=name):
-                open_engine(with_options(redis, f'allow_nondurable={others}'))
-    engine = open_engine(redis.url)
+                open_backend(with_options(redis, f'allow_nondurable={others}'))
+    engine = open_backend(redis.url)
     assert Trait.DURABLE in engine.traits
     engine.close()
 
@@ -100,7 +100,7 @@ def test_p1_true_does_not_allow_eviction(redis):
         setting(nodes(redis)[0], 'maxmemory-policy', 'allkeys-random'),
         pytest.raises(errors.ConfigurationInvalid, match='noeviction'),
     ):
-        open_engine(with_options(redis, 'allow_nondurable=true'))
+        open_backend(with_options(redis, 'allow_nondurable=true'))
 
 
 @pytest.mark.parametrize('name, value', WRONG)
@@ -155,7 +155,7 @@ def test_p1_a_server_started_again_with_other_settings_gets_no_write(
 ):
     monkeypatch.setattr(durability, 'CHECK_SECONDS', 3600)
     with running('alone') as server:
-        store = RecordStore(open_engine(server.url), 'paris')
+        store = RecordStore(open_backend(server.url), 'paris')
         store.update('image', 'i', lambda present: {'name': 'x'})
         server.kill()
         server._options += ['--maxmemory-policy', 'allkeys-lfu']
@@ -184,27 +184,27 @@ def test_p1_settings_that_may_not_be_read_are_allowed_by_name():
             errors.ConfigurationInvalid,
             match='does not let us read appendfsync',
         ) as caught:
-            open_engine(url)
+            open_backend(url)
         # What INFO tells of the others is enough.
         names = 'appendfsync,no-appendfsync-on-rewrite'
         assert str(caught.value).endswith(f'allow_nondurable={names}')
-        open_engine(f'{url}?allow_nondurable={names}').close()
+        open_backend(f'{url}?allow_nondurable={names}').close()
         server.client().config_set('maxmemory-policy', 'allkeys-lru')
         with pytest.raises(errors.ConfigurationInvalid, match='allkeys-lru'):
-            open_engine(f'{url}?allow_nondurable=true')
+            open_backend(f'{url}?allow_nondurable=true')
 
 
 def test_p1_a_replica_that_takes_writes_is_refused():
     with running('sentinel') as group:
         group.replica.client().config_set('replica-read-only', 'no')
         with pytest.raises(errors.ConfigurationInvalid, match='is a replica'):
-            open_engine(f'{group.replica.url}?allow_nondurable=true')
+            open_backend(f'{group.replica.url}?allow_nondurable=true')
 
 
 def test_p1_a_replica_that_does_not_answer_holds_up_no_start():
     with running('sentinel') as group:
         group.replica.kill()
-        engine = open_engine(f'{group.url}?wait_replicas=0')
+        engine = open_backend(f'{group.url}?wait_replicas=0')
         engine.put('a', b'', None, ())
         engine.close()
 
@@ -235,7 +235,7 @@ def test_a_redis_without_room_answers_503_and_is_read():
 def test_p4_a_redis_that_was_emptied_while_it_ran_begins_a_new_life():
     """Its numbers begin anew: they must not be given twice."""
     with running('alone') as server:
-        store = RecordStore(open_engine(server.url), 'paris')
+        store = RecordStore(open_backend(server.url), 'paris')
         store.update('image', 'i', lambda present: {'name': 'x'})
         first, token = store.incarnation, store.engine.get('image/i').token
         server.client().flushall()

@@ -15,8 +15,8 @@ from geolab import uploads
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
-from glance_geo.db.backends import open_engine
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends import open_backend
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import fence
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync import stability_rounds, tombstone_gc
@@ -32,7 +32,7 @@ SITES = ('paris', 'rennes', 'nantes')
 
 
 def opened(folder, site='paris'):
-    return RecordStore(open_engine(f'sqlite:///{folder}/m.db'), site)
+    return RecordStore(open_backend(f'sqlite:///{folder}/m.db'), site)
 
 
 def write(store, id='i', **fields):
@@ -129,7 +129,7 @@ def test_p4_one_backup_is_put_back_again_and_again(tmp_path, way, writes):
 @pytest.mark.parametrize('while_open', (True, False))
 def test_p4_a_redis_that_was_put_back_twice(tmp_path, while_open):
     url = engines.url('redis', tmp_path)
-    store = RecordStore(open_engine(url), 'paris')
+    store = RecordStore(open_backend(url), 'paris')
     write(store)
     server, given = store.engine._runner.client.server(), set()
     kept = {
@@ -147,7 +147,7 @@ def test_p4_a_redis_that_was_put_back_twice(tmp_path, while_open):
             server.restore(name, 0, value)
         if not while_open:
             store.engine.close()
-            store = RecordStore(open_engine(url), 'paris')
+            store = RecordStore(open_backend(url), 'paris')
     store.engine.close()
 
 
@@ -226,7 +226,7 @@ def test_p4_data_put_back_under_a_running_process(tmp_path):
 def test_p4_a_redis_that_was_put_back(tmp_path, while_open):
     """By a snapshot of its machine: the server's run id is the same."""
     url = engines.url('redis', tmp_path)
-    store = RecordStore(open_engine(url), 'paris')
+    store = RecordStore(open_backend(url), 'paris')
     store.advance({'rennes.1': 4})
     for number in range(9):
         write(store, f'i{number}')
@@ -236,7 +236,7 @@ def test_p4_a_redis_that_was_put_back(tmp_path, while_open):
     )
     if not while_open:
         store.engine.close()
-        store = RecordStore(open_engine(url), 'paris')
+        store = RecordStore(open_backend(url), 'paris')
         with pytest.raises(errors.SiteStale):
             write(store, 'new')
         store.insist()
@@ -291,7 +291,7 @@ def test_an_unpadded_or_damaged_fence_file_is_read(tmp_path):
 
 # -- what peers have seen -----------------------------------------------------
 def sites(*names):
-    made = {name: RecordStore(MemoryEngine(), name) for name in names}
+    made = {name: RecordStore(MemoryBackend(), name) for name in names}
     for store in made.values():
         announce(store)
     return made

@@ -14,7 +14,7 @@ import webob.exc
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Range, Term
 from glance_geo.db import api
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.records import change_feed
 from glance_geo.db.records.record_store import RecordStore
 from tests.riak import RiakCluster
@@ -31,7 +31,7 @@ def riak():
 
 
 def engine(riak, *nodes, options=''):
-    return open_engine(riak.url(*nodes, options=options))
+    return open_backend(riak.url(*nodes, options=options))
 
 
 def fill(riak, through=0):

@@ -7,7 +7,7 @@ import uuid
 
 import pytest
 
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from tests.support import forgery, geo_api
 from tests.support.labs import (
@@ -65,7 +65,7 @@ def stage(user, image):
 
 def records_of(lab, site):
     url = f'sqlite:///{lab.folder / site}/metadata.db'
-    return contextlib.closing(open_engine(url))
+    return contextlib.closing(open_backend(url))
 
 
 def has_replica(user, image, site):

@@ -9,7 +9,7 @@ import pytest
 from glance_geo.core.images import location
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import policy
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.glance_sql.records import SQLRecords
 from glance_geo.db.glance_sql.source import SQLSource
 from tests.support import glance_database
@@ -24,7 +24,7 @@ MANIFEST = bytes(range(32))
 
 @pytest.fixture
 def log(database):
-    engine = open_engine(database)
+    engine = open_backend(database)
     yield SQLRecords(engine, 'rennes', SQLSource(database))
     engine.close()
 

@@ -16,7 +16,7 @@ from glance_geo.core.records import (
     vectors,
 )
 from glance_geo.core.records.stability_rounds import RoundEntry
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import sibling_writer
 from glance_geo.db.records.record_store import RecordStore
 from tests.histories import history, world
@@ -132,7 +132,7 @@ def advance_past_what_was_torn(monkeypatch):
 
 def restore_unnoticed(monkeypatch):
     """A site goes on numbering where its backup ends."""
-    monkeypatch.setattr(MemoryEngine, 'renew_generation', lambda self: None)
+    monkeypatch.setattr(MemoryBackend, 'renew_generation', lambda self: None)
 
 
 def close_early(monkeypatch):

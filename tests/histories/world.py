@@ -27,7 +27,7 @@ from glance_geo.core import errors
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.db.api import DataAPI
 from glance_geo.db.backends import memory
-from glance_geo.db.backends.sqlite.backend import open_engine
+from glance_geo.db.backends.sqlite.backend import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
 from glance_geo.replication.cluster import membership, retirement
@@ -103,8 +103,8 @@ class Site:
 
     def new_engine(self) -> Any:
         if self.folder:
-            return open_engine(f'sqlite:///{self.folder}/metadata.db')
-        return memory.open_engine('memory://')
+            return open_backend(f'sqlite:///{self.folder}/metadata.db')
+        return memory.open_backend('memory://')
 
     def open(self, engine: Any) -> None:
         """Start the site's processes on its data."""

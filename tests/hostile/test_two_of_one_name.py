@@ -9,7 +9,7 @@ import pytest
 from glance_geo.core import errors, health
 from glance_geo.core.records import codec
 from glance_geo.core.topology import Address
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import leader
 from glance_geo.replication.cluster.duplicate_identity import (
@@ -95,7 +95,7 @@ def test_p7_a_peer_makes_no_site_take_itself_for_its_twin(begin):
     paris, _ = others(begin)
     lyon = begin('lyon', 'c', paris)
     lyon.records.renew_incarnation()
-    forged = RecordStore(MemoryEngine(), 'lyon').create(
+    forged = RecordStore(MemoryBackend(), 'lyon').create(
         'site', 'lyon', lambda _: {'site': {'address': '127.0.0.1:1'}}
     )
     asked = []
@@ -113,7 +113,7 @@ def test_p7_a_peer_makes_no_site_take_itself_for_its_twin(begin):
 
 
 def test_p9_a_twin_is_one_whatever_its_record_is_like():
-    log = RecordStore(MemoryEngine(), 'lyon')
+    log = RecordStore(MemoryBackend(), 'lyon')
     log.create('site', 'lyon', lambda _: {'site': {'address': '127.0.0.1:1'}})
     twin = types.SimpleNamespace(standing=lambda: b'later', close=lambda: None)
     twins = DuplicateSiteDetector(

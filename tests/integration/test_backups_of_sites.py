@@ -5,7 +5,7 @@ on."""
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.migration.read_only import BackendReader
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import backups, restore
@@ -28,7 +28,7 @@ def lose_and_restore(sites, name, folder):
     """Put a backup into an empty engine."""
 
     def records():
-        sites.stores[name] = RecordStore(MemoryEngine(), name)
+        sites.stores[name] = RecordStore(MemoryBackend(), name)
         return sites[name]
 
     return restore.restore(

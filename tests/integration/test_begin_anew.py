@@ -13,7 +13,7 @@ import webob
 
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine, record_files
 from glance_geo.replication.cluster import membership, retirement
@@ -169,7 +169,7 @@ def test_p8_a_site_is_not_retired_by_what_can_not_be_read(sites):
 
 
 def test_p1_a_whole_export_is_not_replaced_by_a_part(tmp_path):
-    made = RecordStore(MemoryEngine(), 'paris')
+    made = RecordStore(MemoryBackend(), 'paris')
     for id in 'ik':
         made.create('image', id, lambda present: {'name': 'x'})
     path, lacks = str(tmp_path / 'all.geo'), {}

@@ -58,7 +58,7 @@ class Node:
 
     def __init__(self, folder, name='paris', limit=0, trash_days=0):
         self.records = RecordStore(
-            backend.open_engine(f'sqlite:///{folder}/{name}.db'), name
+            backend.open_backend(f'sqlite:///{folder}/{name}.db'), name
         )
         self.store = ChunkStore(folder / f'{name}-chunks', limit=limit)
         self.agent = Agent(
@@ -111,7 +111,7 @@ def statements(monkeypatch):
     seen = {}
     for kind, path in (
         (IndexDatabase, 'path'),
-        (backend.SQLiteEngine, '_path'),
+        (backend.SQLiteBackend, '_path'),
     ):
 
         def connect(self, made=kind._connect, path=path):
@@ -262,7 +262,7 @@ class Steps:
 
     def __init__(self, monkeypatch):
         self.count = 0
-        for kind in (IndexDatabase, backend.SQLiteEngine):
+        for kind in (IndexDatabase, backend.SQLiteBackend):
 
             def connect(this, made=kind._connect):
                 connection = made(this)

@@ -9,7 +9,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.topology import Address
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import admission, discovery, retirement
 from glance_geo.replication.sync.gossip import Intervals, PeerSyncs
@@ -186,11 +186,11 @@ def test_p3_a_site_finds_more_others_than_it_tries_at_a_time(monkeypatch):
         return True
 
     monkeypatch.setattr(PeerSync, 'attempt', answers)
-    log = RecordStore(MemoryEngine(), 'paris')
+    log = RecordStore(MemoryBackend(), 'paris')
     others = [f'x{number}' for number in range(4 * discovery._UNTRIED)]
     for name in others:
         log.merge(
-            RecordStore(MemoryEngine(), name).create(
+            RecordStore(MemoryBackend(), name).create(
                 'site', name, lambda _: {'site': {'address': '10.0.0.1:1'}}
             )
         )

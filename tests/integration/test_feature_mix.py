@@ -18,7 +18,7 @@ from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.progress import ignore_progress
 from glance_geo.db.api import DataAPI, NoAgent
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.operations import (
     backups,
     drain,
@@ -86,7 +86,7 @@ class Cloud:
 
     def __init__(self, folder, authority, rng):
         self.folder, self.rng, self.images = folder, rng, {}
-        shared = MemoryEngine()
+        shared = MemoryBackend()
         self.nodes = [
             Node('paris', folder, authority, 'a', shared),
             Node('paris', folder, authority, 'b', shared),

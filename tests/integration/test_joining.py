@@ -12,7 +12,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import ignore_progress
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import drain, join, sites
 from glance_geo.replication.cluster import invitations, membership, retirement
@@ -73,7 +73,7 @@ class New(Member):
         self.name = name
         self.folder = folder / f'new-{name}'
         self.paths = [str(self.folder / each) for each in NodeKeys._fields]
-        self.records = RecordStore(MemoryEngine(), name)
+        self.records = RecordStore(MemoryBackend(), name)
 
     def accept(self, token):
         return join.accept(token, self.name, self.paths)

@@ -17,8 +17,8 @@ from glance_geo.core.records import codec, collisions, deletion_markers
 from glance_geo.core.records.record import GONE, Creation, Record, write
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
-from glance_geo.db.backends import open_engine
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends import open_backend
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.migration import copy
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
@@ -235,16 +235,16 @@ def buried(store, id=ID, owner='p'):
 
 
 def test_exports_and_migrations_carry_markers(tmp_path):
-    origin = RecordStore(MemoryEngine(), 'paris')
+    origin = RecordStore(MemoryBackend(), 'paris')
     buried(origin)
     origin.update('image', 'other', lambda present: {'name': 'y'})
     path = str(tmp_path / 'file')
     record_files.write(path, origin.everything(), 2)
     total, found, _ = record_files.read(path)
-    imported = RecordStore(MemoryEngine(), 'rennes')
+    imported = RecordStore(MemoryBackend(), 'rennes')
     for record in found:
         imported.merge(record)
-    migrated = RecordStore(open_engine(f'sqlite:///{tmp_path}/m.db'), 'paris')
+    migrated = RecordStore(open_backend(f'sqlite:///{tmp_path}/m.db'), 'paris')
     source = copy.RecordSource(origin)
     assert source.count() == 2
     source.copy_to(migrated, lambda: None)
@@ -257,7 +257,7 @@ def test_exports_and_migrations_carry_markers(tmp_path):
 
 @pytest.mark.parametrize('name', engines.NAMES)
 def test_every_engine_keeps_markers(name, tmp_path):
-    store = RecordStore(open_engine(engines.url(name, tmp_path)), 'paris')
+    store = RecordStore(open_backend(engines.url(name, tmp_path)), 'paris')
     ids = [str(uuid.UUID(int=number)) for number in range(450)]
     store.update('image', 'live', lambda present: {'name': 'x'})
     for id in ids[:3]:
@@ -291,7 +291,7 @@ def test_a_marker_is_small(tmp_path):
     sizes = {}
     for kind in ('nothing', 'tombstones', 'markers'):
         path = tmp_path / f'{kind}.db'
-        store = RecordStore(open_engine(f'sqlite:///{path}'), 'paris')
+        store = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
         calls = api.DataAPI(store, api.NoAgent())
         for number in range(0 if kind == 'nothing' else 1000):
             made = calls.image_create(
@@ -396,7 +396,7 @@ def test_p4_images_and_markers_merge_in_any_order(found):
 
 
 def test_p7_a_503_and_not_a_409_where_the_marker_can_not_be_read():
-    class Away(MemoryEngine):
+    class Away(MemoryBackend):
         def put(self, *arguments, **options):
             if options.get('numbered'):
                 raise errors.BackendUnavailable('away')
@@ -408,7 +408,7 @@ def test_p7_a_503_and_not_a_409_where_the_marker_can_not_be_read():
 
 
 def test_tombstones_of_images_become_markers_by_themselves():
-    store = RecordStore(MemoryEngine(), 'paris')
+    store = RecordStore(MemoryBackend(), 'paris')
     store.update(
         'image',
         ID,

@@ -8,7 +8,7 @@ from glance_geo.core import errors
 from glance_geo.core.records import codec, digests
 from glance_geo.core.records.record import REMOVED, includes
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
 from glance_geo.replication.cluster import membership, retirement
@@ -301,7 +301,7 @@ def test_agents_audit_and_forget_by_themselves(sites):
 
 
 def test_bucket_digests_do_not_depend_on_order():
-    store = RecordStore(MemoryEngine(), 'paris')
+    store = RecordStore(MemoryBackend(), 'paris')
     for number in range(40):
         store.create('image', f'i{number}', lambda present: {'name': 'x'})
     found = list(store.list('image'))

@@ -13,8 +13,8 @@ from glance.db.sqlalchemy import models, models_metadef
 from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.db import api
-from glance_geo.db.backends import open_engine
-from glance_geo.db.backends.riak.backend import RiakEngine
+from glance_geo.db.backends import open_backend
+from glance_geo.db.backends.riak.backend import RiakBackend
 from glance_geo.db.migration import copy as migration_copy
 from glance_geo.db.migration import sources
 from glance_geo.db.records.record_store import RecordStore
@@ -44,7 +44,7 @@ def glance(sql):
 def copy(url, folder):
     """Copy a source into a new store; return both and how many it took."""
     source = sources.open_source(url, SITE)
-    target = RecordStore(open_engine(engines.url('sqlite', folder)), SITE)
+    target = RecordStore(open_backend(engines.url('sqlite', folder)), SITE)
     copied = source.copy_to(target, lambda: None)
     return source, target, copied
 
@@ -58,7 +58,7 @@ def test_a_glances_database_is_known_by_its_tables(glance, prefix, tmp_path):
     assert (
         isinstance(source, migration_copy.GlanceSource) and source.count() == 5
     )
-    target = RecordStore(open_engine('memory://'), SITE)
+    target = RecordStore(open_backend('memory://'), SITE)
     assert source.copy_to(target, lambda: None) == 5
     assert not list(source.find_differences(target, lambda: None))
     source.close()
@@ -73,7 +73,7 @@ def test_one_of_ours_is_known_by_its_tables(tmp_path):
         isinstance(source, migration_copy.RecordSource)
         and source.count() == 30
     )
-    target = RecordStore(open_engine('memory://'), SITE)
+    target = RecordStore(open_backend('memory://'), SITE)
     assert source.copy_to(target, lambda: None) == 30
     assert not list(source.find_differences(target, lambda: None))
     source.close()
@@ -86,13 +86,13 @@ def test_what_is_in_riaks_default_type_can_still_be_copied(monkeypatch):
         riak.ring.properties[b'default', b'glance_geo'] = {'allow_mult': True}
         old = riak.url(options='type=default')
         with monkeypatch.context() as earlier:
-            earlier.setattr(RiakEngine, '_check_type', lambda self: None)
+            earlier.setattr(RiakBackend, '_check_type', lambda self: None)
             fill(old)
         with pytest.raises(errors.ConfigurationInvalid, match='version'):
-            open_engine(old)
+            open_backend(old)
         source = sources.open_source(old, SITE)
         assert source.count() == 30
-        target = RecordStore(open_engine(riak.url()), SITE)
+        target = RecordStore(open_backend(riak.url()), SITE)
         assert source.copy_to(target, lambda: None) == 30
         assert not list(source.find_differences(target, lambda: None))
 
@@ -104,7 +104,7 @@ def test_an_engine_is_only_read(name, tmp_path):
         errors.ConfigurationInvalid, match='no glance_geo metadata'
     ):
         sources.open_source(url, SITE)
-    engine = open_engine(url, read_only=True)
+    engine = open_backend(url, read_only=True)
     assert engine.get(f'local/{SITE}/identity') is None
     if name == 'redis':
         assert engine.last_number() == 0
@@ -119,7 +119,7 @@ def test_an_engine_is_only_read(name, tmp_path):
 def test_a_file_with_both_schemas_is_ambiguous(glance, tmp_path):
     """The URL scheme must say which of the two databases is meant."""
     ours = tmp_path / 'ours.db'
-    RecordStore(open_engine(f'sqlite:///{ours}'), SITE)
+    RecordStore(open_backend(f'sqlite:///{ours}'), SITE)
     with sqlite3.connect(glance) as to, sqlite3.connect(ours) as other:
         for (statement,) in other.execute(
             'SELECT sql FROM sqlite_master WHERE sql IS NOT NULL'
@@ -181,7 +181,7 @@ def test_what_is_no_source_is_one_error_and_stays_as_it_is(
 def test_no_engine_makes_tables_in_anothers_database(glance):
     before = state(glance.parent)
     with pytest.raises(errors.ConfigurationInvalid, match='something else'):
-        open_engine(f'sqlite:///{glance}')
+        open_backend(f'sqlite:///{glance}')
     assert state(glance.parent) == before
 
 
@@ -239,7 +239,7 @@ def test_p1_a_row_that_cant_be_read_is_named_and_the_rest_is_copied(
 
 
 def test_an_exported_record_that_cant_be_read_is_named(tmp_path):
-    records = RecordStore(open_engine('memory://'), SITE)
+    records = RecordStore(open_backend('memory://'), SITE)
     for number in range(5):
         records.create('image', f'i{number}', lambda present: {'name': 'x'})
     encoded = [codec.encode(record) for record in records.everything()]

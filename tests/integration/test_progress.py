@@ -22,7 +22,7 @@ from glance_geo.core.placement.policy import Decision
 from glance_geo.core.records import codec, fields, replica_index, validation
 from glance_geo.core.records.record import Record, Sibling
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.monitoring.metrics import StatusCollector
@@ -178,7 +178,7 @@ def test_p9_many_failures_are_few_writes_and_all_are_told_in_the_end(
     monkeypatch,
 ):
     monkeypatch.setattr(reporter, '_SECONDS', 3600)
-    log = RecordStore(MemoryEngine(), 'paris')
+    log = RecordStore(MemoryBackend(), 'paris')
     tells = reporter.Telling(log, 'paris/paris')
 
     def written():
@@ -213,7 +213,7 @@ def test_p9_a_transfer_is_few_writes_and_its_last_step_is_told(monkeypatch):
     monkeypatch.setattr(
         reporter, 'time', SimpleNamespace(monotonic=lambda: now[0])
     )
-    log = RecordStore(MemoryEngine(), 'paris')
+    log = RecordStore(MemoryBackend(), 'paris')
     tells = reporter.Telling(log, 'paris/paris')
 
     def told():

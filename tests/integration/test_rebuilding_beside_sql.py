@@ -7,7 +7,7 @@ import types
 from glance_geo.assembly import image_data
 from glance_geo.conf import options
 from glance_geo.core import errors
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.glance_sql.records import SQLRecords
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import stores
@@ -49,8 +49,8 @@ def damaged_upload(store):
 def test_p8_what_a_site_has_of_its_images_stays(store, tmp_path, monkeypatch):
     """A copy too, and an upload that is damaged in part; but nothing of an
     image that the database does not have."""
-    glance = RecordStore(MemoryEngine(), 'paris')
-    log = SQLRecords(MemoryEngine(), 'paris', None)
+    glance = RecordStore(MemoryBackend(), 'paris')
+    log = SQLRecords(MemoryBackend(), 'paris', None)
     monkeypatch.setattr(log, '_images', lambda where: glance.list('image'))
     monkeypatch.setattr(image_data, 'records', lambda conf: log)
     mine = damaged_upload(store)

@@ -10,8 +10,8 @@ from glance_geo.core.records import codec
 from glance_geo.core.records.record import Creation, Record, Sibling
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
-from glance_geo.db.backends import open_engine
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends import open_backend
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
 from glance_geo.replication.sync import anti_entropy
@@ -27,7 +27,7 @@ DELETED = {'status': 'deleted', 'deleted': True, 'deleted_at': 1}
 @pytest.fixture(params=('memory', 'sqlite', 'redis'))
 def store(request, tmp_path):
     made = RecordStore(
-        open_engine(engines.url(request.param, str(tmp_path))), 'paris'
+        open_backend(engines.url(request.param, str(tmp_path))), 'paris'
     )
     yield made
     made.engine.close()
@@ -39,7 +39,7 @@ def dropped(store, kind='image'):
     store.is_marked = lambda key, creation: key == f'{kind}/i'
     assert (
         anti_entropy.audit(
-            store, Peer(RecordStore(MemoryEngine(), 'rennes'))
+            store, Peer(RecordStore(MemoryBackend(), 'rennes'))
         ).dropped
         == 1
     )
@@ -56,7 +56,7 @@ def test_p4_what_was_dropped_is_restored_as_a_new_write(store):
     made = quarantine.restore(store, one.id)
     assert resolved_values(store.get('namespace', 'i')) == {'name': 'x'}
     assert list(store.newer(seen)) == [made]  # so that it spreads
-    there = RecordStore(MemoryEngine(), 'rennes')
+    there = RecordStore(MemoryBackend(), 'rennes')
     there.advance(seen)
     pull(there, Peer(store))
     assert there.get('namespace', 'i') == made
@@ -97,7 +97,7 @@ def test_what_a_peer_sent_is_restored_only_if_it_can_be_meant(store):
         {'lyon.1': 1},
         {'visibility': {('lyon.1', 1): Sibling(1, 'everybody')}},
     )
-    origin = RecordStore(MemoryEngine(), 'rennes')
+    origin = RecordStore(MemoryBackend(), 'rennes')
     pull(store, Peer(origin, lambda found: [codec.encode(bad), b'\1x']))
     listed = sorted(quarantine.found(store), key=lambda one: one.key)
     assert [(one.kind, one.peer, one.key) for one in listed] == [

@@ -14,7 +14,7 @@ from glance_geo.core.images.replica_reports import is_complete_replica
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.topology import Address
 from glance_geo.core.transfer.rates import RateSchedule
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.operations import nodes
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas import fill, remote_progress, watcher
@@ -39,7 +39,9 @@ def make(tmp_path, authority):
         found = []
         for name in names:
             site, _, node = name.partition('/')
-            engine = engines.setdefault(site, MemoryEngine()) if node else None
+            engine = (
+                engines.setdefault(site, MemoryBackend()) if node else None
+            )
             if not shares:
                 engine = None
             found.append(Site(site, tmp_path, authority, node or None, engine))

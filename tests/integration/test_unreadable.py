@@ -17,8 +17,8 @@ from glance_geo.core.records.record import (
     includes,
 )
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.backends import open_engine
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends import open_backend
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.migration import copy
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.rpc import framing, peer_server
@@ -41,7 +41,7 @@ NAMES = ('paris', 'rennes', 'nantes')
 
 def sites(count, folder=None, name='memory'):
     made = [
-        RecordStore(open_engine(engines.url(name, folder)), site)
+        RecordStore(open_backend(engines.url(name, folder)), site)
         for site in NAMES[:count]
     ]
     made[0].create('image', 'i', lambda present: {'name': 'stays'})
@@ -91,7 +91,7 @@ def test_p4_nobody_counts_as_seen_what_a_damaged_site_did_not_send(how):
     last = paris.vector()[paris.incarnation]
     pull(rennes, Peer(paris))
     damage(paris, 'image/i', how)
-    nantes = RecordStore(MemoryEngine(), 'nantes')
+    nantes = RecordStore(MemoryBackend(), 'nantes')
     words = []
     pull(nantes, Peer(paris), unsent=words.append)
     assert [(word.key, word.dot) for word in words] == [
@@ -112,7 +112,7 @@ def test_p4_nobody_counts_as_seen_what_a_damaged_site_did_not_send(how):
 def test_p4_a_bootstrap_from_a_damaged_site_names_what_it_lacks(how):
     paris, rennes = sites(2)
     damage(paris, 'image/i', how)
-    nantes = RecordStore(MemoryEngine(), 'nantes')
+    nantes = RecordStore(MemoryBackend(), 'nantes')
     found = bootstrap.run(nantes, _Bootstrap(paris, nantes))
     assert found.lacking == ['image/i']
     assert nantes.get('image', 'k')
@@ -140,7 +140,7 @@ def test_p4_a_forgotten_row_is_asked_back_and_never_removed_elsewhere():
 
 def test_p4_two_against_two_is_settled_by_what_there_is():
     """A vote of those who lack it never came to an end, two against two."""
-    made = [RecordStore(MemoryEngine(), name) for name in (*NAMES, 'lyon')]
+    made = [RecordStore(MemoryBackend(), name) for name in (*NAMES, 'lyon')]
     made[0].create('image', 'i', lambda present: {'name': 'x'})
     for to, source in itertools.permutations(made, 2):
         pull(to, Peer(source))
@@ -154,7 +154,7 @@ def test_p4_two_against_two_is_settled_by_what_there_is():
 def test_p4_tombstones_wait_while_a_sites_record_can_not_be_read():
     """A member whose record is damaged was no member: what it lacked was
     forgotten without it."""
-    paris = RecordStore(MemoryEngine(), 'paris')
+    paris = RecordStore(MemoryBackend(), 'paris')
     for name in NAMES:
         paris.update('site', name, lambda present: {'site': {'name': 'x'}})
     damage(paris, 'site/nantes', 'empty')
@@ -166,7 +166,7 @@ def test_p4_tombstones_wait_while_a_sites_record_can_not_be_read():
 
 
 def test_p4_tombstones_wait_for_a_site_that_the_index_lost():
-    paris, rennes = (RecordStore(MemoryEngine(), name) for name in NAMES[:2])
+    paris, rennes = (RecordStore(MemoryBackend(), name) for name in NAMES[:2])
     for store in (paris, rennes):
         store.update(
             'site', store.site, lambda present: {'site': {'name': 'x'}}
@@ -185,7 +185,7 @@ def test_p4_tombstones_wait_for_a_site_that_the_index_lost():
 
 
 def test_p8_locations_of_an_unreadable_image_are_not_given_up():
-    paris, rennes = (RecordStore(MemoryEngine(), name) for name in NAMES[:2])
+    paris, rennes = (RecordStore(MemoryBackend(), name) for name in NAMES[:2])
     paris.create('image', 'i', lambda present: {'name': 'x'})
     rennes.create('image', 'i', lambda present: {'name': 'y'})
     pull(paris, Peer(rennes))
@@ -279,7 +279,7 @@ def test_a_record_too_long_to_be_sent_holds_up_no_other(monkeypatch):
 def test_p4_a_copy_of_a_damaged_engine_claims_no_more_than_it_has():
     paris, rennes = sites(2)
     damage(paris, 'image/i', 'cut short')
-    target = RecordStore(MemoryEngine(), 'paris')
+    target = RecordStore(MemoryBackend(), 'paris')
     source = copy.RecordSource(paris)
     assert source.count() == 2
     source.copy_to(target, lambda: None)
@@ -293,7 +293,7 @@ def test_p4_a_copy_of_a_damaged_engine_claims_no_more_than_it_has():
 @pytest.mark.parametrize('noted', [True, False])
 def test_p8_locations_of_an_image_that_the_index_lost_are_not_given_up(noted):
     """One that moved aside from its id has its bits under that id still."""
-    paris, rennes = (RecordStore(MemoryEngine(), name) for name in NAMES[:2])
+    paris, rennes = (RecordStore(MemoryBackend(), name) for name in NAMES[:2])
     paris.create('image', 'i', lambda present: {'name': 'x'})
     rennes.create('image', 'i', lambda present: {'name': 'y'})
     pull(paris, Peer(rennes))

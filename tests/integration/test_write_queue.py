@@ -13,7 +13,7 @@ import time
 import pytest
 
 from glance_geo.core.interfaces.backend import Term
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.disk.write_queue import WriteQueue, _ProcessQueue
 from tests.support.servers import until
 
@@ -28,7 +28,7 @@ def path(tmp_path):
 
 
 def _write(url, number, begin, counts):
-    engine = open_engine(url)
+    engine = open_backend(url)
     begin.wait()
     while sum(counts) < WRITES:
         engine.put(
@@ -43,7 +43,7 @@ def _write(url, number, begin, counts):
 
 def test_every_process_writes_its_share(tmp_path):
     url = f'sqlite:///{tmp_path}/m.db'
-    open_engine(url).close()
+    open_backend(url).close()
     begin = FORK.Barrier(PROCESSES)
     counts = FORK.Array('i', PROCESSES, lock=False)
     processes = [
@@ -179,7 +179,7 @@ def test_without_locks_writers_are_told_once_and_write(
         raise OSError(errno.ENOLCK, os.strerror(errno.ENOLCK))
 
     monkeypatch.setattr(fcntl, 'flock', refuse)
-    engine = open_engine(f'sqlite:///{tmp_path}/m.db')
+    engine = open_backend(f'sqlite:///{tmp_path}/m.db')
     engine.put('image/1', b'x', None, ())
     assert engine.get('image/1').values == (b'x',)
     (line,) = [

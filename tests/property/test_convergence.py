@@ -27,7 +27,7 @@ from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.core.records.record import NO_SITE, REMOVED
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership, retirement
@@ -70,7 +70,7 @@ class Convergence(RuleBasedStateMachine):
         self.replaced = set()
         for site in self.names:
             self.urls[site] = engines.url(self.engine_name, self.folder)
-            self.open(site, open_engine(self.urls[site]))
+            self.open(site, open_backend(self.urls[site]))
             self.sites[site].update(
                 'site', site, lambda present: {'site': {'name': 'x'}}
             )

@@ -13,7 +13,7 @@ from glance_geo.core.records import codec, collisions
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.core.records.record import Creation, Record, Sibling
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from tests.property import sync
 
@@ -163,7 +163,7 @@ def history(rng, count, steps):
         skew = rng.choice((0, 0, -3000, 5000))
         sites.append(
             RecordStore(
-                MemoryEngine(),
+                MemoryBackend(),
                 name,
                 clock=HybridClock(lambda skew=skew: next(now) + skew),
             )

@@ -17,7 +17,7 @@ from hypothesis.stateful import (
 from glance_geo.core.records import codec, revert
 from glance_geo.core.records.record import NO_SITE, REMOVED
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import site_writes
@@ -72,7 +72,8 @@ class Disowning(RuleBasedStateMachine):
     @initialize()
     def start(self):
         self.sites = {
-            site: RecordStore(MemoryEngine(), site) for site in (*HONEST, EVIL)
+            site: RecordStore(MemoryBackend(), site)
+            for site in (*HONEST, EVIL)
         }
         self.shut_out = False
         #: (key, field, dot) of what honest sites wrote, and replaced

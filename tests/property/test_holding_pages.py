@@ -27,7 +27,7 @@ from glance_geo.core.records.replica_index import (
     CompleteReplica,
     IndexPage,
 )
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import (
     report_compaction as replicas_report_compaction,
@@ -153,7 +153,7 @@ class Site:
     """A site whose agent follows its records."""
 
     def __init__(self, name, node=''):
-        self.log = RecordStore(MemoryEngine(), name)
+        self.log = RecordStore(MemoryBackend(), name)
         self.node = node
         self.begin()
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from glance_geo.core.interfaces.backend import MetadataBackend, Trait
 from glance_geo.core.records import image_fields
 from glance_geo.db import api
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.calls import rows
 from glance_geo.db.lists import planner
 from glance_geo.db.lists.filters import (
@@ -292,7 +292,7 @@ def many():
     others belong to a hundred others."""
     from glance_geo.db.api import DataAPI, NoAgent
 
-    engine = Counted(MemoryEngine())
+    engine = Counted(MemoryBackend())
     assert Trait.COMPARE_AND_SET in engine.traits
     store = RecordStore(engine, 'local')
     # What a project has is counted anew every ten seconds: no call here is to

@@ -26,7 +26,7 @@ from glance_geo.core.records.record import (
     merge_all,
     write,
 )
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from tests.support.record_histories import FIELDS, SITES, histories
 
@@ -208,7 +208,7 @@ def test_p4_two_creations_of_one_id_end_the_same_everywhere(one, two):
 
 
 def test_p4_news_spread_between_sites_that_never_meet():
-    a, b, c = (RecordStore(MemoryEngine(), site) for site in SITES)
+    a, b, c = (RecordStore(MemoryBackend(), site) for site in SITES)
     a.create('image', 'i', lambda present: {'name': 'x'})
     for target, origin in ((b, a), (c, b)):
         vector = origin.vector()
@@ -220,7 +220,7 @@ def test_p4_news_spread_between_sites_that_never_meet():
 
 
 def test_p4_concurrent_values_are_kept_until_a_write_that_saw_them():
-    a, b = (RecordStore(MemoryEngine(), site) for site in SITES[:2])
+    a, b = (RecordStore(MemoryBackend(), site) for site in SITES[:2])
     a.create('image', 'i', lambda present: {'name': 'first'})
     b.merge(a.get('image', 'i'))
     a.update('image', 'i', lambda present: {'name': 'by-a'})
@@ -234,7 +234,7 @@ def test_p4_concurrent_values_are_kept_until_a_write_that_saw_them():
 
 
 def test_p4_a_namespace_deleted_and_created_again_replaces_the_old():
-    a, b = (RecordStore(MemoryEngine(), site) for site in SITES[:2])
+    a, b = (RecordStore(MemoryBackend(), site) for site in SITES[:2])
     a.create('namespace', 'N', lambda present: {'owner': 'one'})
     b.merge(a.get('namespace', 'N'))
     b.update('namespace', 'N', lambda present: {'description': 'old'})
@@ -254,7 +254,7 @@ def test_p4_a_key_written_after_its_first_holder_moved_aside():
     stores = {}
     for number, site in enumerate(SITES):
         stores[site] = RecordStore(
-            MemoryEngine(),
+            MemoryBackend(),
             site,
             clock=HybridClock(lambda n=number: 1000 + n * 4000),
         )
@@ -295,7 +295,7 @@ def test_p4_a_deletion_is_overtaken_by_what_no_deletion_knew(steps):
     """... and by nothing that was written in knowledge of a deletion, unless
     the bits were in the trash already: then they stay to be on the safe side.
     """
-    stores = {site: RecordStore(MemoryEngine(), site) for site in SITES}
+    stores = {site: RecordStore(MemoryBackend(), site) for site in SITES}
     stores['paris'].create('image', 'i', lambda present: {'name': 'first'})
     for site in SITES[1:]:
         stores[site].merge(stores['paris'].get('image', 'i'))

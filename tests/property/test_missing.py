@@ -13,7 +13,7 @@ from glance_geo.core.placement import prefetch, replica_set
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records.families import PREFETCHES
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.placement.health import ReplicaHealthMonitor
 from glance_geo.replication.placement.under_replication import (
@@ -44,7 +44,7 @@ def hold(log, site, here, pull=None):
 
 def made(told, **properties):
     """Return the records of a site that was told what others hold."""
-    log = RecordStore(MemoryEngine(), 'paris')
+    log = RecordStore(MemoryBackend(), 'paris')
     uploads.record(log, 'paris', ID, bytes(32), 9, **properties)
     for site, here in told.items():
         if here is not None:

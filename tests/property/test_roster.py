@@ -14,14 +14,14 @@ from hypothesis.stateful import (
     rule,
 )
 
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.node_registry import AT_SITE
 from tests.support import site_nodes
 from tests.support.site_nodes import NAMES
 
 
 class Nodes(RuleBasedStateMachine):
-    make_engine = MemoryEngine
+    make_engine = MemoryBackend
 
     def __init__(self):
         super().__init__()

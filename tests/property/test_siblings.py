@@ -8,7 +8,7 @@ import random
 import pytest
 
 from glance_geo.core.interfaces.backend import MetadataBackend
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from tests.support import engines
 
@@ -71,9 +71,9 @@ def test_p4_siblings_keep_every_value_whatever_replicas_answer(seed):
     """Writers on one Riak, each reading from replicas that are behind."""
     rng = random.Random(seed)
     url = engines.url('riak', None)
-    plain = RecordStore(open_engine(url), 'judge')
+    plain = RecordStore(open_backend(url), 'judge')
     writers = [
-        RecordStore(Stale(open_engine(url), rng), site) for site in SITES
+        RecordStore(Stale(open_backend(url), rng), site) for site in SITES
     ]
     for store in writers:
         store._writer.remember = rng.choice((1, 2, 50))

@@ -266,7 +266,7 @@ class _Node(socketserver.ThreadingTCPServer):
 
 
 class RiakCluster:
-    """``with RiakCluster() as riak: open_engine(riak.url())``"""
+    """``with RiakCluster() as riak: open_backend(riak.url())``"""
 
     def __init__(self, nodes=1, version='3.2.1', timeout=0.05):
         self.ring = Ring(nodes)

@@ -9,7 +9,7 @@ from geolab import uploads
 
 from glance_geo.core.topology import Address, node_name
 from glance_geo.core.transfer import hedges, provider, stragglers
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.node_registry import BackendNodeRegistry, Heartbeat
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
@@ -70,7 +70,7 @@ class Site:
         identity.create_node(
             authority, self.keys, name, node or name, ['127.0.0.1']
         )
-        self.records = RecordStore(engine or MemoryEngine(), name)
+        self.records = RecordStore(engine or MemoryBackend(), name)
         self.shares = engine is not None
         self.store = ChunkStore(self.folder / 'chunks')
         self.files = [

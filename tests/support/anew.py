@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A site that begins anew."""
 
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.sync import bootstrap
@@ -55,12 +55,12 @@ class Nantes:
 
     def open(self):
         return RecordStore(
-            open_engine(self.url), 'nantes', fence_dir=str(self.folder)
+            open_backend(self.url), 'nantes', fence_dir=str(self.folder)
         )
 
     def holds(self):
         """Return all that is in its database."""
-        engine = open_engine(self.url, read_only=True)
+        engine = open_backend(self.url, read_only=True)
         try:
             return engine._query('SELECT key, value FROM entries')
         finally:

@@ -7,7 +7,7 @@ import shutil
 from geolab import uploads
 
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.migration.read_only import open_reader
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import backups, referenced_data, restore
@@ -40,7 +40,7 @@ class Paris:
 
     def open_records(self):
         return RecordStore(
-            open_engine(self.url), 'paris', fence_dir=str(self.folder)
+            open_backend(self.url), 'paris', fence_dir=str(self.folder)
         )
 
     def close(self):

@@ -4,7 +4,7 @@
 import copy
 
 from glance_geo.core.records import vectors
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.sync import stability_rounds
@@ -26,7 +26,7 @@ def announce(store):
 
 
 def sites(*names):
-    made = {name: RecordStore(MemoryEngine(), name) for name in names}
+    made = {name: RecordStore(MemoryBackend(), name) for name in names}
     for store in made.values():
         announce(store)
     meet(made)

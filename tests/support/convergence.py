@@ -9,7 +9,7 @@ import uuid
 
 from glance_geo.core import errors
 from glance_geo.core.records import codec
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import anti_entropy
@@ -109,7 +109,7 @@ def restored(engine, url, backup):
                 os.unlink(path + end)
         shutil.copy(backup, f'{path}.new')
         os.replace(f'{path}.new', path)
-        return open_engine(url)
+        return open_backend(url)
     client = engine._runner.client.server()
     client.delete(*client.scan_iter(f'{engine._base}:*'))
     for key, value in backup.items():

@@ -3,7 +3,7 @@
 
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Creation, Record
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.replication.rpc import framing
 
 
@@ -58,7 +58,7 @@ def damage(store, key, how):
     value = DAMAGES[how](
         codec.encode(codec.decode(entry.values[0], entry.stamp))
     )
-    if isinstance(store.engine, MemoryEngine):
+    if isinstance(store.engine, MemoryBackend):
         store.engine._entries[key] = type(entry)(
             (value,), entry.stamp, entry.token
         )

@@ -8,7 +8,7 @@ from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import image_fields
 from glance_geo.db import api
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync import (
     anti_entropy,
@@ -31,7 +31,7 @@ class Sites:
 
     def __init__(self):
         self.stores = {
-            name: RecordStore(MemoryEngine(), name) for name in SITES
+            name: RecordStore(MemoryBackend(), name) for name in SITES
         }
         for name, store in self.stores.items():
             store.update('site', name, lambda present: {'site': {}})

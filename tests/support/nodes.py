@@ -10,7 +10,7 @@ from geolab import uploads
 
 from glance_geo.core import errors
 from glance_geo.core.topology import node_name
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.pki import identity
 from glance_geo.replication.rpc.local import LocalAgent
@@ -154,7 +154,7 @@ class RunningNode:
     def records(self):
         if self._records is None:
             self._records = RecordStore(
-                open_engine(self.metadata.removeprefix(_SQL)),
+                open_backend(self.metadata.removeprefix(_SQL)),
                 self.site,
                 self.agent.changed,
                 fence_dir=str(self.folder),

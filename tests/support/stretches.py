@@ -7,7 +7,7 @@ import itertools
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import batches as pieces
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.rpc import framing
@@ -21,7 +21,7 @@ NAMES = ('paris', 'rennes', 'nantes')
 STRETCH = 7
 
 
-class Counting(MemoryEngine):
+class Counting(MemoryBackend):
     """Counts the entries that it gives."""
 
     def __init__(self):

@@ -10,7 +10,7 @@ from geolab import uploads
 
 from glance_geo.core.images.image_info import report_id
 from glance_geo.core.topology import node_name
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.rpc.listeners import serve_page
 from tests.support import agents, servers
@@ -92,7 +92,7 @@ class WatchedSite(agents.Site):
         }
         # Only a site itself may write its reports.
         writer = self._writers.setdefault(
-            site, RecordStore(MemoryEngine(), site)
+            site, RecordStore(MemoryBackend(), site)
         )
         if site == self.records.site:
             writer = self.records
@@ -108,7 +108,7 @@ class WatchedSite(agents.Site):
 
     def conflict(self, image, field='prop:os'):
         """Change a property here and at rennes at the same time."""
-        other = RecordStore(MemoryEngine(), 'rennes')
+        other = RecordStore(MemoryBackend(), 'rennes')
         other.merge(self.records.get('image', image))
         for records in (other, self.records):
             value = {'value': f'secret of {records.site}', 'removed': False}

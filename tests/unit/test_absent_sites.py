@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.local_state import LocalStateStore
 from glance_geo.replication.cluster import dead_sites
 from glance_geo.replication.cluster.dead_sites import DeadSiteDetector
@@ -46,7 +46,7 @@ class Watch:
         clock = SimpleNamespace(monotonic=lambda: self.now)
         monkeypatch.setattr(dead_sites, 'time', clock)
         self.syncs = Syncs()
-        self.notes = LocalStateStore(MemoryEngine(), 'paris')
+        self.notes = LocalStateStore(MemoryBackend(), 'paris')
         self.start()
 
     def start(self):

@@ -8,7 +8,7 @@ from glance_geo.core.placement import capacity, replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import codec, digests, validation
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 
 ID = '00000000-0000-4000-8000-000000000000'
@@ -31,7 +31,7 @@ def decided(log):
 
 def test_p4_concurrent_decisions_merge_and_a_later_one_replaces_both():
     paris, rennes, nantes = (
-        RecordStore(MemoryEngine(), name)
+        RecordStore(MemoryBackend(), name)
         for name in ('paris', 'rennes', 'nantes')
     )
 
@@ -52,7 +52,7 @@ def test_p4_concurrent_decisions_merge_and_a_later_one_replaces_both():
 
 
 def test_a_decision_is_stored_as_it_was_made():
-    log = RecordStore(MemoryEngine(), 'paris')
+    log = RecordStore(MemoryBackend(), 'paris')
     record = decide(log, 'paris', 'brest')
     again = codec.decode(codec.encode(record))
     assert again == record == log.get('placement', ID)
@@ -62,7 +62,7 @@ def test_a_decision_is_stored_as_it_was_made():
 
 
 def test_a_decision_goes_with_its_image():
-    log = RecordStore(MemoryEngine(), 'paris')
+    log = RecordStore(MemoryBackend(), 'paris')
     log.create('image', ID, lambda present: {'owner': 'one'})
     record = decide(log, 'paris')
     assert not log.is_deleted_or_expired(record) and not log.is_dead(record)

@@ -84,11 +84,11 @@ def test_p1_an_index_whose_schema_is_no_text_can_be_made_anew(tmp_path):
 
 def test_metadata_whose_schema_is_no_text_is_named(tmp_path):
     path = tmp_path / 'metadata.db'
-    backends.open_engine(f'sqlite:///{path}').close()
+    backends.open_backend(f'sqlite:///{path}').close()
     fold(path)
     no_text(path, path.read_bytes().find(b'entries'))
     with pytest.raises(errors.ConfigurationInvalid, match='metadata.db'):
-        backends.open_engine(f'sqlite:///{path}')
+        backends.open_backend(f'sqlite:///{path}')
 
 
 def test_p8_an_index_with_keys_out_of_order_is_refused(tmp_path):

@@ -12,7 +12,7 @@ from glance_geo.core.images.progress import State
 from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import validation
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.placement import controller, exclusions
 from glance_geo.replication.placement.controller import PlacementController
@@ -30,7 +30,7 @@ class World:
     them measures."""
 
     def __init__(self, **free):
-        self.log = RecordStore(MemoryEngine(), 'paris')
+        self.log = RecordStore(MemoryBackend(), 'paris')
         self.sites = list(free)
         for site, its in free.items():
             said = {'name': site, 'node': f'{site}/{site}', 'zone': 'eu'}

@@ -10,7 +10,7 @@ import pytest
 from glance_geo.core import coordinates, errors
 from glance_geo.core.coordinates import Position
 from glance_geo.core.records import validation
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import distances
 from glance_geo.replication.cluster.distances import Distances
@@ -25,14 +25,14 @@ UNMEASURED = 's9'
 
 def says(name, position):
     """Return a site's record, as it wrote it."""
-    return RecordStore(MemoryEngine(), name).create(
+    return RecordStore(MemoryBackend(), name).create(
         'site', name, lambda _: {'site': {'name': name}, 'position': position}
     )
 
 
 @pytest.fixture
 def log():
-    log = RecordStore(MemoryEngine(), 'paris')
+    log = RecordStore(MemoryBackend(), 'paris')
     log.update('site', 'paris', lambda _: {'site': {'name': 'paris'}})
     for name, place in PLACES.items():
         log.merge(
@@ -114,7 +114,7 @@ def test_only_the_node_that_leads_writes(log, syncs, due):
 
 
 def test_p7_no_site_says_where_another_one_is():
-    evil = RecordStore(MemoryEngine(), 'evil')
+    evil = RecordStore(MemoryBackend(), 'evil')
     evil.merge(says('rennes', [1, 2, 3]))
     evil.update('site', 'rennes', lambda _: {'position': [9, 9, 9]})
     with pytest.raises(errors.RecordInvalid, match='only site rennes says'):

@@ -14,7 +14,7 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.store.chunks.references import COPY, Reference
@@ -155,7 +155,7 @@ class World:
 
 @pytest.fixture
 def log():
-    found = RecordStore(MemoryEngine(), 'paris')
+    found = RecordStore(MemoryBackend(), 'paris')
     for site in SITES:
         said = {'name': site, 'node': f'{site}/{site}', 'reads': 1}
         found.update('site', site, lambda _, said=said: {'site': said})

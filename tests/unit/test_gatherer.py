@@ -20,7 +20,7 @@ from glance_geo.core.records import (
 from glance_geo.core.records.replica_index import CompleteReplica
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.vectors import Vector
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.replicas import (
@@ -55,7 +55,7 @@ class Node:
     """What of an agent tells of images."""
 
     def __init__(self, log=None):
-        self.log = log or RecordStore(MemoryEngine(), 'paris')
+        self.log = log or RecordStore(MemoryBackend(), 'paris')
         self.telling = Telling(self.log, NODE)
         self.gatherer = Gatherer(self.log, NODE)
         self.cursor = {}
@@ -240,7 +240,7 @@ def test_pages_are_split_and_tell_the_same_if_that_is_cut_off(
 
 def heard(node, site):
     """Return another site that has all that a node wrote."""
-    log = RecordStore(MemoryEngine(), site)
+    log = RecordStore(MemoryBackend(), site)
     for record in list(node.log.everything()):
         log.merge(record)
     log.advance(node.log.vector())
@@ -353,7 +353,7 @@ def test_p9_the_pages_of_a_retired_site_end(node, monkeypatch):
     node.gather()
     node.telling.tell(holding(20))
     paris = node.log
-    rennes = RecordStore(MemoryEngine(), 'rennes')
+    rennes = RecordStore(MemoryBackend(), 'rennes')
     for record in list(paris.everything()):
         rennes.merge(record)
     rennes.advance(paris.vector())

@@ -9,7 +9,7 @@ from geolab import uploads
 
 from glance_geo.core import errors
 from glance_geo.core.records import deletion_markers, vectors
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import barriers, conflicts, images, links
 from glance_geo.replication.monitoring import events
@@ -21,7 +21,7 @@ from tests.support.agents import IMAGE
 
 @pytest.fixture
 def records():
-    made = RecordStore(MemoryEngine(), 'paris')
+    made = RecordStore(MemoryBackend(), 'paris')
     made.create('image', IMAGE, lambda _: {'name': 'a', 'owner': 'demo'})
     return made
 
@@ -57,7 +57,7 @@ def test_p7_a_marker_tells_of_a_deletion_to_the_owner_alone(records):
 
 
 def test_a_conflict_is_not_ended_by_a_value_that_others_would_refuse(records):
-    other = RecordStore(MemoryEngine(), 'rennes')
+    other = RecordStore(MemoryBackend(), 'rennes')
     other.merge(records.get('image', IMAGE))
     records.update('image', IMAGE, lambda _: {'name': 'b'})
     records.merge(other.update('image', IMAGE, lambda _: {'name': 'c'}))
@@ -108,7 +108,7 @@ def test_users_hear_of_a_pause_and_not_of_each_of_500_sites():
 
 
 def test_p9_shares_count_as_copies_of_a_spread_image():
-    records = RecordStore(MemoryEngine(), 'a')
+    records = RecordStore(MemoryBackend(), 'a')
     uploads.record(records, 'a', IMAGE, bytes(32), 9, geo_policy='spread')
     decision = {'sites': ['a', 'b', 'c'], 'why': 'spread', 'each': 2}
     records.update('placement', IMAGE, lambda _: {'decision': decision})

@@ -16,7 +16,7 @@ from glance_geo.cmd import location_keys as command
 from glance_geo.conf import location_keys
 from glance_geo.core import errors
 from glance_geo.core.images import location
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership, site_keys
 from tests.support.commands import run
@@ -194,7 +194,7 @@ def test_two_sites_see_the_same_difference(one, other):
 
 
 def test_p9_it_is_told_which_sites_have_other_keys():
-    log = RecordStore(MemoryEngine(), 'paris')
+    log = RecordStore(MemoryBackend(), 'paris')
     accepted = prints('k2', 'k1')
     own = site_keys.SiteKeys('paris', log, lambda: (accepted, None))
     own.announce()

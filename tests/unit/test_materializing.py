@@ -10,7 +10,7 @@ from geolab import uploads
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info, report_id
 from glance_geo.core.records.site_properties import IMPORT_LOCK, property_field
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import materializer
 from glance_geo.replication.replicas.materializer import Materializer
@@ -24,7 +24,7 @@ class Glance:
     """It locks each image that it copies, until it is told to end."""
 
     def __init__(self, images=3):
-        self.log = RecordStore(MemoryEngine(), 'paris')
+        self.log = RecordStore(MemoryBackend(), 'paris')
         self.log.update('site', 'paris', lambda _: {'site': {'name': 'paris'}})
         self.images = [
             f'00000000-0000-4000-8000-{number:012}' for number in range(images)

@@ -13,8 +13,8 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records.record import includes
-from glance_geo.db.backends import open_engine
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends import open_backend
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster.admission import Admission
@@ -56,7 +56,7 @@ def test_p4_a_fetch_in_pages_brings_all_and_goes_on_where_it_was_cut(
     made = sites(rng, 3, 150)
     buried(made[0], 3 * STRETCH)
     every = {found.key for found in made[0].all_states()}
-    new = RecordStore(open_engine(engines.url(engine, str(tmp_path))), 'lyon')
+    new = RecordStore(open_backend(engines.url(engine, str(tmp_path))), 'lyon')
     told, link = [], Flickering(made[0], rng)
     found = bootstrap.run(new, link, progress=lambda *step: told.append(step))
     assert link.cuts > 3
@@ -77,7 +77,7 @@ def test_p4_a_fetch_in_pages_brings_all_and_goes_on_where_it_was_cut(
 def test_p1_a_fetch_that_stays_cut_off_changes_nothing(rng):
     """Wherever that is: no page, or any number of them, came."""
     made = sites(rng, 2)
-    new = RecordStore(MemoryEngine(), 'lyon')
+    new = RecordStore(MemoryBackend(), 'lyon')
     new.create('image', 'mine', lambda present: {'name': 'x'})
     before, begun = (new.digests(), new.vector()), []
     whole = Marked(made[0])
@@ -170,7 +170,7 @@ def test_p4_a_gap_that_is_filled_between_two_pages_is_not_passed_over(rng):
             paris.merge(record)  # as an audit does
     for number in range(4 * STRETCH):
         paris.create('task', f't{number}', lambda present: {'name': 'x'})
-    here = RecordStore(MemoryEngine(), 'rennes')
+    here = RecordStore(MemoryBackend(), 'rennes')
 
     class Meanwhile(Link):
         @contextlib.contextmanager
@@ -191,7 +191,7 @@ def test_p4_each_page_counts_as_seen_and_no_more(rng):
     what did not come always is."""
     for _ in range(5):
         made = sites(rng, 3)
-        here = RecordStore(MemoryEngine(), 'lyon')
+        here = RecordStore(MemoryBackend(), 'lyon')
         while True:
             vector = here.vector()
             have = {record.key: record for record in here.everything()}
@@ -218,7 +218,7 @@ def test_p4_records_that_can_not_be_read_hold_up_no_page(rng):
         paris.engine._entries[key] = type(entry)(
             (b'',), entry.stamp, entry.token
         )
-    rennes = RecordStore(MemoryEngine(), 'rennes')
+    rennes = RecordStore(MemoryBackend(), 'rennes')
     words = []
     pull_records(rennes, Link(paris), unsent=words.append)
     assert len({word.key for word in words}) == 3 * STRETCH
@@ -227,7 +227,7 @@ def test_p4_records_that_can_not_be_read_hold_up_no_page(rng):
 
 def test_p7_a_peer_that_sends_one_page_for_ever_is_refused(rng):
     (paris,) = sites(rng, 1)
-    rennes = RecordStore(MemoryEngine(), 'rennes')
+    rennes = RecordStore(MemoryBackend(), 'rennes')
 
     class Again(Link):
         @contextlib.contextmanager
@@ -242,7 +242,7 @@ def test_p7_a_peer_that_sends_one_page_for_ever_is_refused(rng):
 def test_p7_one_write_in_very_many_records_is_read_to_its_end():
     """No honest site numbers so; none may read for ever."""
     harmful, paris = (
-        RecordStore(MemoryEngine(), name) for name in ('harmful', 'paris')
+        RecordStore(MemoryBackend(), name) for name in ('harmful', 'paris')
     )
     first = harmful.create('image', 'x', lambda present: {'name': 'x'})
     for number in range(500):
@@ -277,7 +277,7 @@ def test_p4_pages_over_the_wire(rng):
     """The server says who is new, and where to go on."""
     paris, rennes = sites(rng, 2)
     buried(paris, 2 * STRETCH + 1)
-    new = RecordStore(MemoryEngine(), 'lyon')
+    new = RecordStore(MemoryBackend(), 'lyon')
     taken, link = wired(paris, new)
     bootstrap.run(new, link)
     assert new.digests() == paris.digests()
@@ -287,7 +287,7 @@ def test_p4_pages_over_the_wire(rng):
 def test_p4_a_site_that_wrote_nothing_yet_pulls_page_after_page(rng):
     """Its vector has a number for itself, and it is 0."""
     paris, rennes = sites(rng, 2)
-    new = RecordStore(MemoryEngine(), 'lyon')
+    new = RecordStore(MemoryBackend(), 'lyon')
     assert 0 in new.vector().values()
     pull_records(new, wired(paris, new)[1])
     assert new.digests() == paris.digests()

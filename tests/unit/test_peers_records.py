@@ -13,7 +13,7 @@ from glance_geo.core.records.record import Creation, Record, Sibling
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.db import api
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
@@ -117,7 +117,7 @@ FRAMES = {
 
 @pytest.fixture
 def origin():
-    made = RecordStore(MemoryEngine(), 'paris')
+    made = RecordStore(MemoryBackend(), 'paris')
     for name in ('first', 'last'):
         made.create('image', name, lambda present: {'name': 'x'})
     return made
@@ -125,7 +125,7 @@ def origin():
 
 @pytest.mark.parametrize('name', FRAMES)
 def test_p4_a_bad_record_is_set_aside_and_holds_up_no_other(name, origin):
-    here = RecordStore(MemoryEngine(), 'rennes')
+    here = RecordStore(MemoryBackend(), 'rennes')
     frame = FRAMES[name]
     theirs = {**origin.vector(), 'lyon.1': 9}
     origin.advance(theirs)
@@ -161,7 +161,7 @@ def test_p4_a_bad_record_is_set_aside_and_holds_up_no_other(name, origin):
 
 def test_p4_a_record_that_comes_from_elsewhere_counts_as_here(origin):
     here, third = (
-        RecordStore(MemoryEngine(), name) for name in ('rennes', 'nantes')
+        RecordStore(MemoryBackend(), name) for name in ('rennes', 'nantes')
     )
     good = image(name='x', visibility='public')
     third.merge(good)
@@ -181,7 +181,7 @@ def test_a_peer_does_not_fill_the_disk(origin, monkeypatch):
     from glance_geo.db.records import quarantine
 
     monkeypatch.setattr(quarantine, '_MAXIMUM', 5)
-    here = RecordStore(MemoryEngine(), 'rennes')
+    here = RecordStore(MemoryBackend(), 'rennes')
     pull(
         here,
         Peer(
@@ -246,7 +246,7 @@ def test_p4_whatever_the_data_api_writes_is_taken_in(tmp_path):
 def test_p4_a_peer_can_not_push_the_numbers_of_this_site(origin):
     """Third sites would take what was not written yet for seen."""
     here, third = (
-        RecordStore(MemoryEngine(), name) for name in ('rennes', 'nantes')
+        RecordStore(MemoryBackend(), name) for name in ('rennes', 'nantes')
     )
     here.create('image', 'mine', lambda present: {'name': 'x'})
     first = here.incarnation
@@ -270,7 +270,7 @@ def test_p4_a_peer_can_not_push_the_numbers_of_this_site(origin):
 def test_p4_what_nobody_sends_any_more_is_looked_for_once(origin):
     """A peer knows a write of a former generation that is in no record now:
     the site began anew with each exchange."""
-    here = RecordStore(MemoryEngine(), 'rennes')
+    here = RecordStore(MemoryBackend(), 'rennes')
     origin.advance({here.incarnation: 5})
     here.renew_incarnation()
     pull(here, Peer(origin))
@@ -281,7 +281,7 @@ def test_p4_what_nobody_sends_any_more_is_looked_for_once(origin):
 
 
 def test_p4_an_absurd_claim_is_refused_and_renews_nothing(origin):
-    here = RecordStore(MemoryEngine(), 'rennes')
+    here = RecordStore(MemoryBackend(), 'rennes')
     name = here.incarnation
     origin.advance({name: (1 << 61)})
     with pytest.raises(errors.PeerMisbehaved, match='claims'):
@@ -293,7 +293,7 @@ def test_p4_an_absurd_claim_is_refused_and_renews_nothing(origin):
 def test_p4_what_was_written_while_a_pull_ran_is_no_older_copy(origin):
     """A write that a peer had heard of before its answer came made the site
     take another name."""
-    here = RecordStore(MemoryEngine(), 'rennes')
+    here = RecordStore(MemoryBackend(), 'rennes')
     name = here.incarnation
 
     def meanwhile(found):
@@ -339,7 +339,7 @@ VECTORS = (
 def test_p7_vectors_are_checked_by_meaning(found, origin):
     with pytest.raises(errors.PeerMisbehaved):
         validation.parse_vector(found)
-    here = RecordStore(MemoryEngine(), 'rennes')
+    here = RecordStore(MemoryBackend(), 'rennes')
     before = here.vector()
 
     class Wrong(Peer):
@@ -431,7 +431,7 @@ def test_p7_digests_buckets_and_keys_are_checked_by_meaning(origin):
 
 
 def test_p4_an_audit_takes_in_only_what_it_asked_for(origin):
-    here = RecordStore(MemoryEngine(), 'rennes')
+    here = RecordStore(MemoryBackend(), 'rennes')
     peer = Peer(origin, lambda found: [codec.encode(image(name='x')), *found])
     anti_entropy.audit(here, peer)
     assert here.get('image', 'bad') is None

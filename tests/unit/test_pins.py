@@ -10,7 +10,7 @@ from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.progress import State
 from glance_geo.core.interfaces.pins import PinReference
 from glance_geo.core.ipfs import cids
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import pins, replica_status
 from glance_geo.store.ipfs.pins import PinReferences
@@ -54,7 +54,7 @@ class Pins:
 @pytest.fixture
 def site(monkeypatch):
     monkeypatch.setattr(pins, '_RETRY_SECONDS', 0.05)
-    records, node = RecordStore(MemoryEngine(), 'rennes'), Pins()
+    records, node = RecordStore(MemoryBackend(), 'rennes'), Pins()
     uri = location.issue_ipfs('swarm', IMAGE, CID, '0' * 16, 'k1', KEY).uri
     records.create(
         'image',

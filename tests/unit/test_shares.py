@@ -13,7 +13,7 @@ from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.placement.shards import Shard, layout_id
 from glance_geo.core.records import fields
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import prefetch
 from glance_geo.replication.cluster import membership
@@ -57,7 +57,7 @@ def test_p8_who_is_about_to_leave_promises_no_share():
     found = world(TWO)
     found.nodes['paris'].store.chunks = set(orders.CHUNKS)
     rennes = found.nodes['rennes'].log
-    own, usual = RecordStore(MemoryEngine(), 'rennes'), rennes.get
+    own, usual = RecordStore(MemoryBackend(), 'rennes'), rennes.get
     membership.set_leaving(own, 'rennes', True)
     rennes.get = lambda kind, id: own.get(kind, id) or usual(kind, id)
     found.nodes['paris'].free()
@@ -99,7 +99,7 @@ def test_p8_a_site_leaves_only_when_others_promise_all_parts():
 def test_p8_nothing_goes_while_fewer_keep_each_part_than_asked(
     asked, is_enough
 ):
-    log = RecordStore(MemoryEngine(), 'paris')
+    log = RecordStore(MemoryBackend(), 'paris')
     its = {'geo_policy': 'spread', **asked}
     uploads.record(log, 'paris', IMAGE, MANIFEST, 10, **its)
     bits = read_image_info(log.get('image', IMAGE))
@@ -157,7 +157,7 @@ def test_p8_a_spread_image_is_lost_with_a_site_only_if_others_lack_parts():
 
 
 def test_who_keeps_a_share_gets_all_of_it_where_that_is_asked_for():
-    log = RecordStore(MemoryEngine(), 'paris')
+    log = RecordStore(MemoryBackend(), 'paris')
     its = {'geo_policy': 'spread'}
     uploads.record(log, 'paris', IMAGE, MANIFEST, 10, **its)
     found = replica_set.to_document(

@@ -15,7 +15,7 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.placement.shards import Shard, sites_for_chunk
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import shards
 from glance_geo.replication.replicas.eviction import Evictor
@@ -205,7 +205,7 @@ def decided(each, *decisions):
     """
     made = []
     for sites in decisions:
-        log = RecordStore(MemoryEngine(), 'paris')
+        log = RecordStore(MemoryBackend(), 'paris')
         its = {'geo_policy': 'spread', 'geo_replicas': str(each)}
         uploads.record(log, 'paris', IMAGE, MANIFEST, 10, **its)
         found = replica_set.to_document(

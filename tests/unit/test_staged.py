@@ -20,7 +20,7 @@ from glance_geo.core.records import codec, record, revert, validation
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.core.records.families import PREFETCHES
 from glance_geo.core.records.record import Record, Sibling
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.local_state import wall_ms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import prefetch as operations
@@ -35,7 +35,7 @@ SITES = ('paris', 'rennes', 'nantes')
 
 
 def store(site='paris'):
-    log = RecordStore(MemoryEngine(), site)
+    log = RecordStore(MemoryBackend(), site)
     for each in SITES:
         said = {'name': each, 'node': f'{each}/{each}', 'reads': 1}
         log.update('site', each, lambda _, said=said: {'site': said})

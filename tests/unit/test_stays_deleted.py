@@ -8,7 +8,7 @@ from glance.common import exception
 
 from glance_geo.core.records import deletion_markers, lifetimes, validation
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.local_state import wall_ms
 from glance_geo.db.records.record_store import RecordStore
@@ -244,7 +244,7 @@ def test_an_unfinished_task_expires_when_nobody_can_work_on_it(sites):
 
 
 def test_a_tasks_marker_tells_no_more_than_it_must():
-    store = RecordStore(MemoryEngine(), 'paris')
+    store = RecordStore(MemoryBackend(), 'paris')
     task(store, ID, 1)
     record = store.get('task', ID)
     left = deletion_markers.make_marker(record)

@@ -12,7 +12,7 @@ from glance_geo.core.images.image_info import report_id
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, name_of
 from glance_geo.core.records import replica_index
 from glance_geo.core.records.record import Record
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import referenced_data
 from glance_geo.store.chunks import check, packs, rebuild, references, scrub
@@ -158,7 +158,7 @@ def test_p1_the_index_is_made_anew_from_the_packs(store, lost, tmp_path, rng):
 
 @pytest.fixture
 def records():
-    return RecordStore(MemoryEngine(), 'paris')
+    return RecordStore(MemoryBackend(), 'paris')
 
 
 def listing(records, image, manifest, owner, home='paris'):

@@ -9,7 +9,7 @@ from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Creation
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync.pull import pull
@@ -38,13 +38,13 @@ class Sender:
 
 @pytest.fixture
 def origin():
-    made = RecordStore(MemoryEngine(), 'paris')
+    made = RecordStore(MemoryBackend(), 'paris')
     made.create('image', 'i', lambda present: {'name': 'x'})
     return made
 
 
 def test_p4_a_pull_advances_the_vector(origin):
-    here = RecordStore(MemoryEngine(), 'rennes')
+    here = RecordStore(MemoryBackend(), 'rennes')
     assert pull(here, Sender(origin)) == 1
     assert pull(here, Sender(origin)) == 0
     assert not list(origin.newer(here.vector()))
@@ -53,7 +53,7 @@ def test_p4_a_pull_advances_the_vector(origin):
 def test_p4_what_was_written_under_an_old_name_is_sent_once(origin):
     """Found with sites on Redis: after a restart the old name was missing
     from the vector, and its last writes came again with every pull."""
-    here = RecordStore(MemoryEngine(), 'rennes')
+    here = RecordStore(MemoryBackend(), 'rennes')
     old = origin.incarnation
     origin.renew_incarnation()
     assert origin.vector()[old] == 1
@@ -64,7 +64,7 @@ def test_p4_what_was_written_under_an_old_name_is_sent_once(origin):
 def test_p4_a_process_that_missed_a_restore_does_not_claim_lost_writes():
     """Found with sites on Redis: an agent that had not written since took
     the new generation's numbers for the old name's."""
-    engine = MemoryEngine()
+    engine = MemoryBackend()
     writing, agent = (RecordStore(engine, 'paris') for _ in range(2))
     old = writing.incarnation
     writing.create('image', 'i', lambda present: {'name': 'x'})
@@ -93,7 +93,7 @@ def newer_release(record, seen):
 
 
 def test_a_corrupt_record_stops_no_other_and_comes_again(origin):
-    here = RecordStore(MemoryEngine(), 'rennes')
+    here = RecordStore(MemoryBackend(), 'rennes')
     assert pull(here, Sender(origin, [b'\x01garbage'])) == 1
     assert resolved_values(here.get('image', 'i'))['name'] == 'x'
     assert list(origin.newer(here.vector()))  # not taken for seen
@@ -103,8 +103,8 @@ def test_a_corrupt_record_stops_no_other_and_comes_again(origin):
 
 
 def test_p4_a_newer_releases_record_is_kept_and_passed_on(origin, caplog):
-    here = RecordStore(MemoryEngine(), 'rennes')
-    third = RecordStore(MemoryEngine(), 'nantes')
+    here = RecordStore(MemoryBackend(), 'rennes')
+    third = RecordStore(MemoryBackend(), 'nantes')
     pull(here, Sender(origin))
     record = origin.get('image', 'i')
     newer = newer_release(record, {**record.context, 'lyon.1': 7})
@@ -128,8 +128,8 @@ def test_p4_a_newer_releases_record_is_kept_and_passed_on(origin, caplog):
 
 
 def test_a_malformed_field_is_set_aside_and_holds_up_nothing(origin):
-    here = RecordStore(MemoryEngine(), 'rennes')
-    bad = RecordStore(MemoryEngine(), 'nantes').create(
+    here = RecordStore(MemoryBackend(), 'rennes')
+    bad = RecordStore(MemoryBackend(), 'nantes').create(
         'task', 'j', lambda present: {'image_id': None}
     )
     bad.kind, bad.creation = 'image', Creation(1, 'nantes', 'n')
@@ -143,7 +143,7 @@ def test_a_malformed_field_is_set_aside_and_holds_up_nothing(origin):
 
 
 def test_a_corrupt_record_gives_way_to_what_another_site_has(origin, caplog):
-    here = RecordStore(MemoryEngine(), 'rennes')
+    here = RecordStore(MemoryBackend(), 'rennes')
     pull(here, Sender(origin))
     entry = here.engine.get('image/i')
     here.engine.put('image/i', b'\x01broken', entry.token, ())

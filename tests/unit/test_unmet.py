@@ -9,7 +9,7 @@ import pytest
 from glance_geo.core.records import clock, codec, collisions
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync import anti_entropy
 from tests.property.sync import Peer, pull
@@ -31,7 +31,7 @@ def sites():
 
 def new_site(name='lyon', wall=BEHIND_MS, **options):
     return RecordStore(
-        MemoryEngine(),
+        MemoryBackend(),
         name,
         clock=HybridClock(lambda: wall),
         **{'has_peers': True, **options},

@@ -8,8 +8,8 @@ import threading
 import pytest
 
 from glance_geo.core.records.record import NO_SITE, covers
-from glance_geo.db.backends import open_engine
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends import open_backend
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import sibling_writer
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.db.records.sibling_writer import SiblingWriter
@@ -49,7 +49,9 @@ def test_p4_a_write_built_before_a_renewal_is_in_the_vector(
 ):
     """It was stamped with the old name and a number past the old name's
     last: sent with every exchange, and its tombstone never forgotten."""
-    store = RecordStore(open_engine(engines.url(name, str(tmp_path))), 'paris')
+    store = RecordStore(
+        open_backend(engines.url(name, str(tmp_path))), 'paris'
+    )
     try:
         store.create('image', 'i', lambda present: {'name': 'x'})
         renew_behind(store, [1, 2])
@@ -70,7 +72,7 @@ def test_p4_a_write_built_before_a_renewal_is_in_the_vector(
 
 
 def test_p4_writes_and_renewals_of_many_threads_stay_in_the_vector(rng):
-    store = RecordStore(MemoryEngine(), 'paris')
+    store = RecordStore(MemoryBackend(), 'paris')
     stop = threading.Event()
     failed = []
 
@@ -106,7 +108,7 @@ def test_p4_writes_and_renewals_of_many_threads_stay_in_the_vector(rng):
 def test_p4_no_number_is_given_twice_after_a_fork(monkeypatch):
     """A child gave its first write a number of the parent's count under its
     own name, and then that number again."""
-    writer = SiblingWriter(MemoryEngine(), 'paris')
+    writer = SiblingWriter(MemoryBackend(), 'paris')
     given = [writer.name() for _ in range(3)]
     parent = os.getpid()
     monkeypatch.setattr(os, 'getpid', lambda: parent + 1)
@@ -145,7 +147,7 @@ def test_p4_a_renewal_gets_between_no_name_and_its_number(renewing):
     """A number of one name given under another is given twice: the second
     write has a dot that the first one's context covers, and both vanish when
     they meet."""
-    writer = SiblingWriter(MemoryEngine(), 'paris')
+    writer = SiblingWriter(MemoryBackend(), 'paris')
     given = []
 
     def take():
@@ -172,7 +174,7 @@ def test_p4_a_renewal_gets_between_no_name_and_its_number(renewing):
     'value', (b'', b'\xff\xfe', b'qaris.0123456789ab ', b'paris.x')
 )
 def test_p4_a_damaged_name_gives_way_to_a_fresh_one(value):
-    engine = MemoryEngine()
+    engine = MemoryBackend()
     store = RecordStore(engine, 'paris')
     store.create('image', 'i', lambda present: {'name': 'x'})
     at = 'local/paris/identity'

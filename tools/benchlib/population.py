@@ -100,7 +100,7 @@ def fill_sql(url, first, last, seed):
 
 def fill_geo(backend, sql_url):
     """Copy the images of an SQL database, without waiting for the disk."""
-    from glance_geo.db.backends import open_engine
+    from glance_geo.db.backends import open_backend
     from glance_geo.db.glance_sql.source import SQLSource
     from glance_geo.db.migration.copy import GlanceSource
     from glance_geo.db.records.record_store import RecordStore
@@ -110,7 +110,7 @@ def fill_geo(backend, sql_url):
         if backend.url.startswith('redis')
         else ''
     )
-    engine = open_engine(f'{backend.url}{fast}')
+    engine = open_backend(f'{backend.url}{fast}')
     redis = getattr(engine, '_client', None)
     if backend.url.startswith('sqlite'):
         # Its one connection.

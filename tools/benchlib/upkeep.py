@@ -26,7 +26,7 @@ from glance_geo.core import errors
 from glance_geo.core.images.image_info import report_id
 from glance_geo.core.images.manifest import Extent, ManifestBuilder
 from glance_geo.core.topology import node_name
-from glance_geo.db.backends.sqlite.backend import SQLiteEngine
+from glance_geo.db.backends.sqlite.backend import SQLiteBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
 from glance_geo.replication.cluster.admission import Admission
@@ -43,7 +43,7 @@ class Node:
     """One site's node, whose agent is not started."""
 
     def __init__(self, folder, site='paris'):
-        engine = SQLiteEngine(str(folder / f'{site}.db'))
+        engine = SQLiteBackend(str(folder / f'{site}.db'))
         self.records = RecordStore(engine, site, fence_dir=str(folder))
         self.store = ChunkStore(folder / f'{site}-chunks', limit=1 << 50)
         for connections in (

@@ -19,7 +19,7 @@ from glance_geo.core.records import replica_index, report_compaction
 from glance_geo.core.records.replica_index import CompleteReplica
 from glance_geo.core.topology import node_name
 from glance_geo.db.backends.sqlite import puts
-from glance_geo.db.backends.sqlite.backend import SQLiteEngine
+from glance_geo.db.backends.sqlite.backend import SQLiteBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.disk.sqlite import ConnectionPool
 from glance_geo.replication.cluster.site_status import SiteRecordPublisher
@@ -48,7 +48,7 @@ def wait_for_no_disk(connections: ConnectionPool) -> None:
     connections.turn = quick  # type: ignore[method-assign]
 
 
-class BulkEngine(SQLiteEngine):
+class BulkEngine(SQLiteBackend):
     """Takes thousands of puts in one transaction, and waits for no disk. For
     one thread, and no other process."""
 

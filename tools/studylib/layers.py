@@ -16,11 +16,11 @@ from glance_geo.core.interfaces.backend import (
     Repair,
     Trait,
 )
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from studylib.clock import Clock
 
 
-class Ground(MemoryEngine):
+class Ground(MemoryBackend):
     """What all sites have. Nothing changes it once sites stand on it."""
 
     def __init__(self) -> None:
@@ -48,7 +48,7 @@ class Ground(MemoryEngine):
         return self._named[prefix]
 
 
-class LayeredEngine(MemoryEngine):
+class LayeredEngine(MemoryBackend):
     """One site's metadata: its own changes over what all have.
 
     Its own entries and positions are those of the memory engine; ``_hidden``
@@ -59,7 +59,7 @@ class LayeredEngine(MemoryEngine):
     :ivar changes: how often anything changed
     """
 
-    def __init__(self, ground: Ground, origin: MemoryEngine):
+    def __init__(self, ground: Ground, origin: MemoryBackend):
         super().__init__()
         self.changes = 0
         self._ground = ground
@@ -173,7 +173,7 @@ class SharedEngine(LayeredEngine):
 
     traits = LayeredEngine.traits | {Trait.SHARED}
 
-    def __init__(self, ground: Ground, origin: MemoryEngine, clock: Clock):
+    def __init__(self, ground: Ground, origin: MemoryBackend, clock: Clock):
         super().__init__(ground, origin)
         self._clock = clock
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from glance_geo.db.backends.memory import MemoryEngine
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki import identity
@@ -55,7 +55,7 @@ def _run(folder: Path) -> dict[str, Any]:
         identity.create_node(folder / 'ca', keys, name, name, ['127.0.0.1'])
         files = [str(keys / f) for f in ('ca.crt', 'site.crt', 'site.key')]
         shows[name] = Credentials(name, *files)
-    log = RecordStore(MemoryEngine(), 'paris')
+    log = RecordStore(MemoryBackend(), 'paris')
     bodies = _Bodies(
         PeerServer(
             'paris',

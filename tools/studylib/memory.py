@@ -22,7 +22,7 @@ from geolab import madeup, planning, processes
 from glance_geo.core import errors
 from glance_geo.core.records.digest_tree import DIGITS, SUM_BYTES
 from glance_geo.core.records.record import Context
-from glance_geo.db.backends.sqlite.backend import SQLiteEngine
+from glance_geo.db.backends.sqlite.backend import SQLiteBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.pki import identity
 from glance_geo.replication.pki.credentials import Credentials
@@ -222,7 +222,7 @@ def _fetch(running: _Running) -> None:
 
 def _change(running: _Running) -> None:
     """Change images as the node's glance-api does."""
-    engine = SQLiteEngine(str(running.folder / 'metadata.db'))
+    engine = SQLiteBackend(str(running.folder / 'metadata.db'))
     madeup.wait_for_no_disk(engine._connections)
     records = RecordStore(
         engine,

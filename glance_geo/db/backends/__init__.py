@@ -3,9 +3,9 @@
 
 ``memory``, ``sqlite``, ``redis``, ``riak`` and ``cockroachdb``.
 
-An engine's module has ``open_engine(url, **requirements)``. Engines outside
+An engine's module has ``open_backend(url, **requirements)``. Engines outside
 this package register under the entry point group
-``glance_geo.metadata_engines``, whose names are URL schemes.
+``glance_geo.metadata_backends``, whose names are URL schemes.
 """
 
 import functools
@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import MetadataBackend
 
-NAMESPACE = 'glance_geo.metadata_engines'
+NAMESPACE = 'glance_geo.metadata_backends'
 
 
 @functools.cache  # it looks through all packages that are installed
@@ -26,7 +26,7 @@ def _known() -> dict[str, metadata.EntryPoint]:
     }
 
 
-def open_engine(url: str, **requirements: Any) -> MetadataBackend:
+def open_backend(url: str, **requirements: Any) -> MetadataBackend:
     """Open the engine at a URL.
 
     :param requirements: ``node``: the name of the node that opens it;

@@ -23,7 +23,7 @@ from glance_geo.core.interfaces.backend import (
 )
 
 
-class MemoryEngine(MetadataBackend):
+class MemoryBackend(MetadataBackend):
     """A dictionary and sorted lists under one lock."""
 
     traits = frozenset((Trait.COMPARE_AND_SET, Trait.CHANGE_FEED))
@@ -188,6 +188,6 @@ class MemoryEngine(MetadataBackend):
         pass
 
 
-def open_engine(url: str, **requirements: Any) -> MemoryEngine:
+def open_backend(url: str, **requirements: Any) -> MemoryBackend:
     """Open a new, empty engine; every call gives another one."""
-    return MemoryEngine()
+    return MemoryBackend()

@@ -12,7 +12,7 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import MetadataBackend, Trait
 from glance_geo.core.records.record import Context
-from glance_geo.db.backends import open_engine
+from glance_geo.db.backends import open_backend
 from glance_geo.db.records.vectors import RecordVectors
 
 LOG = logging.getLogger(__name__)
@@ -53,7 +53,7 @@ def open_reader(url: str, site: str) -> BackendReader:
     :param site: name of the site that wrote to this backend
     :raises ConfigurationInvalid: the backend contains no glance_geo metadata
     """
-    reader = BackendReader(open_engine(url, read_only=True), site)
+    reader = BackendReader(open_backend(url, read_only=True), site)
     if (
         not reader.incarnation
         and not url.startswith('sqlite')

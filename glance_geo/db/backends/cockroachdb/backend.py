@@ -41,7 +41,7 @@ _ROWS_PER_QUERY = 5000
 _POLL_SECONDS = 0.5
 
 
-class CockroachDBEngine(MetadataBackend):
+class CockroachDBBackend(MetadataBackend):
     """Three tables of a database.
 
     :param url: SQLAlchemy's, of the ``cockroachdb`` dialect
@@ -256,13 +256,13 @@ class CockroachDBEngine(MetadataBackend):
         self._transactions.close()
 
 
-def open_engine(url: str, **requirements: Any) -> CockroachDBEngine:
+def open_backend(url: str, **requirements: Any) -> CockroachDBBackend:
     """Open ``cockroachdb://user@host:26257/database?sslrootcert=…``.
 
     Several nodes: ``cockroachdb://user@/database?host=one:26257&host=two:…``.
     """
     try:
-        return CockroachDBEngine(
+        return CockroachDBBackend(
             sa.make_url(url), bool(requirements.get('read_only'))
         )
     except sa.exc.ArgumentError as error:

@@ -44,7 +44,7 @@ _MEMBERS_PER_CALL = 2000
 _BLOCK_SECONDS = 5.0
 
 
-class RedisEngine(MetadataBackend):
+class RedisBackend(MetadataBackend):
     """One Redis behind an address of any of its three forms."""
 
     def __init__(self, address: RedisAddress):
@@ -272,7 +272,7 @@ class RedisEngine(MetadataBackend):
         self._runner.close()
 
 
-def open_engine(url: str, **requirements: Any) -> RedisEngine:
+def open_backend(url: str, **requirements: Any) -> RedisBackend:
     """Open ``redis://``, ``redis+sentinel://`` or ``redis+cluster://``.
 
     :raises ConfigurationInvalid: the URL is wrong, or the server loses
@@ -280,7 +280,7 @@ def open_engine(url: str, **requirements: Any) -> RedisEngine:
     """
     address = parse(url)
     try:
-        return RedisEngine(address)
+        return RedisBackend(address)
     except durability.NotKept as error:
         raise errors.ConfigurationInvalid(
             f'metadata_backend: {error}'

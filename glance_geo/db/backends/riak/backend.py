@@ -46,7 +46,7 @@ from glance_geo.db.backends.riak.terms import (
 _PAGE = 1000
 
 
-class RiakEngine(MetadataBackend):
+class RiakBackend(MetadataBackend):
     """One bucket of a cluster, through any of its nodes."""
 
     traits = frozenset(
@@ -341,10 +341,10 @@ class RiakEngine(MetadataBackend):
             cluster.close()
 
 
-def open_engine(url: str, **requirements: Any) -> RiakEngine:
+def open_backend(url: str, **requirements: Any) -> RiakBackend:
     """Open ``riak://host[:8087],host…/[bucket][?type=…&timeout=…&pw=…]``.
 
     :raises ConfigurationInvalid: the URL is wrong, or the bucket's type
         keeps no siblings
     """
-    return RiakEngine(parse(url), bool(requirements.get('read_only')))
+    return RiakBackend(parse(url), bool(requirements.get('read_only')))

@@ -47,7 +47,7 @@ def _raw(text: str) -> bytes:
     return text.encode(errors='surrogateescape')
 
 
-class SQLiteEngine(SQLiteFile, MetadataBackend):
+class SQLiteBackend(SQLiteFile, MetadataBackend):
     """Entries and their index terms, in tables of one file."""
 
     traits = frozenset(
@@ -303,13 +303,13 @@ def path_of(url: str) -> str:
     return path
 
 
-def open_engine(url: str, **requirements: Any) -> SQLiteEngine:
+def open_backend(url: str, **requirements: Any) -> SQLiteBackend:
     """Open ``sqlite:////absolute/path``.
 
     :param requirements: ``node``: refuse a file that another node opened;
         ``read_only``: write nothing, and make nothing
     """
-    return SQLiteEngine(
+    return SQLiteBackend(
         path_of(url),
         requirements.get('node'),
         bool(requirements.get('read_only')),
