@@ -12,9 +12,12 @@ from glance_geo.assembly import metadata, site_local_stores, stores
 from glance_geo.conf import location_keys, placement_options, store_options
 from glance_geo.core import errors
 from glance_geo.db.calls.placement import ImagePlacement, PlacementSettings
-from glance_geo.operations.adoption.cleanup import Deleter
-from glance_geo.operations.adoption.copier import Copier
-from glance_geo.operations.adoption.source_store import NotAdopted, State
+from glance_geo.operations.adoption.cleanup import OldCopyDeleter
+from glance_geo.operations.adoption.copier import ImageCopier
+from glance_geo.operations.adoption.source_store import (
+    AdoptionState,
+    NotAdopted,
+)
 from glance_geo.operations.adoption.verification import GeoStore
 
 
@@ -66,12 +69,14 @@ class GlanceStore:
             yield from glance_store.get(url, self.name)[0]
         except exceptions.NotFound as error:
             raise NotAdopted(
-                State.MISSING,
+                AdoptionState.MISSING,
                 f'store {self.name} does not have the data at this node; '
                 f'mount or restore it, or delete the image',
             ) from error
         except Exception as error:  # whatever a store's driver trips over
-            raise NotAdopted(State.FAILED, self._told(url, error)) from error
+            raise NotAdopted(
+                AdoptionState.FAILED, self._told(url, error)
+            ) from error
 
     def delete(self, url: str) -> None:
         try:
@@ -87,7 +92,9 @@ class GlanceStore:
 
 
 @contextlib.contextmanager
-def opened(conf: cfg.ConfigOpts, old: str) -> Iterator[tuple[Copier, Deleter]]:
+def opened(
+    conf: cfg.ConfigOpts, old: str
+) -> Iterator[tuple[ImageCopier, OldCopyDeleter]]:
     """Open the site's metadata, its geo store, and the store of a name.
 
     :raises ConfigurationInvalid, StoreUnusable: naming what is wrong
@@ -103,8 +110,10 @@ def opened(conf: cfg.ConfigOpts, old: str) -> Iterator[tuple[Copier, Deleter]]:
     with contextlib.closing(stores.chunk_store(conf)) as chunks:
         geo = GeoStore(name, chunks, conf[name].geo_dedup_scope == 'site')
         yield (
-            Copier(
+            ImageCopier(
                 records, source, geo, signing, ImagePlacement(records, placing)
             ),
-            Deleter(records, source, geo, site_local_stores.usual(conf)),
+            OldCopyDeleter(
+                records, source, geo, site_local_stores.usual(conf)
+            ),
         )

@@ -12,7 +12,7 @@ from glance_geo.assembly.metadata import records
 from glance_geo.conf import options
 from glance_geo.core import errors
 from glance_geo.operations import referenced_data
-from glance_geo.operations.referenced_data import Known
+from glance_geo.operations.referenced_data import ReferencedData
 
 if TYPE_CHECKING:
     from glance_geo.db.records.record_store import RecordStore
@@ -38,24 +38,24 @@ def expected(conf: cfg.ConfigOpts) -> Iterable[ExpectedReplica]:
     log = site_records(conf)
     if log is None:
         return ()
-    return referenced_data.expected(
+    return referenced_data.list_expected_replicas(
         log, conf[options.GROUP].site_name, options.node_name(conf)
     )
 
 
-def known(conf: cfg.ConfigOpts, store: str) -> Known:
+def known(conf: cfg.ConfigOpts, store: str) -> ReferencedData:
     """Return the bits that may be in a chunk store, as metadata lists them."""
     log = site_records(conf)
     if log is None:
-        return Known([], lambda image: False)
+        return ReferencedData([], lambda image: False)
     # All sites read Glance's own database: no record is missing at this one.
     has_all = conf[options.GROUP].metadata_backend == options.SQL
-    return Known(
-        referenced_data.listed(
+    return ReferencedData(
+        referenced_data.list_locations(
             log,
             conf[options.GROUP].site_name,
             options.node_name(conf),
             conf[store].geo_dedup_scope == 'site',
         ),
-        lambda image: has_all or referenced_data.knows(log, image),
+        lambda image: has_all or referenced_data.has_image_record(log, image),
     )

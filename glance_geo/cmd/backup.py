@@ -239,7 +239,7 @@ class BackupRestore(_BackupCommand):
     def take_action(self, parsed_args):
         conf = self._read_configuration(parsed_args)
         directory = parsed_args.directory
-        backup = restore.chosen(
+        backup = restore.select_backup(
             directory, not parsed_args.no_metadata, parsed_args.data == 'packs'
         )
         if not parsed_args.dry_run:
@@ -253,7 +253,7 @@ class BackupRestore(_BackupCommand):
         ) as existing_records:
             blockers = [
                 *_find_open_files(conf, node),
-                *restore.obstacles(
+                *restore.find_blockers(
                     directory,
                     backup,
                     node,
@@ -308,7 +308,7 @@ def _make_restore_target(conf, backup):
     if backup.packs is not None:
         store_name, directory = store_options.store_directory(conf)
         owner = store_options.store_owner(conf, store_name)
-    return restore.Node(
+    return restore.RestoreTarget(
         options.node_name(conf),
         directory,
         owner,

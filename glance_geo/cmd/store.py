@@ -87,8 +87,8 @@ class StoreGC(output.ShowOne):
         agent = AgentWithProgress(
             local.local_agent(self.app.configuration(with_glance=False))
         )
-        result = operations.collect(agent)
-        figures = dict(result.figures)
+        result = operations.collect_garbage(agent)
+        figures = dict(result.statistics)
         for message in _format_gc_problems(result):
             self.report(message)
             self.exit_code = 1
@@ -134,7 +134,7 @@ class StoreShow(output.ShowOne):
         conf = self.app.configuration()
         store = stores.chunk_store(conf)
         try:
-            usage = operations.figures(store)
+            usage = operations.get_usage(store)
         finally:
             store.close()
         return _USAGE_COLUMNS, dataclasses.astuple(usage)

@@ -1,34 +1,38 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Questions and requests to a site: functions with typed answers.
+"""Administrative operations on a site, as functions with typed results.
 
-They know no command line, option or page: whoever asks shows the answer.
+The command line, the REST API and the status page call these functions and
+format the results. The package itself does not parse arguments or print.
 
-- ``images``: where images are; ``trash``: giving a deleted one back
-- ``conflicts``: what several sites changed at the same time; ``review``:
-  records that were set aside
-- ``sites``: which there are, releasing one, beginning one anew; ``written``:
-  the writes of one that is not to be trusted
-- ``joining``: inviting a new site, and being invited; ``departure``: leaving,
-  with nothing lost
-- ``transfers``: what moves between sites, and stopping it; ``staging``:
-  having images at sites before somebody asks for them there; ``awaited``: how
-  far they are
-- ``placement``: where an image should be; ``pulls``: copies that come to this
-  node, or go; ``links``: how far other sites are; ``barriers``: whether a
-  change has arrived; ``events``: what changed of late
-- ``nodes``: those of this site, and removing one
-- ``certificates``, ``location_keys``: keys of sites, and changing them
-- ``agents``: what this node's agent tells and does
-- ``stores``: checking and mending the chunk store, by what ``listed_bits``
-  finds in metadata
-- ``adoption``: taking over the images of an existing Glance
-- ``ipfs``, ``ipfs_setup``: the node of IPFS, and making one
-- ``backups`` of a node; ``backup_coverage``: which images a backup can
-  restore; ``restoring``: restoring a node from a backup
-- ``bundles``: what another site lacks (``lacking``), in a folder that a person
-  carries there; ``unbundling``: taking it in, with its ``bundled_bits``;
-  ``bundle_files``: what it consists of; ``site_chunks``: a list of what a
-  site has
-- ``metadata``: to a file (``record_files``), and between engines;
-  ``metadefs``: definitions from files; ``database``: Glance's own
+- ``images``: replication status of images
+- ``placement``: why a site must, may or may not store an image
+- ``pulls``: downloads to this node, and eviction of its replicas
+- ``prefetch``, ``prefetch_status``: requesting images at sites in advance, and
+  the progress of those requests
+- ``transfers``: listing, pausing and resuming transfers between sites
+- ``trash``: restoring deleted images
+- ``conflicts``: fields that several sites changed concurrently
+- ``quarantine``: invalid and unreadable records
+- ``barriers``: checking whether a write has reached this site
+- ``events``: recent changes that this node has observed
+- ``sites``: listing, admitting, retiring and bootstrapping sites
+- ``join``: inviting a new site, and accepting the invitation
+- ``drain``: copying a site's only replicas elsewhere before a shutdown
+- ``site_writes``: listing and reverting the writes of a compromised site
+- ``links``: latency and replication backlog between sites
+- ``nodes``: listing and removing the nodes of this site
+- ``agents``: status, health, synchronization and audit of the local agent
+- ``certificates``, ``location_keys``: issuing and rotating keys
+- ``stores``: checking, repairing and garbage-collecting the chunk store
+- ``referenced_data``: the image data that metadata expects on a node
+- ``adoption``: migrating the images of an existing Glance deployment
+- ``ipfs``, ``ipfs_setup``: maintaining and configuring the site's IPFS node
+- ``backups``, ``restore``: backing up and restoring a node
+- ``backup_coverage``: which images a backup can restore
+- ``bundles``, ``bundle_import``: offline replication on removable media
+- ``bundle_files``, ``bundle_chunks``: a bundle's format, and importing chunks
+- ``missing_data``, ``site_inventory``: which chunks a bundle must contain
+- ``metadata``, ``record_files``: exporting, importing and migrating metadata
+- ``metadefs``: loading Glance metadata definitions from files
+- ``database``: managing Glance's SQL database on CockroachDB
 """

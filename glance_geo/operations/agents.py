@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Questions to this node's agent, and what it does when it is asked."""
+"""Status, health check, synchronization and audit of this node's agent."""
 
 import dataclasses
 from collections.abc import Callable, Iterable, Mapping
@@ -10,15 +10,18 @@ from glance_geo.core.interfaces.agent import AgentCalls
 
 
 def status(agent: AgentCalls) -> dict[str, Any]:
-    """Return an agent's status; its ``unreachable`` names the sites that can't
-    be reached, with the errors."""
-    found: dict[str, Any] = agent.call('/status', {})
-    away = [
+    """Return the agent's status report.
+
+    The added key ``unreachable`` lists the unreachable sites and their errors
+    in one string, or is None.
+    """
+    report: dict[str, Any] = agent.call('/status', {})
+    unreachable = [
         f'{peer["site"]}: {peer["error"]}'
-        for peer in found['peers']
+        for peer in report['peers']
         if peer['reachable'] is False
     ]
-    return {**found, 'unreachable': ', '.join(away) or None}
+    return {**report, 'unreachable': ', '.join(unreachable) or None}
 
 
 def site_zones(status: Mapping[str, Any]) -> dict[str, str]:
@@ -51,23 +54,26 @@ def check(
 
 
 def sync(agent: AgentCalls) -> list[str]:
-    """Make an agent exchange records with every peer now.
+    """Make the agent synchronize metadata with every peer site now.
 
-    :returns: the peers' sites
+    :returns: the names of the peer sites
     """
     agent.call('/sync', {})
     return [peer['site'] for peer in agent.call('/status', {})['peers']]
 
 
 @dataclasses.dataclass(frozen=True)
-class Audited:
-    """Result of an audit against one site; None: the audit ended before.
+class SiteAuditResult:
+    """The result of comparing this site's metadata with that of another site.
 
-    :ivar compared: how many records were
-    :ivar merged: how many of them were another there
-    :ivar removed: how many were here that are deleted for good elsewhere
-    :ivar unreadable: how many can't be read
-    :ivar error: why it ended early
+    The counts are None if the audit failed before it produced them.
+
+    :ivar compared: number of records compared
+    :ivar merged: number of records that differed and were merged
+    :ivar removed: number of local records removed because they were
+        permanently deleted at other sites
+    :ivar unreadable: number of records that cannot be read
+    :ivar error: why the audit ended early; None if it completed
     """
 
     site: str
@@ -78,17 +84,20 @@ class Audited:
     error: str | None
 
 
-def audit(agent: AgentCalls) -> list[Audited]:
-    """Compare a site's metadata with every peer's, and heal it."""
-    found: Mapping[str, Mapping[str, Any]] = agent.call('/audit', {})
+def audit(agent: AgentCalls) -> list[SiteAuditResult]:
+    """Compare this site's metadata with every peer's, and repair differences.
+
+    :returns: one result per site, sorted by site name
+    """
+    results: Mapping[str, Mapping[str, Any]] = agent.call('/audit', {})
     return [
-        Audited(
+        SiteAuditResult(
             site,
-            done.get('compared'),
-            done.get('merged'),
-            done.get('dropped'),
-            done.get('unreadable'),
-            done.get('error'),
+            result.get('compared'),
+            result.get('merged'),
+            result.get('dropped'),
+            result.get('unreadable'),
+            result.get('error'),
         )
-        for site, done in sorted(found.items())
+        for site, result in sorted(results.items())
     ]

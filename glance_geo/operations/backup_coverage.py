@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Checks which images a backup can restore, and which old packs it needs.
 
-A pack that has left the chunk store is pruned from the backup only if no image
-needs it: the store may have lost the pack instead of collecting it.
+A pack that is no longer in the chunk store is pruned from the backup only if
+no image needs it, because the store may have lost the pack instead of
+garbage-collecting it.
 """
 
 import contextlib
@@ -25,13 +26,15 @@ from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.inventory import PackInventory
 
 
-class Need(NamedTuple):
-    """The backup requirements of one manifest of one image.
+class BackupRequirement(NamedTuple):
+    """What a node's backup must contain for one manifest (chunk list) of an
+    image.
 
     :ivar is_active: users can download the image
     :ivar is_expected: the node should have a complete replica
-    :ivar is_protected: old packs that have missing chunks must be kept
-    :ivar is_elsewhere: other nodes report all of the data
+    :ivar is_protected: pack files of earlier backups must be kept if they
+        contain chunks that the node has lost
+    :ivar is_elsewhere: other nodes report that they have all of the data
     """
 
     image: str
@@ -43,12 +46,13 @@ class Need(NamedTuple):
 
 
 @dataclasses.dataclass(frozen=True)
-class Coverage:
-    """The result of the check.
+class BackupCoverage:
+    """Which images a backup can restore, and which old pack files that
+    requires.
 
-    :ivar retained: packs of earlier backups that the new backup must keep
-    :ivar covered: ids of the images whose data the backup can restore
-    :ivar damaged: ids of the images of which the node has lost data
+    :ivar retained: pack files of earlier backups that the new backup must keep
+    :ivar covered: IDs of the images whose data the backup can restore
+    :ivar damaged: IDs of the images for which the node has lost data
     """
 
     retained: Sequence[BackupFile]
@@ -56,13 +60,16 @@ class Coverage:
     damaged: Sequence[str]
 
 
-def needs(
+def list_requirements(
     records: RecordReader | None, store: ChunkStore, node: str
-) -> list[Need]:
-    """Return the backup requirements of all active images, and of any other
-    data that the store references.
+) -> list[BackupRequirement]:
+    """Return what a node's backup must contain for each image.
 
-    :param records: None if the site's metadata cannot be read from here
+    The result covers all active images, and any other data that the chunk
+    store references.
+
+    :param records: None if the site's metadata cannot be read from this node
+    :param node: cluster-wide name of this node
     """
     uploads = {
         (ref.image, ref.manifest)
@@ -70,16 +77,20 @@ def needs(
         if ref.nonce != COPY
     }
     stored = store.replicas()
-    found, listed = [], set[tuple[str, bytes]]()
-    for bits, manifest, is_reported, is_elsewhere, is_spread in _active(
-        records, node
-    ):
-        keys = {(name, manifest) for name in bits.names}
+    requirements, listed = [], set[tuple[str, bytes]]()
+    for (
+        image_info,
+        manifest,
+        is_reported,
+        is_elsewhere,
+        is_spread,
+    ) in _list_active_replicas(records, node):
+        keys = {(name, manifest) for name in image_info.names}
         listed |= keys
         is_stored = not stored.isdisjoint(keys)
-        found.append(
-            Need(
-                bits.image,
+        requirements.append(
+            BackupRequirement(
+                image_info.image,
                 manifest,
                 is_active=True,
                 is_expected=not uploads.isdisjoint(keys)
@@ -89,10 +100,10 @@ def needs(
                 is_elsewhere=is_elsewhere,
             )
         )
-    # These belong to images in the trash, for example. Without records, the
-    # references are all that is known.
-    found += (
-        Need(
+    # The remaining data belongs, for example, to images in the trash. Without
+    # records, the store's references are the only information available.
+    requirements += (
+        BackupRequirement(
             *key,
             is_active=records is None,
             is_expected=records is None and key in uploads,
@@ -101,7 +112,7 @@ def needs(
         )
         for key in sorted(stored - listed)
     )
-    return found
+    return requirements
 
 
 class _Replicas(NamedTuple):
@@ -114,32 +125,38 @@ class _Replicas(NamedTuple):
     is_spread: bool
 
 
-def _active(records: RecordReader | None, node: str) -> Iterator[_Replicas]:
+def _list_active_replicas(
+    records: RecordReader | None, node: str
+) -> Iterator[_Replicas]:
     if records is None:
         return
     nodes = membership.nodes_at(
         site for site in records.list('site') if not membership.retired(site)
     )
-    for bits in map(read_image_info, records.list('image')):
-        if not bits.ready or not bits.manifests:
+    for image_info in map(read_image_info, records.list('image')):
+        if not image_info.ready or not image_info.manifests:
             continue
-        told = list(replicas.read_reports(records, bits, {node, *nodes}))
-        is_spread = Placement(records, bits).spread is not None
-        for manifest in bits.manifests:
+        stored_reports = list(
+            replicas.read_reports(records, image_info, {node, *nodes})
+        )
+        is_spread = Placement(records, image_info).spread is not None
+        for manifest in image_info.manifests:
             reports = [
-                each.report
-                for each in told
-                if each.report['manifest'] == manifest.hex()
+                entry.report
+                for entry in stored_reports
+                if entry.report['manifest'] == manifest.hex()
             ]
             complete = {
-                each['node'] for each in reports if is_complete_replica(each)
+                entry['node']
+                for entry in reports
+                if is_complete_replica(entry)
             }
             yield _Replicas(
-                bits,
+                image_info,
                 manifest,
                 node in complete,
                 bool(complete - {node})
-                or replicas.has_enough_shards(records, bits, reports),
+                or replicas.has_enough_shards(records, image_info, reports),
                 is_spread,
             )
 
@@ -154,48 +171,50 @@ def _is_readable(path: Path) -> bool:
 
 
 def check(
-    folder: Path,
+    directory: Path,
     current: Sequence[BackupFile],
-    required: Sequence[Need],
+    required: Sequence[BackupRequirement],
     progress: ProgressReporter,
-) -> Coverage:
-    """Verify every chunk of a backup, and look for each image in it.
+) -> BackupCoverage:
+    """Verify every chunk of a backup, and determine which images it can
+    restore.
 
-    :param folder: the directory of the backup's packs
-    :param current: the copies of the packs that the store has now
-    :param progress: receives bytes
+    :param directory: directory that contains the backup's pack files
+    :param current: backup copies of the packs that the chunk store has now
+    :param required: result of ``list_requirements``
+    :param progress: receives the number of verified bytes
     """
-    paths = {folder / each.name for each in current}
+    paths = {directory / pack.name for pack in current}
     with contextlib.closing(PackInventory()) as inventory:
-        total, done = sum(each.size for each in current), 0
-        for each in current:
+        total, done = sum(pack.size for pack in current), 0
+        for pack in current:
             progress('verify', done, total)
-            inventory.add(folder / each.name)
-            done += each.size
+            inventory.add(directory / pack.name)
+            done += pack.size
         progress('verify', total, total)
         covered, incomplete = set(), []
-        for need in required:
-            if inventory.sources(need.manifest).is_complete:
-                covered.add(need.image)
-            elif need.is_protected or need.is_expected:
-                incomplete.append(need)
+        for requirement in required:
+            if inventory.sources(requirement.manifest).is_complete:
+                covered.add(requirement.image)
+            elif requirement.is_protected or requirement.is_expected:
+                incomplete.append(requirement)
         if incomplete:
-            for path in sorted(set(folder.iterdir()) - paths):
+            for path in sorted(set(directory.iterdir()) - paths):
                 if backups.is_pack(path.name) and _is_readable(path):
                     inventory.add(path)
         old, damaged = set[Path](), set()
-        for need in incomplete:
-            sources = inventory.sources(need.manifest)
+        for requirement in incomplete:
+            sources = inventory.sources(requirement.manifest)
             old |= sources.files - paths
             if sources.is_complete:
-                covered.add(need.image)
-            if need.is_expected or (
-                need.is_active
-                and not need.is_elsewhere
+                covered.add(requirement.image)
+            if requirement.is_expected or (
+                requirement.is_active
+                and not requirement.is_elsewhere
                 and sources.files - paths
             ):
-                damaged.add(need.image)
+                damaged.add(requirement.image)
     retained: list[BackupFile] = []
     for path in sorted(old):
         retained.append(pack_backup.retain(path, [*current, *retained]))
-    return Coverage(retained, frozenset(covered), sorted(damaged))
+    return BackupCoverage(retained, frozenset(covered), sorted(damaged))

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Backups of a node in a folder: made while the node runs, and verified.
+"""Creates and verifies online backups of a node in a directory.
 
-Metadata is written first, so that the bits of all images in it are in the
-packs that follow. The manifest comes last, in the place of the one before:
-until then that backup is the one that counts, with all of its files.
+Metadata is written first, so the packs that are copied afterwards contain the
+data of every image in it. The backup's manifest is replaced last. Until then,
+the previous backup and all of its files remain valid.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.db.migration.read_only import BackendReader
 from glance_geo.disk import exclusive_directory, ownership
 from glance_geo.operations import backup_coverage, metadata
-from glance_geo.operations.backup_coverage import Coverage
+from glance_geo.operations.backup_coverage import BackupCoverage
 from glance_geo.replication.cluster import retirement
 from glance_geo.store.chunks import pack_backup
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -36,19 +36,21 @@ _PACKS = 'packs'
 
 
 @dataclasses.dataclass(frozen=True)
-class Created:
-    """Result of a backup.
+class BackupResult:
+    """The result of backing up a node.
 
-    :ivar copied_bytes: of packs that were not in the folder before
-    :ivar lost_packs: files that are missing in the chunk store, or cut short
-    :ivar only_here: images whose bits no other site is known to hold whole,
-        where the backup has no packs
-    :ivar repaired_packs: files of the previous backup that were damaged, and
-        were copied again
-    :ivar damaged_images: ids of the images of which the node has lost data.
+    :ivar made: time of the backup, formatted for display
+    :ivar copied_bytes: size of the pack files that were not yet in the backup
+    :ivar lost_packs: pack files that are missing or truncated in the chunk
+        store
+    :ivar only_here: for a metadata-only backup, IDs of the images of which no
+        other site is known to have a complete replica
+    :ivar repaired_packs: damaged files of the previous backup that were copied
+        again
+    :ivar damaged_images: IDs of the images for which the node has lost data.
         Those that are not in ``not_covered`` can be restored from the backup.
-    :ivar not_covered: ids of the active images whose data the backup cannot
-        restore, such as those of which the node has no complete replica
+    :ivar not_covered: IDs of the active images whose data the backup cannot
+        restore, for example because the node has no complete replica
     """
 
     made: str
@@ -63,26 +65,27 @@ class Created:
     not_covered: Sequence[str]
 
 
-def packs_folder(folder: Path) -> Path:
-    """Return where the packs of a backup are."""
-    return folder / _PACKS
+def packs_directory(directory: Path) -> Path:
+    """Return the subdirectory of a backup that contains its pack files."""
+    return directory / _PACKS
 
 
-def read(folder: Path) -> Backup | None:
-    """Return the backup that is in a folder; None if none was finished.
+def read(directory: Path) -> Backup | None:
+    """Return the manifest of the backup in a directory.
 
-    :raises BackupInvalid: its manifest is damaged, or another release's
+    :returns: None if the directory contains no completed backup
+    :raises BackupInvalid: the manifest is damaged or has an unsupported format
     """
     try:
-        return backups.decode((folder / MANIFEST).read_bytes())
+        return backups.decode((directory / MANIFEST).read_bytes())
     except FileNotFoundError:
         return None
     except errors.BackupInvalid as error:
-        raise errors.BackupInvalid(f'{folder}: {error}') from error
+        raise errors.BackupInvalid(f'{directory}: {error}') from error
 
 
 def create(
-    folder: Path,
+    directory: Path,
     site: str,
     node: str,
     records: BackendReader | None,
@@ -90,59 +93,73 @@ def create(
     progress: ProgressReporter = ignore_progress,
     in_bytes: ProgressReporter = ignore_progress,
     catalogue: RecordReader | None = None,
-) -> Created:
-    """Back up a node, which may run meanwhile. May be repeated: intact packs
-    that are in the folder are not copied again.
+) -> BackupResult:
+    """Back up a node's metadata and image data to a directory.
 
-    :param node: its name among all sites' nodes
-    :param records: None: its metadata is saved by other means
-    :param store: None: its bits come again from other sites
+    The node can keep running. Backups are incremental: intact pack files that
+    are already in the directory are not copied again.
+
+    :param node: cluster-wide name of this node
+    :param records: metadata to back up; None if it is backed up by other means
+    :param store: chunk store to back up; None for a metadata-only backup
+    :param progress: receives the number of records written
+    :param in_bytes: receives the number of bytes copied and verified
     :param catalogue: lists the site's images if ``records`` is None
-    :raises ConfigurationInvalid: the folder holds something else, or a backup
-        that must not give way: of another node, or of data that was lost here
-    :raises MigrationIncomplete: a record can't be read; the backup that was
-        there stays
-    :raises DiskFull: the folder's disk has no room
+    :raises ConfigurationInvalid: the directory contains unrelated files,
+        another node's backup, or a backup of data that this node has lost
+    :raises MigrationIncomplete: a record cannot be read; the previous backup
+        is kept
+    :raises DiskFull: the backup disk is full
     """
     with (
-        disk_errors(str(folder)),
-        exclusive_directory.locked(folder, 'backup'),
+        disk_errors(str(directory)),
+        exclusive_directory.locked(directory, 'backup'),
     ):
-        ownership.make_directory(packs_folder(folder), 0o700)
-        before = _before(folder, node, records is not None, store is not None)
-        made = units.moment(time.time_ns() // 1000)
-        backup = Backup(site, node, made, None, 0, {}, None)
-        # Or each backup that finds no room leaves less of it. Packs stay, as
-        # this one has use for them.
-        _remove_stale(folder, before or backup)
+        ownership.make_directory(packs_directory(directory), 0o700)
+        previous = _read_previous(
+            directory, node, records is not None, store is not None
+        )
+        created_at = units.moment(time.time_ns() // 1000)
+        backup = Backup(site, node, created_at, None, 0, {}, None)
+        # Otherwise each backup that fails on a full disk would leave less free
+        # space. Packs are kept, because this backup can reuse them.
+        _remove_stale(directory, previous or backup)
         if records is not None:
-            backup = _with_metadata(folder, backup, before, records, progress)
-        known = catalogue if records is None else records
+            backup = _add_metadata(
+                directory, backup, previous, records, progress
+            )
+        image_records = catalogue if records is None else records
         # Listed before the packs are copied: later uploads are not expected.
-        active = _active_images(known)
-        done, coverage = None, Coverage((), frozenset(), ())
+        active = _active_images(image_records)
+        saved, coverage = None, BackupCoverage((), frozenset(), ())
         if store is not None:
-            needs = backup_coverage.needs(known, store, node)
-            active |= {need.image for need in needs if need.is_active}
-            done = _save_packs(folder, store, before, in_bytes)
+            requirements = backup_coverage.list_requirements(
+                image_records, store, node
+            )
+            active |= {
+                requirement.image
+                for requirement in requirements
+                if requirement.is_active
+            }
+            saved = _save_packs(directory, store, previous, in_bytes)
             coverage = backup_coverage.check(
-                packs_folder(folder), done.packs, needs, in_bytes
+                packs_directory(directory), saved.packs, requirements, in_bytes
             )
             backup = dataclasses.replace(
                 backup,
-                packs=(*done.packs, *coverage.retained),
-                store=done.store,
+                packs=(*saved.packs, *coverage.retained),
+                store=saved.store,
             )
-        _write_manifest(folder, backup)
-        for each in (folder, packs_folder(folder)):
-            _remove_stale(each, backup)
-    return Created(
-        made,
+        _write_manifest(directory, backup)
+        for subdirectory in (directory, packs_directory(directory)):
+            _remove_stale(subdirectory, backup)
+    return BackupResult(
+        created_at,
         backup.records,
         len(backup.packs or ()),
         backup.pack_bytes,
-        done.copied_bytes if done else 0,
-        done.lost if done else (),
+        saved.copied_bytes if saved else 0,
+        saved.lost if saved else (),
         (
             ()
             if store is not None or records is None
@@ -151,38 +168,47 @@ def create(
                 for copy in retirement.find_sole_replicas(records, site, True)
             ]
         ),
-        done.repaired if done else (),
-        _still_stored(coverage.damaged, known, store, node) if store else (),
+        saved.repaired if saved else (),
+        _filter_still_stored(coverage.damaged, image_records, store, node)
+        if store
+        else (),
         sorted(active - coverage.covered),
     )
 
 
 def _active_images(records: RecordReader | None) -> set[str]:
     images = () if records is None else records.list('image')
-    return {bits.image for bits in map(read_image_info, images) if bits.ready}
+    return {
+        image_info.image
+        for image_info in map(read_image_info, images)
+        if image_info.ready
+    }
 
 
-def _still_stored(
+def _filter_still_stored(
     images: Sequence[str],
     records: RecordReader | None,
     store: ChunkStore,
     node: str,
 ) -> list[str]:
-    """Leave out the images that were deleted or evicted during the backup."""
+    """Filter out the images that were deleted or evicted during the backup."""
     if not images:
         return []
     current = {
-        need.image
-        for need in backup_coverage.needs(records, store, node)
-        if need.is_active and (need.is_expected or need.is_protected)
+        requirement.image
+        for requirement in backup_coverage.list_requirements(
+            records, store, node
+        )
+        if requirement.is_active
+        and (requirement.is_expected or requirement.is_protected)
     }
     return [image for image in images if image in current]
 
 
 def _save_packs(
-    folder: Path,
+    directory: Path,
     store: ChunkStore,
-    before: Backup | None,
+    previous: Backup | None,
     progress: ProgressReporter,
 ) -> pack_backup.PackBackupResult:
     """Copy the store's packs into the backup.
@@ -190,76 +216,79 @@ def _save_packs(
     :raises ConfigurationInvalid: the previous backup is of another store
     """
     digests = {
-        each.name: each.digest for each in (before and before.packs) or ()
+        pack.name: pack.digest for pack in (previous and previous.packs) or ()
     }
-    done = pack_backup.save(store, packs_folder(folder), digests, progress)
-    if before and backups.has_lost_packs(before, done.packs, done.store):
-        raise _lost(folder, before, 'chunk store')
-    return done
+    saved = pack_backup.save(
+        store, packs_directory(directory), digests, progress
+    )
+    if previous and backups.has_lost_packs(previous, saved.packs, saved.store):
+        raise _make_data_loss_error(directory, previous, 'chunk store')
+    return saved
 
 
-def _before(
-    folder: Path, node: str, with_metadata: bool, with_packs: bool
+def _read_previous(
+    directory: Path, node: str, with_metadata: bool, with_packs: bool
 ) -> Backup | None:
-    """Return the backup that gives way to the next one.
+    """Return the backup that the new one will replace, if any.
 
-    :raises ConfigurationInvalid: it is another node's, or has more than the
-        next one is to have
+    :raises ConfigurationInvalid: it belongs to another node, or includes
+        metadata or packs that the new backup would omit
     """
-    before = read(folder)
-    if before is None:
+    previous = read(directory)
+    if previous is None:
         return None
-    if before.node != node:
+    if previous.node != node:
         raise errors.ConfigurationInvalid(
-            f'{folder} has the backup of node {before.node}, and this is '
-            f'{node}: give each node a folder of its own'
+            f'{directory} contains the backup of node {previous.node}, but this '
+            f'node is {node}: use a separate directory for each node'
         )
-    for has, keeps, what in (
-        (before.metadata, with_metadata, 'metadata'),
-        (before.packs, with_packs, 'packs'),
+    for has, keeps, part_name in (
+        (previous.metadata, with_metadata, 'metadata'),
+        (previous.packs, with_packs, 'packs'),
     ):
         if has is not None and not keeps:
             raise errors.ConfigurationInvalid(
-                f'{folder} has a backup with {what}, which one without would '
-                f'replace: name another folder'
+                f'{directory} contains a backup with {part_name}, which must not be '
+                f'replaced by a backup without {part_name}: use another directory'
             )
-    return before
+    return previous
 
 
-def _lost(
-    folder: Path, before: Backup, what: str
+def _make_data_loss_error(
+    directory: Path, previous: Backup, part_name: str
 ) -> errors.ConfigurationInvalid:
-    """Return why the backup that is there must not give way."""
+    """Return the error that protects a backup of data that the node has lost."""
     return errors.ConfigurationInvalid(
-        f'this {what} is not the one that is in the backup of {before.made} '
-        f'in {folder}, nor did it follow from that: it was lost, or is an '
-        f'older copy. That backup stays: restore it ("glance-geo backup '
-        f'restore"), or name another folder'
+        f"this node's {part_name} does not descend from the one in the backup of "
+        f'{previous.made} in {directory}: it was lost or rolled back. The backup '
+        'was kept: restore it with "glance-geo backup restore", or use '
+        'another directory'
     )
 
 
-def _with_metadata(
-    folder: Path,
+def _add_metadata(
+    directory: Path,
     backup: Backup,
-    before: Backup | None,
+    previous: Backup | None,
     records: BackendReader,
     progress: ProgressReporter,
 ) -> Backup:
-    """Write the records to a new file; return the backup with it."""
-    # Read before the records: what is written meanwhile is in the file or
-    # not, and nobody may count on it.
+    """Export the records to a new file, and return the backup with that file."""
+    # Read the vector first: concurrent writes may or may not be in the file,
+    # so the vector must not cover them.
     vector = records.vector()
-    if before and backups.has_lost_metadata(before, vector):
-        raise _lost(folder, before, 'metadata')
-    path = folder / f'metadata-{uuid.uuid4().hex}.geo'
+    if previous and backups.has_lost_metadata(previous, vector):
+        raise _make_data_loss_error(directory, previous, 'metadata')
+    path = directory / f'metadata-{uuid.uuid4().hex}.geo'
     try:
         count = metadata.export(records, str(path), progress)
     except errors.MigrationIncomplete as error:
         path.unlink()
         raise errors.MigrationIncomplete(
-            f'{error}. No backup was made, and one that was in {folder} '
-            f'stays: "glance-geo audit" brings such records from other sites, '
-            f'"glance-geo quarantine list" shows the rest'
+            f'{error}. No backup was made, and any previous backup in '
+            f'{directory} was kept. Run "glance-geo audit" to fetch these '
+            'records from other sites, and "glance-geo quarantine list" to '
+            'show those that remain unreadable'
         ) from error
     return dataclasses.replace(
         backup,
@@ -271,36 +300,38 @@ def _with_metadata(
     )
 
 
-def _write_manifest(folder: Path, backup: Backup) -> None:
-    """Make a backup the one that counts, durably."""
-    sync_directory(folder)
-    part = folder / f'{MANIFEST}.part'
+def _write_manifest(directory: Path, backup: Backup) -> None:
+    """Commit a backup by replacing its manifest atomically and durably."""
+    sync_directory(directory)
+    part = directory / f'{MANIFEST}.part'
     with open(part, 'wb', opener=ownership.opener_with_mode(0o600)) as file:
         file.write(backups.encode(backup))
         file.flush()
         os.fsync(file.fileno())
-    part.replace(folder / MANIFEST)
-    sync_directory(folder)
+    part.replace(directory / MANIFEST)
+    sync_directory(directory)
 
 
-def _remove_stale(folder: Path, backup: Backup) -> None:
-    for name in backups.stale_files(os.listdir(folder), backup):
-        (folder / name).unlink()
+def _remove_stale(directory: Path, backup: Backup) -> None:
+    for name in backups.stale_files(os.listdir(directory), backup):
+        (directory / name).unlink()
 
 
-def path_of(folder: Path, file: BackupFile, backup: Backup) -> Path:
-    """Return where a file of a backup is."""
-    return (folder if file == backup.metadata else packs_folder(folder)) / (
-        file.name
-    )
+def path_of(directory: Path, file: BackupFile, backup: Backup) -> Path:
+    """Return the path of a backup's metadata file or of one of its pack files."""
+    return (
+        directory if file == backup.metadata else packs_directory(directory)
+    ) / (file.name)
 
 
 def verify(
-    folder: Path, backup: Backup, progress: ProgressReporter = ignore_progress
+    directory: Path,
+    backup: Backup,
+    progress: ProgressReporter = ignore_progress,
 ) -> None:
-    """Read all files of a backup, and compare them with its manifest.
+    """Read every file of a backup, and compare its hash with the manifest.
 
-    :raises BackupInvalid: some are missing or damaged; it names them
+    :raises BackupInvalid: files are missing or damaged; the message names them
     """
     files = [
         *([] if backup.metadata is None else [backup.metadata]),
@@ -309,7 +340,7 @@ def verify(
     total, done, damaged = sum(file.size for file in files), 0, []
     for file in files:
         progress('verify', done, total)
-        path = path_of(folder, file, backup)
+        path = path_of(directory, file, backup)
         try:
             if pack_backup.digest(path) != file.digest:
                 damaged.append(f'{path} is damaged')
@@ -319,6 +350,6 @@ def verify(
     progress('verify', total, total)
     if damaged:
         raise errors.BackupInvalid(
-            f'{len(damaged)} of {len(files)} files of the backup are not as '
-            f'they were made: {"; ".join(damaged[:10])}'
+            f'{len(damaged)} of {len(files)} files of the backup are missing '
+            f'or damaged: {"; ".join(damaged[:10])}'
         )

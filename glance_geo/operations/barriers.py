@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Write barriers: has a change of an image arrived at this site?"""
+"""Write barriers, which let a client wait for a change to reach this site.
+
+The client obtains a version token for an image at one site and presents it at
+another. The token encodes the image's version vector.
+"""
 
 import base64
 import json
@@ -12,35 +16,44 @@ from glance_geo.core.records.resolution import resolved_values
 
 
 def version(image: Record) -> str:
-    """Return a token for all writes that an image's record has seen."""
+    """Return an opaque token that identifies all writes applied to an image.
+
+    A client can present the token at another site to wait for those writes.
+    """
     text = json.dumps([image.id, image.seen], separators=(',', ':'))
     return base64.urlsafe_b64encode(text.encode()).decode()
 
 
-def writes(token: str, image: str) -> Context:
-    """Return the writes that a token stands for.
+def decode_version(token: str, image: str) -> Context:
+    """Decode an image's version token into a version vector.
 
-    :raises ValueError: it is no version of the image with this id
+    :param image: ID of the image that the token must belong to
+    :raises ValueError: the token is malformed or belongs to another image
     """
     try:
-        named, seen = json.loads(base64.urlsafe_b64decode(token))
-        if named == image:
+        token_image, seen = json.loads(base64.urlsafe_b64decode(token))
+        if token_image == image:
             return dict(validation.parse_vector(seen))
     except (TypeError, RecursionError, errors.GeoError) as error:
         raise ValueError('malformed') from error
-    raise ValueError('of another image')
+    raise ValueError('the token belongs to another image')
 
 
-def has_arrived(image: Record, wanted: Context) -> bool:
-    """Say whether an image's record has seen some writes."""
-    return includes(image.seen, wanted)
+def has_arrived(image: Record, required: Context) -> bool:
+    """Return True if an image's record includes all writes of a version
+    vector.
+    """
+    return includes(image.seen, required)
 
 
 def is_deleted(records: RecordReader, image: str, owner: str | None) -> bool:
-    """Say whether an image's deletion is here. That the image is absent is no
-    evidence: its creation may be on its way. May be repeated.
+    """Return True if the deletion of an image has been replicated to this
+    site.
 
-    :param owner: only if it was this project's; None: whoever owned it
+    An unknown image does not count as deleted, because its creation may not
+    have been replicated yet.
+
+    :param owner: only count an image of this project; None for any project
     """
     record = next(iter(records.states([f'image/{image}'])), None)
     if not isinstance(record, Record):

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The bits that are at a node, or may be, as metadata lists them.
+"""Derives from metadata which image data a node has, or may have.
 
-For checking a chunk store, and for making its index anew: what is not known to
-be given up stays.
+The results are used to check a chunk store and to rebuild its index. They err
+on the side of keeping data: only data that is known to be deleted is left out.
 """
 
 from __future__ import annotations
@@ -26,59 +26,62 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.store.chunks.check import ExpectedReplica
 from glance_geo.store.chunks.rebuild import ListedLocation
 
-# No project can be called so: these chunks are shared with nobody.
+# Not a valid project ID, so these chunks are not shared with any project.
 _UNKNOWN = '\n(of image {})'
 
 
 @dataclasses.dataclass(frozen=True)
-class Known:
-    """The bits that may be in a store, as metadata lists them.
+class ReferencedData:
+    """The image data that metadata refers to, for rebuilding a chunk store
+    index.
 
-    :ivar listed: them
-    :ivar knows: says of an image whether its record was read
+    :ivar listed: the image locations whose data may be in the store
+    :ivar has_record: returns True if the record of an image ID could be read
     """
 
     listed: Iterable[ListedLocation]
-    knows: Callable[[str], bool]
+    has_record: Callable[[str], bool]
 
 
-def listed(
+def list_locations(
     records: RecordStore, site: str, node: str, site_wide: bool
 ) -> Iterator[ListedLocation]:
-    """Yield the locations of images, and what holdings say is at the node of
-    those whose records can't be read, or are not here.
+    """Yield every image location whose data may be in a node's chunk store.
 
-    :param site_wide: all projects of the site share their chunks
+    For images whose records are missing or unreadable, the locations are
+    derived from the node's replica reports.
+
+    :param site_wide: all projects of the site share chunks
     """
-    read = set()
-    held = []
+    readable = set()
+    reported = []
     for record in records.all_states():
         if not isinstance(record, Record) or record.sealed:
             continue
         if record.kind == 'holding':
-            held += [
-                (each['image'], bytes.fromhex(each['manifest']))
-                for each in live_reports([record])
-                if each['node'] == node and each['manifest']
+            reported += [
+                (report['image'], bytes.fromhex(report['manifest']))
+                for report in live_reports([record])
+                if report['node'] == node and report['manifest']
             ]
             if replica_index.owner_of(record.id) == node:
-                held += records.load_page_images(record.id).items()
+                reported += records.load_page_images(record.id).items()
         if record.kind != 'image':
             continue
-        read.add(record.id)
+        readable.add(record.id)
         if record.is_marker:
             continue
-        bits = read_image_info(record)
-        project = chunk_project(bits, site_wide)
-        for loc in bits.locations:
+        image_info = read_image_info(record)
+        project = chunk_project(image_info, site_wide)
+        for location in image_info.locations:
             yield ListedLocation(
-                loc.image,
-                loc.manifest,
-                loc.nonce if bits.home == site else COPY,
+                location.image,
+                location.manifest,
+                location.nonce if image_info.home == site else COPY,
                 project,
             )
-    for image, manifest in held:
-        if image not in read:
+    for image, manifest in reported:
+        if image not in readable:
             yield ListedLocation(
                 image,
                 manifest,
@@ -87,16 +90,17 @@ def listed(
             )
 
 
-def expected(
+def list_expected_replicas(
     records: RecordReader, site: str, node: str
 ) -> Iterator[ExpectedReplica]:
-    """Yield the images that a node holds, as metadata says.
+    """Yield the replicas that a node should have according to the metadata.
 
-    What its holdings say, and what was uploaded at its site unless another
-    node of the site has it.
+    These are the replicas that the node has reported, and the images that were
+    uploaded at its site, unless another node of the site has a complete
+    replica.
     """
     owners = {
-        replica_index.owner_of(each.id) for each in records.list('holding')
+        replica_index.owner_of(entry.id) for entry in records.list('holding')
     }
     nodes = {
         owner
@@ -105,44 +109,49 @@ def expected(
         and not owner.endswith(IPFS_SUFFIX)
     }
     for record in records.list('image'):
-        bits = read_image_info(record)
-        if not bits.ready or not bits.manifests:
+        image_info = read_image_info(record)
+        if not image_info.ready or not image_info.manifests:
             continue
-        told = [
-            each.report
-            for each in replicas.read_reports(records, bits, {node, *nodes})
-            if each.report['manifest'] and each.report['total']
+        reports = [
+            entry.report
+            for entry in replicas.read_reports(
+                records, image_info, {node, *nodes}
+            )
+            if entry.report['manifest'] and entry.report['total']
         ]
         elsewhere = any(
-            is_complete_replica(holding)
-            for holding in told
-            if holding['node'] != node
+            is_complete_replica(report)
+            for report in reports
+            if report['node'] != node
         )
-        for manifest in bits.manifests:
+        for manifest in image_info.manifests:
             own = [
-                holding
-                for holding in told
-                if holding['node'] == node
-                and holding['manifest'] == manifest.hex()
+                report
+                for report in reports
+                if report['node'] == node
+                and report['manifest'] == manifest.hex()
             ]
-            if own or (bits.home == site and not elsewhere):
+            if own or (image_info.home == site and not elsewhere):
                 yield ExpectedReplica(
-                    bits.image,
-                    bits.names,
+                    image_info.image,
+                    image_info.names,
                     manifest,
                     all(map(is_complete_replica, own)),
                 )
 
 
-def knows(records: RecordStore, image: str) -> bool:
-    """Say whether the record of an image was read here, if only that it is
-    deleted: what it does not list is given up."""
+def has_image_record(records: RecordStore, image: str) -> bool:
+    """Return True if this site has a readable record of an image, even if
+    deleted.
+
+    Data that such a record does not refer to can safely be discarded.
+    """
     try:
         if records.images_of(image):
             return True
     except (errors.RecordCorrupt, errors.RecordTooNew):
         return False
     return any(
-        isinstance(found, Record)
-        for found in records.states([f'image/{image}'])
+        isinstance(record, Record)
+        for record in records.states([f'image/{image}'])
     )

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Making a node anew from its backup.
+"""Restores a node from its backup.
 
-Metadata comes first, then packs, then the index of the chunk store, which
-needs both. Cut off anywhere, it may be repeated. Until all is there the site
-writes nothing, and a chunk store with packs and no index refuses to be used.
+Metadata is restored first, then the packs, and last the chunk store's index,
+which is built from both. An interrupted restore is safe to run again. Until it
+completes, the site accepts no writes, and a chunk store that has packs but no
+index cannot be opened.
 """
 
 from __future__ import annotations
@@ -23,43 +24,46 @@ from glance_geo.core.records.record import Context, includes, join
 from glance_geo.db.migration.read_only import BackendReader
 from glance_geo.db.records.record_store import AGENT_KINDS, RecordStore
 from glance_geo.operations import backups, metadata, record_files, stores
-from glance_geo.operations.referenced_data import Known
+from glance_geo.operations.referenced_data import ReferencedData
 from glance_geo.store.chunks import pack_backup
 
 _NEWER = (
-    'newer than the backup. --merge keeps them, and brings back what is '
-    'missing beside them'
+    'newer than the backup. Use --merge to keep them and restore only the '
+    'missing data'
 )
 
 
 @dataclasses.dataclass(frozen=True)
-class Node:
-    """The node that is made anew.
+class RestoreTarget:
+    """The node into which a backup is restored.
 
-    :ivar name: among all sites' nodes
-    :ivar store: folder of its chunk store
-    :ivar owner: the name that the store has for its node
-    :ivar records: opens its metadata, which is made if need be
-    :ivar known: returns the bits that may be in its store, by its metadata
+    :ivar name: cluster-wide name of the node
+    :ivar store: directory of the node's chunk store
+    :ivar owner: owner name that is recorded in the chunk store
+    :ivar records: opens the node's metadata, creating the database if
+        necessary
+    :ivar load_references: returns the image data that the metadata refers to
     """
 
     name: str
     store: str
     owner: str
     records: Callable[[], RecordStore]
-    known: Callable[[], Known]
+    known: Callable[[], ReferencedData]
 
 
 @dataclasses.dataclass(frozen=True)
-class Restored:
-    """Result of restoring a backup.
+class RestoreResult:
+    """The result of restoring a backup.
 
-    :ivar records: that it has
-    :ivar copied_bytes: of packs that were not here yet
-    :ivar images: that the chunk store holds now, whole or in part
-    :ivar incarnation: under which the site writes from now on; None: its
-        metadata stayed as it was
-    :ivar waits: the site takes in what other sites have before it writes
+    :ivar made: time of the backup, formatted for display
+    :ivar records: number of records in the backup
+    :ivar copied_bytes: size of the pack files that had to be copied
+    :ivar images: number of complete or partial images now in the chunk store
+    :ivar incarnation: the site's new writer ID; None if metadata was not
+        restored
+    :ivar needs_catch_up: the site must synchronize with other sites before it
+        accepts writes
     :ivar rejected: keys of the invalid records, which were quarantined
     """
 
@@ -73,63 +77,74 @@ class Restored:
     rejected: Sequence[str] = ()
 
 
-def chosen(folder: Path, with_metadata: bool, with_packs: bool) -> Backup:
-    """Return the backup in a folder, less what is not to be restored.
+def select_backup(
+    directory: Path, with_metadata: bool, with_packs: bool
+) -> Backup:
+    """Read a backup's manifest, and omit the parts that are not to be
+    restored.
 
-    :raises BackupInvalid: there is none that is whole
+    :param with_metadata: keep the metadata file
+    :param with_packs: keep the pack files, which contain the image data
+    :raises BackupInvalid: the directory contains no completed, valid backup
     """
-    found = backups.read(folder)
-    if found is None:
+    backup = backups.read(directory)
+    if backup is None:
         raise errors.BackupInvalid(
-            f'{folder} has no backup that was finished: there is no '
-            f'{MANIFEST} in it'
+            f'{directory} contains no completed backup: {MANIFEST} is missing'
         )
     if not with_metadata:
-        found = dataclasses.replace(found, metadata=None, records=0)
-    return found if with_packs else dataclasses.replace(found, packs=None)
+        backup = dataclasses.replace(backup, metadata=None, records=0)
+    return backup if with_packs else dataclasses.replace(backup, packs=None)
 
 
-def obstacles(
-    folder: Path,
+def find_blockers(
+    directory: Path,
     backup: Backup,
-    node: Node,
+    node: RestoreTarget,
     present: BackendReader | None,
     merge: bool = False,
 ) -> list[str]:
-    """Return why a backup can't be restored here, each with what to do.
+    """Return the reasons why a backup cannot be restored on this node.
 
-    :param present: the metadata that is here; None: there is none
-    :param merge: what is newer here stays, and is in nobody's way
+    Each message includes a remedy. An empty list means that the restore can
+    start.
+
+    :param present: the node's current metadata; None if it has none
+    :param merge: keep data that is newer than the backup instead of reporting
+        it
     """
-    found = []
+    reasons = []
     if backup.node != node.name:
-        found.append(
-            f'it is a backup of node {backup.node}, and this is {node.name}: '
-            f'restore it with the configuration of that node'
+        reasons.append(
+            f'the backup belongs to node {backup.node}, but this node is '
+            f'{node.name}: restore it with the configuration of that node'
         )
     if backup.metadata is not None and present is not None:
-        path = folder / backup.metadata.name
+        path = directory / backup.metadata.name
         if present.replicates:
-            found.append(
-                f'metadata_backend replicates by itself: put its data back '
-                f'with its own tools, and restore the chunk store with '
-                f'--no-metadata. Into an engine that is empty at all sites, '
-                f'"glance-geo metadata import {path}" brings the records'
+            reasons.append(
+                'metadata_backend has its own replication: restore its data '
+                'with its own tools, and restore the chunk store with '
+                '--no-metadata. If the backend is empty at all sites, load '
+                f'the records with "glance-geo metadata import {path}"'
             )
         elif not merge:
             newer = _count_newer(present, backup.vector, str(path))
-            found += [f'{newer} records here are {_NEWER}'] if newer else []
+            reasons += [f'{newer} local records are {_NEWER}'] if newer else []
     if backup.packs is not None and not merge:
         newer = pack_backup.count_newer_packs(node.store, backup.packs)
-        found += (
+        reasons += (
             [f'{newer} packs in {node.store} are {_NEWER}'] if newer else []
         )
-    return found
+    return reasons
 
 
 def _count_newer(present: BackendReader, vector: Context, path: str) -> int:
-    """Return how many records that are here have writes that a backup has
-    not; but for what an agent says of its node, which it says anew."""
+    """Count the local records that have writes that are not in the backup.
+
+    Records in which an agent describes its node are ignored, because the agent
+    writes them again.
+    """
     newer = [
         record.seen
         for record in present.everything()
@@ -137,77 +152,87 @@ def _count_newer(present: BackendReader, vector: Context, path: str) -> int:
         and not includes(vectors.Vector(vector), record.seen)
     ]
     if newer:
-        # What was written while the backup was made may be in it, too.
-        _, found, _ = record_files.read(path)
-        for record in found:
+        # The backup may also contain writes that happened while it was made.
+        _, backup_records, _ = record_files.read(path)
+        for record in backup_records:
             vector = join(vector, record.seen)
     return sum(not includes(vectors.Vector(vector), seen) for seen in newer)
 
 
 def restore(
-    folder: Path,
+    directory: Path,
     backup: Backup,
-    node: Node,
+    node: RestoreTarget,
     progress: ProgressReporter = ignore_progress,
     in_bytes: ProgressReporter = ignore_progress,
-) -> Restored:
-    """Make a node anew from a backup that was verified, and that nothing is in
-    the way of. May be repeated, also after it was cut off.
+) -> RestoreResult:
+    """Restore a node's metadata and chunk store from a backup.
 
-    :raises StoreUnusable: something uses the chunk store
-    :raises StoreFull: there is no room for the packs
+    The caller must first verify the backup and check ``find_blockers``. Safe
+    to run again, also after an interruption.
+
+    :param progress: receives item counts
+    :param in_bytes: receives the number of bytes copied
+    :raises StoreUnusable: another process is using the chunk store
+    :raises StoreFull: there is not enough free space for the pack files
     """
     if backup.metadata is None:
-        copied, images = _bits(folder, backup, node, progress, in_bytes)
-        return _restored(backup, copied, images)
+        copied, images = _restore_chunk_store(
+            directory, backup, node, progress, in_bytes
+        )
+        return _make_result(backup, copied, images)
     records = node.records()
     with records.restoring(
         backup.vector,
-        f'a backup of {backup.made} was put back, and "glance-geo backup '
-        f'restore" may have been cut off: if so, repeat it',
+        f'a backup of {backup.made} was restored; if "glance-geo backup '
+        'restore" was interrupted, run it again',
     ):
         _, rejected = metadata.merge_file(
-            records, str(folder / backup.metadata.name), progress
+            records, str(directory / backup.metadata.name), progress
         )
-        copied, images = _bits(folder, backup, node, progress, in_bytes)
+        copied, images = _restore_chunk_store(
+            directory, backup, node, progress, in_bytes
+        )
     return dataclasses.replace(
-        _restored(backup, copied, images, records), rejected=sorted(rejected)
+        _make_result(backup, copied, images, records),
+        rejected=sorted(rejected),
     )
 
 
-def _bits(
-    folder: Path,
+def _restore_chunk_store(
+    directory: Path,
     backup: Backup,
-    node: Node,
+    node: RestoreTarget,
     progress: ProgressReporter,
     in_bytes: ProgressReporter,
 ) -> tuple[int, int]:
-    """Bring the chunk store back; return how many bytes were copied, and how
-    many images it holds."""
+    """Restore the chunk store; return the bytes copied and its number of
+    images.
+    """
     if backup.packs is None:
         return 0, 0
     copied = pack_backup.restore_packs(
-        backups.packs_folder(folder),
+        backups.packs_directory(directory),
         backup.packs,
         node.store,
         node.owner,
         in_bytes,
     )
-    # By metadata, which is here: copies from other sites are known from it
-    # alone, and so is what was deleted.
+    # The rebuild needs the metadata, which is the only record of deletions and
+    # of replicas that were downloaded from other sites.
     rebuilt = stores.rebuild_index(
         node.store, node.owner, node.known(), progress
     )
     return copied, rebuilt.images
 
 
-def _restored(
+def _make_result(
     backup: Backup,
     copied: int,
     images: int,
     records: RecordStore | None = None,
-) -> Restored:
-    return Restored(
+) -> RestoreResult:
+    return RestoreResult(
         backup.made,
         backup.records,
         len(backup.packs or ()),

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A node's chunk store: what it holds, checking and mending it, and freeing
-space."""
+"""Statistics, checks, repair and garbage collection of a node's chunk store."""
 
 import dataclasses
 from collections.abc import Iterable, Mapping, Sequence
@@ -14,29 +13,29 @@ from glance_geo.core.interfaces.progress import (
 )
 from glance_geo.core.interfaces.sources import ChunkSource
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.operations.referenced_data import Known
+from glance_geo.operations.referenced_data import ReferencedData
 from glance_geo.store.chunks import check, rebuild
 from glance_geo.store.chunks.check import ExpectedReplica, StoreProblem
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.rebuild import IndexRebuildResult
 
-# A repair asks the agent for so many chunks at a time.
+# Number of chunks that a repair requests from the agent at a time.
 _BATCH = 128
 _REPAIRED = 'repaired'
 
 
 @dataclasses.dataclass(frozen=True)
-class StoreFigures:
-    """Content of a chunk store; all but counts in bytes.
+class StoreUsage:
+    """Object counts and space usage of a chunk store.
 
-    :ivar logical_bytes: the sizes of the images
-    :ivar unique_bytes: what is left of them without zeros and duplicates
-    :ivar stored_bytes: that compressed
-    :ivar evictable_bytes: what only copies use that may go
-    :ivar pack_bytes: what the files take now
-    :ivar limit_bytes: None: no limit
-    :ivar free_bytes: for uploads
-    :ivar reserve_bytes: that copies leave to uploads
+    :ivar logical_bytes: total size of the images
+    :ivar unique_bytes: their size without zero-filled and duplicate chunks
+    :ivar stored_bytes: size of the unique chunks after compression
+    :ivar evictable_bytes: space used only by replicas that can be evicted
+    :ivar pack_bytes: current size of the pack files
+    :ivar limit_bytes: configured size limit; None if unlimited
+    :ivar free_bytes: space available for uploads
+    :ivar reserve_bytes: space reserved for uploads, which replicas cannot use
     """
 
     folder: str
@@ -56,20 +55,20 @@ class StoreFigures:
     damaged_chunks: int
 
 
-def figures(store: ChunkStore) -> StoreFigures:
-    """Return the content of a chunk store in figures."""
+def get_usage(store: ChunkStore) -> StoreUsage:
+    """Return the object counts and the space usage of a chunk store."""
     chunks, unique, stored = store.index.totals()
-    copies, room = store.replicas(), store.capacity()
+    replicas, capacity = store.replicas(), store.capacity()
     logical = 0
-    for image, manifest in copies:
+    for image, manifest in replicas:
         try:
             logical += store.view([image], manifest).manifest().size
         except errors.ChunkMissing:
-            continue  # a copy of which nothing came yet
+            continue  # the replica's manifest has not been downloaded yet
     ((damaged,),) = store.index.query('SELECT count(*) FROM damaged')
-    return StoreFigures(
+    return StoreUsage(
         str(store.path),
-        len({image for image, _ in copies}),
+        len({image for image, _ in replicas}),
         chunks,
         logical,
         unique,
@@ -83,8 +82,8 @@ def figures(store: ChunkStore) -> StoreFigures:
             if not path.name.endswith('-shm')
         ),
         store.limit or None,
-        room.free_for_uploads,
-        room.reserve,
+        capacity.free_for_uploads,
+        capacity.reserve,
         len(store.refs.leases()),
         damaged,
     )
@@ -96,19 +95,22 @@ def repair(
     problem: StoreProblem,
     progress: ProgressReporter = ignore_progress,
 ) -> None:
-    """Fetch what an image lacks. May be repeated.
+    """Download the chunks of an image that are missing from the local store.
 
-    :raises GeoError: saying why some of it is still missing
+    Safe to run again.
+
+    :param problem: identifies the image and its manifest
+    :raises GeoError: some chunks could not be downloaded
     """
     assert problem.manifest is not None
     view = store.view([problem.subject], problem.manifest)
-    place = 0
+    total_fetched = 0
     while True:
         # A fetched chunk may be a part of the manifest, which names more
         # chunks.
-        everything, fetched = True, 0
-        for names, whole in view.walk():
-            everything &= whole
+        is_manifest_complete, fetched = True, 0
+        for names, is_complete in view.walk():
+            is_manifest_complete &= is_complete
             missing: Sequence[bytes] = view.missing(names)
             for start in range(0, len(missing), _BATCH):
                 batch = missing[start : start + _BATCH]
@@ -118,22 +120,28 @@ def repair(
                     batch,
                     priority=Priority.REPAIR,
                 )
-                place += len(batch)
-                progress(f'image {problem.subject}', place, place + 1)
+                total_fetched += len(batch)
+                progress(
+                    f'image {problem.subject}',
+                    total_fetched,
+                    total_fetched + 1,
+                )
             fetched += len(missing)
-        if everything:
+        if is_manifest_complete:
             return
         if not fetched:
-            raise errors.ManifestInvalid('its manifest is malformed')
+            raise errors.ManifestInvalid("the image's manifest is malformed")
 
 
 @dataclasses.dataclass(frozen=True)
-class Finding:
-    """Something that is wrong with a store.
+class StoreFinding:
+    """A problem that a chunk store check detected, and whether it was
+    repaired.
 
     :ivar kind: ``index``, ``pack``, ``chunk`` or ``image``
-    :ivar what: the pack's file, the chunk's name or the image's id
-    :ivar state: ``found``, ``repaired``, or why it is not
+    :ivar subject: the pack's file name, the chunk's name or the image's ID
+    :ivar text: description of the problem
+    :ivar state: ``found``, ``repaired``, or the reason why the repair failed
     """
 
     kind: str
@@ -143,51 +151,57 @@ class Finding:
 
 
 @dataclasses.dataclass(frozen=True)
-class Checked:
-    """Result of a check.
+class StoreCheckResult:
+    """The result of checking a chunk store.
 
-    :ivar is_whole: nothing is wrong, or all of it was repaired
+    :ivar is_healthy: no problem was found, or all affected images were
+        repaired
     """
 
-    findings: Sequence[Finding]
+    findings: Sequence[StoreFinding]
     is_whole: bool
 
 
 def check_and_repair(
     store: ChunkStore,
-    share: float,
+    read_fraction: float,
     seed: int | None,
     expected: Iterable[ExpectedReplica],
     source: ChunkSource | None,
     progress: ProgressReporter = ignore_progress,
-) -> Checked:
-    """Check a store, and fetch what images lack. May be repeated, and may run
-    beside everything else.
+) -> StoreCheckResult:
+    """Check a chunk store, and optionally download the missing chunks.
 
-    :param share: of the chunks whose bytes are read and verified, 0 to 1
-    :param seed: of their choice
-    :param expected: what metadata says is here
-    :param source: gives what is missing; None: nothing is repaired
+    Safe to run again, and to run while glance-api and the agent are running.
+
+    :param read_fraction: fraction of the chunks to read and verify, from 0 to
+        1
+    :param seed: random seed that selects those chunks
+    :param expected: the replicas that the node should have according to
+        metadata
+    :param source: provides missing chunks; None to check without repairing
     """
     if source is not None:
         store.check_consistency()
     findings = [
-        Finding(
+        StoreFinding(
             problem.kind,
             problem.subject,
             problem.text,
             _repair(store, source, problem, progress),
         )
-        for problem in check.check(store, share, seed, progress, expected)
+        for problem in check.check(
+            store, read_fraction, seed, progress, expected
+        )
     ]
     if source is None:
-        return Checked(findings, not findings)
-    return Checked(
+        return StoreCheckResult(findings, not findings)
+    return StoreCheckResult(
         findings,
         all(
-            each.state == _REPAIRED
-            for each in findings
-            if each.kind == 'image'
+            finding.state == _REPAIRED
+            for finding in findings
+            if finding.kind == 'image'
         ),
     )
 
@@ -198,7 +212,9 @@ def _repair(
     problem: StoreProblem,
     progress: ProgressReporter,
 ) -> str:
-    """Fetch what an image lacks, if that is the problem; say how it went."""
+    """Repair a problem if it concerns an image, and return the resulting
+    state.
+    """
     if source is None or not problem.manifest:
         return 'found'
     try:
@@ -209,51 +225,61 @@ def _repair(
 
 
 def rebuild_index(
-    folder: str,
+    directory: str,
     owner: str,
-    known: Known,
+    references: ReferencedData,
     progress: ProgressReporter = ignore_progress,
 ) -> IndexRebuildResult:
-    """Make a store's index anew, from its packs and metadata. The old one is
-    kept beside.
+    """Rebuild a chunk store's index from its pack files and the metadata.
 
-    :param owner: the name that the store has for its node
-    :raises StoreUnusable: something uses the store
+    The old index is kept in the same directory.
+
+    :param owner: owner name that is recorded in the chunk store
+    :param references: the image data that the metadata refers to
+    :raises StoreUnusable: another process is using the store
     """
-    return rebuild.rebuild(folder, owner, known.listed, progress, known.knows)
+    return rebuild.rebuild(
+        directory, owner, references.listed, progress, references.has_record
+    )
 
 
 @dataclasses.dataclass(frozen=True)
-class Collected:
-    """Result of a collection.
+class StoreGCResult:
+    """The result of a garbage collection of the chunk store.
 
-    :ivar figures: name -> how many, or how many bytes
-    :ivar blocked: ids of images whose manifests can't be read, so that
-        nothing was removed
-    :ivar kept: id of an image -> why its copy stays, which should make room
+    :ivar statistics: counts and byte totals by name, as the agent reported
+        them
+    :ivar blocked: IDs of images whose unreadable manifests prevented the
+        removal of any chunk
+    :ivar kept: image ID -> why its replica could not be evicted to free space
     """
 
-    figures: Mapping[str, Any]
+    statistics: Mapping[str, Any]
     blocked: Sequence[str]
     kept: Mapping[str, str]
 
 
-def collect(agent: AgentCalls) -> Collected:
-    """Make an agent remove the chunks that no image refers to.
+def collect_garbage(agent: AgentCalls) -> StoreGCResult:
+    """Make the agent garbage-collect the chunks that no image refers to.
 
-    :raises StoreUnusable: another collection is running
+    :raises StoreUnusable: another garbage collection or compaction is running
     """
-    done = agent.call('/collect', {})
-    if not done.pop('ran'):
+    result = agent.call('/collect', {})
+    if not result.pop('ran'):
         raise errors.StoreUnusable(
-            'another collection or compaction did not end within a minute: '
-            'type this again later; "glance-geo status -f json" shows what runs'
+            'another garbage collection or compaction did not finish within '
+            'a minute: run the command again later; "glance-geo status -f '
+            'json" shows what is running'
         )
-    return Collected(done, done['blocked'], done.get('kept', {}))
+    return StoreGCResult(result, result['blocked'], result.get('kept', {}))
 
 
 def compact(agent: AgentCalls) -> Mapping[str, Any]:
-    """Make an agent rewrite the packs that are partly dead, as fast as the
-    disk goes; return name -> how many, or how many bytes."""
-    done: Mapping[str, Any] = agent.call('/compact', {})
-    return done
+    """Make the agent rewrite the pack files that contain unused chunks.
+
+    The compaction is not rate-limited.
+
+    :returns: counts and byte totals by name, as the agent reported them
+    """
+    result: Mapping[str, Any] = agent.call('/compact', {})
+    return result

@@ -73,7 +73,7 @@ def _is_deleted(call: Call) -> bool:
 
 def _has_seen(call: Call) -> bool:
     try:
-        wanted = barriers.writes(call.body['version'], call.named)
+        wanted = barriers.decode_version(call.body['version'], call.named)
     except ValueError as error:
         raise Refused(
             400,

@@ -21,8 +21,8 @@ from glance_geo.db.calls.placement import (
     PlacementSettings,
 )
 from glance_geo.db.migration.sources import open_source
-from glance_geo.operations.adoption.cleanup import Deleter
-from glance_geo.operations.adoption.copier import Copier, migrate
+from glance_geo.operations.adoption.cleanup import OldCopyDeleter
+from glance_geo.operations.adoption.copier import ImageCopier, migrate
 from glance_geo.operations.adoption.verification import GeoStore
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader, NoSource
@@ -45,8 +45,8 @@ class Site:
         self.file.write_bytes(data)
         parts = self.records, Files(), GeoStore('geo', self.chunks, False)
         placement = ImagePlacement(self.records, NO_PLACEMENT_SETTINGS)
-        self.copier = Copier(*parts, lambda: ('k1', KEY), placement)
-        self.deleter = Deleter(*parts)
+        self.copier = ImageCopier(*parts, lambda: ('k1', KEY), placement)
+        self.deleter = OldCopyDeleter(*parts)
 
     def image(self, file=None, **values):
         url = f'file://{file or self.file}'

@@ -85,14 +85,14 @@ def test_only_packs_that_are_new_are_copied(paris):
     assert first.copied_bytes == first.pack_bytes > 2_500_000
     packs = {
         path.name: path.stat().st_ino
-        for path in backups.packs_folder(paris.backup).iterdir()
+        for path in backups.packs_directory(paris.backup).iterdir()
     }
     paris.create(OTHER, data_of(1_500_000, seed=2, holes=False))
     second = paris.save()
     assert 1_500_000 < second.copied_bytes < 1_600_000
     now = {
         path.name: path.stat().st_ino
-        for path in backups.packs_folder(paris.backup).iterdir()
+        for path in backups.packs_directory(paris.backup).iterdir()
     }
     assert packs.items() <= now.items() and len(now) == second.packs
     assert not paris.save().copied_bytes
@@ -109,7 +109,7 @@ def test_without_packs_it_says_what_no_other_site_has(paris):
     paris.create(IMAGE, data_of(100_000))
     done = paris.save(packs=False)
     assert (done.packs, done.only_here) == (0, [IMAGE])
-    assert not list(backups.packs_folder(paris.backup).iterdir())
+    assert not list(backups.packs_directory(paris.backup).iterdir())
 
 
 # -- while the node works ----------------------------------------------------
@@ -395,7 +395,7 @@ def test_p2_a_damaged_backup_is_refused_and_named(paris):
     paris.create(IMAGE, data_of(1_200_000, holes=False))
     paris.save()
     backup = backups.read(paris.backup)
-    path = backups.packs_folder(paris.backup) / backup.packs[0].name
+    path = backups.packs_directory(paris.backup) / backup.packs[0].name
     flip(path, 600_000)
     with pytest.raises(errors.BackupInvalid, match=path.name):
         backups.verify(paris.backup, backup)
@@ -522,7 +522,7 @@ def test_p1_node_and_backup_are_damaged_in_different_chunks(paris, attempt):
     data = data_of(900_000, holes=False)
     paris.create(IMAGE, data)
     paris.save()
-    flip_data(backups.packs_folder(paris.backup), data, 100_000)
+    flip_data(backups.packs_directory(paris.backup), data, 100_000)
     flip_data(paris.store.directory.packs, data, 800_000)
     for _ in range(2):
         done = paris.save()
@@ -549,7 +549,7 @@ def test_a_lost_pack_is_pruned_once_its_image_is_deleted(paris):
 def test_p1_a_pack_with_a_bad_sector_is_copied_again(paris, monkeypatch):
     paris.create(IMAGE, data_of(200_000))
     paris.save()
-    (bad,) = backups.packs_folder(paris.backup).iterdir()
+    (bad,) = backups.packs_directory(paris.backup).iterdir()
     inode, digest = bad.stat().st_ino, pack_backup.digest
 
     def read(path):

@@ -33,8 +33,8 @@ def lose_and_restore(sites, name, folder):
 
     return restore.restore(
         folder,
-        restore.chosen(folder, True, False),
-        restore.Node(f'{name}/{name}', '', '', records, None),
+        restore.select_backup(folder, True, False),
+        restore.RestoreTarget(f'{name}/{name}', '', '', records, None),
     )
 
 
@@ -78,10 +78,10 @@ def test_p4_what_no_other_site_had_comes_back_to_all(sites, tmp_path):
 
 def test_a_site_is_restored_as_itself_alone(sites, tmp_path):
     save(sites, 'paris', tmp_path)
-    (why,) = restore.obstacles(
+    (why,) = restore.find_blockers(
         tmp_path,
-        restore.chosen(tmp_path, True, True),
-        restore.Node('rennes/rennes', '', '', None, None),
+        restore.select_backup(tmp_path, True, True),
+        restore.RestoreTarget('rennes/rennes', '', '', None, None),
         None,
     )
     assert 'a backup of node paris/paris, and this is rennes/rennes' in why

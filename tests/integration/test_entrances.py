@@ -168,8 +168,10 @@ def backup_restore(world, offer):
     world.forge(offer)
     folder = world.folder / 'backup'
     backups.create(folder, 'other', 'node', world.other.records, None)
-    node = restore.Node('node', '', '', lambda: world.site.records, None)
-    restore.restore(folder, restore.chosen(folder, True, False), node)
+    node = restore.RestoreTarget(
+        'node', '', '', lambda: world.site.records, None
+    )
+    restore.restore(folder, restore.select_backup(folder, True, False), node)
 
 
 def bundle_import(world, offer):

@@ -26,8 +26,8 @@ from glance_geo.operations import (
     restore,
     trash,
 )
-from glance_geo.operations.adoption.cleanup import Deleter
-from glance_geo.operations.adoption.copier import Copier
+from glance_geo.operations.adoption.cleanup import OldCopyDeleter
+from glance_geo.operations.adoption.copier import ImageCopier
 from glance_geo.operations.adoption.verification import GeoStore
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader, NoSource
@@ -195,12 +195,12 @@ class Cloud:
             },
         )
         parts = node.records, Files(), GeoStore('geo', node.store, False)
-        copier = Copier(
+        copier = ImageCopier(
             *parts, lambda: ('k1', uploads.KEY), node.api.placement
         )
         assert not any(each.is_problem for each in copier.run([image]))
         assert not any(
-            each.is_problem for each in Deleter(*parts).run([image])
+            each.is_problem for each in OldCopyDeleter(*parts).run([image])
         )
         self.sync(image)
 
@@ -318,13 +318,19 @@ class Cloud:
     def _restored(self, folder, node):
         """Yield a new chunk store that is restored from a backup."""
         path, name = self.folder / self._new_id(), node.agent.node
-        known = referenced_data.Known(
-            referenced_data.listed(node.records, node.name, name, False),
-            lambda image: referenced_data.knows(node.records, image),
+        known = referenced_data.ReferencedData(
+            referenced_data.list_locations(
+                node.records, node.name, name, False
+            ),
+            lambda image: referenced_data.has_image_record(
+                node.records, image
+            ),
         )
-        chosen = restore.chosen(folder, False, True)
+        chosen = restore.select_backup(folder, False, True)
         backups.verify(folder, chosen)
-        target = restore.Node(name, str(path), '', None, lambda: known)
+        target = restore.RestoreTarget(
+            name, str(path), '', None, lambda: known
+        )
         restore.restore(folder, chosen, target)
         with contextlib.closing(ChunkStore(path)) as store:
             yield store

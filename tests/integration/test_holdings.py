@@ -227,7 +227,7 @@ def test_p9_store_check_asks_metadata_what_is_here(sites):
     for site in (paris, rennes):
 
         def expected(site=site):
-            return referenced_data.expected(
+            return referenced_data.list_expected_replicas(
                 site.records, site.name, node_name(site.name)
             )
 

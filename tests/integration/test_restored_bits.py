@@ -36,7 +36,9 @@ def collect(paris):
 def restore(paris, with_metadata, with_packs):
     """Put a part of the backup back."""
     paris.close()
-    backup = operations_restore.chosen(paris.backup, with_metadata, with_packs)
+    backup = operations_restore.select_backup(
+        paris.backup, with_metadata, with_packs
+    )
     operations_restore.restore(paris.backup, backup, paris.node())
     paris.open()
 
@@ -52,7 +54,7 @@ def test_p8_metadata_may_come_after_the_packs(paris):
     paris.store.close()
     operations_restore.restore(
         paris.backup,
-        operations_restore.chosen(paris.backup, False, True),
+        operations_restore.select_backup(paris.backup, False, True),
         node,
     )
     paris.open()

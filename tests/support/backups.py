@@ -96,24 +96,28 @@ class Paris:
             opened.append(self.open_records())
             return opened[0]
 
-        return restore.Node(
+        return restore.RestoreTarget(
             NODE,
             str(self.folder / 'chunks'),
             OWNER,
             records,
-            lambda: referenced_data.Known(
-                referenced_data.listed(opened[0], 'paris', NODE, False),
-                lambda image: referenced_data.knows(opened[0], image),
+            lambda: referenced_data.ReferencedData(
+                referenced_data.list_locations(
+                    opened[0], 'paris', NODE, False
+                ),
+                lambda image: referenced_data.has_image_record(
+                    opened[0], image
+                ),
             ),
         )
 
     def in_the_way(self, merge=False):
-        backup = restore.chosen(self.backup, True, True)
+        backup = restore.select_backup(self.backup, True, True)
         present = None
         if (self.folder / 'm.db').exists():
             present = open_reader(self.url, 'paris')
         try:
-            return restore.obstacles(
+            return restore.find_blockers(
                 self.backup, backup, self.node(), present, merge
             )
         finally:
@@ -123,7 +127,7 @@ class Paris:
     def restore(self, merge=False):
         """Make it anew; it is closed, and opened when that is done."""
         assert not self.in_the_way(merge)
-        backup = restore.chosen(self.backup, True, True)
+        backup = restore.select_backup(self.backup, True, True)
         backups.verify(self.backup, backup)
         done = restore.restore(self.backup, backup, self.node())
         self.open()

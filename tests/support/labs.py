@@ -164,7 +164,7 @@ def figures(lab, site):
     """Return what "glance-geo store show" shows, sooner than it does."""
     store = ChunkStore(lab.folder / site / 'chunks')
     try:
-        return stores.figures(store)
+        return stores.get_usage(store)
     finally:
         store.close()
 

@@ -244,8 +244,10 @@ def test_p8_no_rebuild_gives_up_what_metadata_can_not_say(
     rebuild.rebuild(
         store.path,
         '',
-        referenced_data.listed(records, 'paris', 'paris/paris', False),
-        has_metadata=lambda image: referenced_data.knows(records, image),
+        referenced_data.list_locations(records, 'paris', 'paris/paris', False),
+        has_metadata=lambda image: referenced_data.has_image_record(
+            records, image
+        ),
     )
     again = ChunkStore(store.path)
     again.collect()
@@ -278,8 +280,12 @@ def test_p8_a_rebuild_gives_up_what_metadata_has_deleted(store, records):
         rebuild.rebuild(
             store.path,
             '',
-            referenced_data.listed(records, 'paris', 'paris/paris', False),
-            has_metadata=lambda image: referenced_data.knows(records, image),
+            referenced_data.list_locations(
+                records, 'paris', 'paris/paris', False
+            ),
+            has_metadata=lambda image: referenced_data.has_image_record(
+                records, image
+            ),
         )
         again = ChunkStore(store.path)
         assert again.refs.all() == [], end

@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Taking over the images of an existing Glance: ``glance-geo store adopt``.
+"""Migrates the images of an existing Glance (``glance-geo store adopt``).
 
-- ``copying``: metadata from its database, and bits into the geo store
-- ``deleting``: the old copies, once the new ones are proven
-- ``old_copies``: what records say of the old store, and what is reported
-- ``verified``: writing and reading bits against an image's hashes
+- ``copier``: copies metadata from Glance's database, and image data into the
+  geo store
+- ``cleanup``: deletes the old copies after verifying the new ones
+- ``source_store``: finds images in the old store, and defines the results
+- ``verification``: writes and reads image data, checking Glance's hashes
 
-There is no state beside the images' records: each step can be killed, and is
-continued by running it again.
+The image records are the only state. Each step can be interrupted, and resumes
+when it is run again.
 """

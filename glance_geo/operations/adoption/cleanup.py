@@ -1,10 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Deletes old copies, and never an image's only one.
+"""Deletes adopted images from the old store without risking their only copy.
 
-For each image, in this order: the new copy is read whole from this node and
-verified; the old location becomes ``pending_delete``, in a write that fails
-unless the new one is still listed; the old bits are deleted; the location
-becomes ``deleted``. After a kill, the next run begins at the first step.
+Each image goes through four steps:
+
+- The new copy is read completely from this node and verified.
+- The old location is marked ``pending_delete``. This write fails unless the
+  image still lists the new location.
+- The data is deleted from the old store.
+- The old location is marked ``deleted``.
+
+After an interruption, the next run starts again at the first step.
 """
 
 import collections
@@ -32,21 +37,23 @@ from glance_geo.db.calls.base import now_us
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations.adoption import source_store, verification
 from glance_geo.operations.adoption.source_store import (
+    AdoptionState,
     Advance,
     NotAdopted,
     OldCopy,
     Outcome,
-    State,
 )
 
-_Users = dict[str, set[tuple[str, str]]]
-"""Bits in sites' own stores -> (image, field) of the locations of them."""
+_References = dict[str, set[tuple[str, str]]]
+"""Data in a site-local store -> (image ID, field) of each location of it."""
 
 
-def _identity(site: str, url: str) -> str:
-    """Return what is equal for all locations of the same bits.
+def _make_data_key(site: str, url: str) -> str:
+    """Return a key that is equal for all locations that refer to the same
+    data.
 
-    Files may be linked to each other; a Ceph or a Swift may serve two sites.
+    Symbolic links are resolved, and one Ceph or Swift cluster may serve two
+    sites.
     """
     scheme, _, path = url.partition('://')
     if scheme in ('file', 'filesystem'):
@@ -54,9 +61,12 @@ def _identity(site: str, url: str) -> str:
     return url
 
 
-def _users(records: RecordStore) -> _Users:
-    """Return who needs which bits: also images that may be restored."""
-    found: _Users = collections.defaultdict(set)
+def _find_references(records: RecordStore) -> _References:
+    """Return the locations that refer to each piece of site-local data.
+
+    Deleted images that can still be restored are included.
+    """
+    references: _References = collections.defaultdict(set)
     for record in records.list_strict('image'):
         for field, data in resolved_values(record).items():
             if (
@@ -64,17 +74,18 @@ def _users(records: RecordStore) -> _Users:
                 and data['site']
                 and data['status'] != 'deleted'
             ):
-                found[_identity(data['site'], data['url'])].add(
+                references[_make_data_key(data['site'], data['url'])].add(
                     (record.id, field)
                 )
-    return found
+    return references
 
 
 @dataclasses.dataclass(frozen=True)
-class Deleter:
-    """Deletes the old copies of images that are in the geo store.
+class OldCopyDeleter:
+    """Deletes images from the old Glance store once the geo store has them.
 
-    :ivar materialized_in: the site's ``geo_materialize``; '': none
+    :ivar materialized_in: the site's default ``geo_materialize`` store, whose
+        copies must be kept; '' if there is none
     """
 
     records: RecordStore
@@ -88,93 +99,112 @@ class Deleter:
         dry_run: bool = False,
         progress: ProgressReporter = ignore_progress,
     ) -> Iterator[Outcome]:
-        """Delete old copies, and yield what became of each.
+        """Delete the old copies, and yield one result for each.
 
-        May be killed and repeated, and may run beside glance-api.
+        Safe to interrupt, to run again, and to run while glance-api is
+        running.
 
-        :param images: their ids; none: all
-        :raises GeoError: metadata or the geo store fails for all images
+        :param images: IDs of the images to process; empty for all images
+        :param dry_run: only report which copies would be deleted
+        :raises GeoError: the metadata backend or the geo store is unusable
         """
-        return source_store.work_through(
+        return source_store.process_copies(
             source_store.find(self.records, self.old, images),
-            functools.partial(self._delete, _users(self.records), dry_run),
+            functools.partial(
+                self._delete, _find_references(self.records), dry_run
+            ),
             'verify',
             progress,
         )
 
     def _delete(
-        self, users: _Users, dry_run: bool, copy: OldCopy, advance: Advance
+        self,
+        users: _References,
+        dry_run: bool,
+        copy: OldCopy,
+        advance: Advance,
     ) -> Outcome:
-        record, new = self._successor(copy)
+        record, new = self._find_replacement(copy)
         if dry_run:
-            return copy.outcome(State.PLANNED)
-        self._prove(record, copy, new, advance)
-        self._mark(copy, 'pending_delete', new)
-        others = users[_identity(self.records.site, copy.url)]
+            return copy.outcome(AdoptionState.PLANNED)
+        self._verify(record, copy, new, advance)
+        self._set_status(copy, 'pending_delete', new)
+        others = users[_make_data_key(self.records.site, copy.url)]
         others.discard((copy.image, copy.field))
         if not others:
             try:
                 self.old.delete(copy.url)
             except errors.StoreUnusable as error:
                 raise NotAdopted(
-                    State.FAILED,
+                    AdoptionState.FAILED,
                     f'{error}; the image is served from the geo store, and '
                     f'the next run tries again to delete the old copy',
                 ) from error
-        self._mark(copy, 'deleted')
+        self._set_status(copy, 'deleted')
         return copy.outcome(
-            State.DELETED,
-            f'the data stays for image {min(others)[0]}' if others else '',
+            AdoptionState.DELETED,
+            f'the data is kept because image {min(others)[0]} also uses it'
+            if others
+            else '',
         )
 
-    def _successor(self, copy: OldCopy) -> tuple[Record, GeoLocation]:
-        """Return an image, and the location that replaces the old one."""
+    def _find_replacement(self, copy: OldCopy) -> tuple[Record, GeoLocation]:
+        """Return the image's record and the geo location that replaces the
+        copy.
+        """
         record = self.records.get('image', copy.image)
-        found = source_store.geo_locations(record)
-        if record is None or not found:
+        locations = source_store.geo_locations(record)
+        if record is None or not locations:
             raise NotAdopted(
-                State.KEPT,
+                AdoptionState.KEPT,
                 'the image is not in the geo store; run the command without '
                 '--delete-old first',
             )
-        asked = read_image_info(record).properties.get('geo_materialize')
-        if self.old.name == (asked or self.materialized_in):
+        materialize_store = read_image_info(record).properties.get(
+            'geo_materialize'
+        )
+        if self.old.name == (materialize_store or self.materialized_in):
             raise NotAdopted(
-                State.KEPT,
-                f'geo_materialize asks for a copy in store {self.old.name}',
+                AdoptionState.KEPT,
+                f'geo_materialize requires a copy in store {self.old.name}',
             )
-        return record, found[0]
+        return record, locations[0]
 
-    def _prove(
+    def _verify(
         self, record: Record, copy: OldCopy, new: GeoLocation, advance: Advance
     ) -> None:
-        """Verify the new copy; repair it from the old one if need be."""
-        wanted = verification.recorded(record)
-        # A location that is removed was compared by an earlier run.
+        """Verify the new copy, and repair it from the old copy if necessary."""
+        expected = verification.get_recorded_digest(record)
+        # If the old location is already removed, an earlier run compared both
+        # copies.
         if (
-            wanted.value is None
+            expected.value is None
             and not resolved_values(record)[copy.field]['removed']
         ):
-            wanted = verification.computed(
-                wanted.algorithm, self.old.read(copy.url)
+            expected = verification.compute_digest(
+                expected.algorithm, self.old.read(copy.url)
             )
-        if self.geo.holds(new, wanted, advance):
+        if self.geo.holds(new, expected, advance):
             return
         self.geo.write(record, new.nonce, self.old.read(copy.url))
-        if not self.geo.holds(new, wanted, advance):
+        if not self.geo.holds(new, expected, advance):
             raise NotAdopted(
-                State.KEPT,
+                AdoptionState.KEPT,
                 'the copy in the geo store is damaged, or differs from the '
                 'old one; run "glance-geo store check --read-data", and then '
                 'this command again',
             )
 
-    def _mark(
-        self, copy: OldCopy, status: str, needs: GeoLocation | None = None
+    def _set_status(
+        self,
+        copy: OldCopy,
+        status: str,
+        required_location: GeoLocation | None = None,
     ) -> None:
-        """Give the old location a status.
+        """Set the status of the old location.
 
-        :param needs: what the image must list at the instant of the write
+        :param required_location: fail unless the image still lists this
+            location at the moment of the write
         """
 
         def change(present: Any) -> Any:
@@ -182,13 +212,18 @@ class Deleter:
                 resolved_values(present).get(copy.field) if present else None
             )
             if data is None or (
-                needs and needs not in source_store.geo_locations(present)
+                required_location
+                and required_location
+                not in source_store.geo_locations(present)
             ):
                 raise NotAdopted(
-                    State.KEPT,
-                    'the image was changed meanwhile; run the command again',
+                    AdoptionState.KEPT,
+                    'the image was modified during the operation; run the '
+                    'command again',
                 )
-            gone = site_local_stores.mark_superseded(data, status, now_us())
-            return acknowledge_deletion(present, {copy.field: gone})
+            superseded = site_local_stores.mark_superseded(
+                data, status, now_us()
+            )
+            return acknowledge_deletion(present, {copy.field: superseded})
 
         self.records.update('image', copy.image, change)

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Copies an existing Glance's metadata and bits. It only reads the source."""
+"""Copies the metadata and image data of an existing Glance into glance_geo.
+
+The source database and the source store are only read, never modified.
+"""
 
 import dataclasses
 import hashlib
@@ -26,21 +29,22 @@ from glance_geo.db.migration.copy import MigrationSource, has_adopted_replica
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations.adoption import source_store, verification
 from glance_geo.operations.adoption.source_store import (
+    AdoptionState,
     Advance,
     NotAdopted,
     OldCopy,
     Outcome,
-    State,
 )
 
 
 @dataclasses.dataclass(frozen=True)
-class Migrated:
-    """What became of the records of a Glance's database.
+class AdoptedRecords:
+    """The result of copying the records of a Glance database to this site.
 
-    :ivar created: how many were new here
-    :ivar differing: the keys of those that were here, and are not the same
-    :ivar problems: those that could not be taken
+    :ivar created: number of records that did not exist at this site before
+    :ivar differing: keys of the records that already existed with other
+        content
+    :ivar problems: one entry for each record that could not be copied
     """
 
     created: int
@@ -52,11 +56,12 @@ def migrate(
     source: MigrationSource,
     records: RecordStore,
     progress: ProgressReporter = ignore_progress,
-) -> Migrated:
-    """Create the records that are not here yet; may be repeated.
+) -> AdoptedRecords:
+    """Copy the records of a Glance database that this site does not have yet.
 
-    A difference is no error as it is for ``metadata migrate``: by the time
-    that this is repeated, users may have changed their images here.
+    Safe to run again. Unlike in ``metadata migrate``, a record that differs
+    from the source is not an error, because users may have modified their
+    images since the previous run.
     """
     total = source.count()
     created = source.copy_to(
@@ -67,25 +72,34 @@ def migrate(
             records, make_step_counter('compare', total, progress)
         )
     )
-    refused = dict(source.unreadable)
+    rejected = dict(source.unreadable)
     for record in records.states([k for k in keys if k.startswith('image/')]):
         if isinstance(record, Record) and (
-            why := _conflict(record, records.site)
+            reason := _find_conflict(record, records.site)
         ):
-            refused[record.key] = why
-    return Migrated(
+            rejected[record.key] = reason
+    return AdoptedRecords(
         created,
-        [key for key in keys if key not in refused],
+        [key for key in keys if key not in rejected],
         [
-            Outcome(key.removeprefix('image/'), None, 0, State.FAILED, why)
-            for key, why in refused.items()
+            Outcome(
+                key.removeprefix('image/'),
+                None,
+                0,
+                AdoptionState.FAILED,
+                reason,
+            )
+            for key, reason in rejected.items()
         ],
     )
 
 
-def _conflict(record: Record, site: str) -> str | None:
-    """Return why an existing record keeps a site's image from being adopted;
-    None if the record is that image."""
+def _find_conflict(record: Record, site: str) -> str | None:
+    """Return why an existing record blocks the adoption of an image with its
+    ID.
+
+    :returns: None if the record describes the image that is being adopted
+    """
     values = resolved_values(record)
     # A deletion marker has no fields.
     owner = values.get('home') or (record.creation and record.creation.site)
@@ -94,32 +108,37 @@ def _conflict(record: Record, site: str) -> str | None:
     state = (
         'has deleted an image with this id, and ids are never reused'
         if record.is_marker or values.get('deletion')
-        else 'has an image with this id and another hash, or without a hash'
+        else 'has an image with this id and a different or missing hash'
     )
     return f'site {owner} {state}; upload the old copy under a new id'
 
 
-def _nonce(record: Record) -> str:
-    """Return the nonce of an image's new location.
+def _make_nonce(record: Record) -> str:
+    """Return the nonce for an image's new geo location.
 
-    It is the same after a kill, so that no second reference is left behind,
-    and another one after the location was added and removed again.
+    The nonce is the same after an interruption, so a retry leaves no second
+    reference behind. It changes if the location was added and later removed.
     """
     fields = sorted(filter(LOCATIONS.has, record.fields))
     return hashlib.sha256(' '.join(fields).encode()).hexdigest()[:16]
 
 
-def _still_there(record: Record | None) -> Record:
+def _require_image(record: Record | None) -> Record:
     if record is None or not source_store.has_data(record):
-        raise NotAdopted(State.DELETED, 'the image was deleted meanwhile')
+        raise NotAdopted(
+            AdoptionState.DELETED, 'the image was deleted during the operation'
+        )
     return record
 
 
 @dataclasses.dataclass(frozen=True)
-class Copier:
-    """Gives images of the old store a location in the geo store too.
+class ImageCopier:
+    """Copies images from an old Glance store into the geo store.
 
-    :ivar signing: returns the id and the key that sign a location
+    Each image gains a geo location and keeps its old location.
+
+    :ivar signing: returns the ID and the secret of the key that signs
+        locations
     """
 
     records: RecordStore
@@ -135,51 +154,55 @@ class Copier:
         dry_run: bool = False,
         progress: ProgressReporter = ignore_progress,
     ) -> Iterator[Outcome]:
-        """Copy images, and yield what became of each.
+        """Copy images into the geo store, and yield one result for each.
 
-        May be killed and repeated, and may run beside glance-api.
+        Safe to interrupt, to run again, and to run while glance-api is
+        running.
 
-        :param images: their ids; none: all
-        :param deactivated: also those that an administrator has deactivated
-        :raises GeoError: metadata or the geo store fails for all images
+        :param images: IDs of the images to copy; empty for all images
+        :param deactivated: also copy images that an administrator has
+            deactivated
+        :param dry_run: only report which images would be copied
+        :raises GeoError: the metadata backend or the geo store is unusable
         """
-        wanted = []
+        pending = []
         for copy in source_store.find(self.records, self.old, images):
-            outcome = self._planned(copy, deactivated)
-            if dry_run or outcome.state is not State.PLANNED:
+            outcome = self._plan(copy, deactivated)
+            if dry_run or outcome.state is not AdoptionState.PLANNED:
                 yield outcome
             else:
-                wanted.append(copy)
-        yield from source_store.work_through(
-            wanted, self._copy, 'copy', progress
+                pending.append(copy)
+        yield from source_store.process_copies(
+            pending, self._copy, 'copy', progress
         )
 
-    def _planned(self, copy: OldCopy, deactivated: bool) -> Outcome:
+    def _plan(self, copy: OldCopy, deactivated: bool) -> Outcome:
         record = self.records.get('image', copy.image)
         if record is None:
-            return copy.outcome(State.DELETED)
-        bits = read_image_info(record)
+            return copy.outcome(AdoptionState.DELETED)
+        image_info = read_image_info(record)
         if source_store.geo_locations(record) and (
-            bits.home == self.records.site or self.geo.is_complete(bits)
+            image_info.home == self.records.site
+            or self.geo.is_complete(image_info)
         ):
-            return copy.outcome(State.PRESENT)
+            return copy.outcome(AdoptionState.PRESENT)
         try:
-            Placement(self.records, bits).check_upload(self.records.site)
+            Placement(self.records, image_info).check_upload(self.records.site)
         except errors.PlacementForbidden as error:
-            return copy.outcome(State.FAILED, str(error))
+            return copy.outcome(AdoptionState.FAILED, str(error))
         status = source_store.columns(record)['status']
         if status == 'deactivated' and not deactivated:
             return copy.outcome(
-                State.DEACTIVATED,
+                AdoptionState.DEACTIVATED,
                 'reactivate the image, or add --include-deactivated',
             )
-        return copy.outcome(State.PLANNED)
+        return copy.outcome(AdoptionState.PLANNED)
 
     def _copy(self, copy: OldCopy, advance: Advance) -> Outcome:
-        record = _still_there(self.records.get('image', copy.image))
-        nonce, signing = _nonce(record), self.signing()
-        # Writing and reading back count as half of the work each.
-        blocks = verification.counting(
+        record = _require_image(self.records.get('image', copy.image))
+        nonce, signing = _make_nonce(record), self.signing()
+        # Writing and reading back each count as half of the progress.
+        blocks = verification.count_bytes(
             self.old.read(copy.url), lambda done: advance(done // 2)
         )
         manifest, digest = self.geo.write(record, nonce, blocks)
@@ -189,28 +212,35 @@ class Copier:
         if not self.geo.holds(
             new, digest, lambda done: advance((copy.size + done) // 2)
         ):
-            _still_there(self.records.get('image', copy.image))
+            _require_image(self.records.get('image', copy.image))
             raise NotAdopted(
-                State.FAILED,
-                'the new copy can not be read back; run "glance-geo store '
+                AdoptionState.FAILED,
+                'the new copy cannot be read back; run "glance-geo store '
                 'check --read-data", and then this command again',
             )
         record = self.records.update(
-            'image', copy.image, lambda present: self._listing(present, new)
+            'image',
+            copy.image,
+            lambda present: self._add_location(present, new),
         )
         listed = read_image_info(record)
         if new not in listed.locations and manifest in listed.manifests:
             # Another site added the location first: this is a replica.
             self.geo.chunks.mark_partial(copy.image, manifest)
-        if verification.recorded(record).value is None:
-            return copy.outcome(State.COPIED, 'it has no hash to verify it by')
-        return copy.outcome(State.COPIED)
+        if verification.get_recorded_digest(record).value is None:
+            return copy.outcome(
+                AdoptionState.COPIED,
+                'the copy was not verified because the image has no hash',
+            )
+        return copy.outcome(AdoptionState.COPIED)
 
-    def _listing(
+    def _add_location(
         self, present: Record | None, new: location.GeoLocation
     ) -> dict[str, Any] | None:
-        """Return the changes that add the location, unless there is one."""
-        record = _still_there(present)
+        """Return the changes that add the geo location; None if the image has
+        one.
+        """
+        record = _require_image(present)
         if source_store.geo_locations(record):
             return None
         changes = LocationChanges(self.records, skip_verification).for_add(
@@ -223,8 +253,9 @@ class Copier:
         )
         values = resolved_values(record)
         if defaults.FIELD not in values:
-            # An image from another database has never met this site's default
-            # placement, which is looked up when an image gets its owner.
+            # The site's default placement is applied when an image gets its
+            # owner, which has not happened yet for an image from another
+            # database.
             owned = {'owner': values.get('owner')}
             changes |= self.placement.derive_changes(
                 None, record.id, values, owned

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What records say of the store that is adopted, and what is reported."""
+"""Finds images in the Glance store that is being adopted (the "old store").
+
+Also defines the per-image results that copying and cleanup report.
+"""
 
 import dataclasses
 import enum
@@ -20,8 +23,8 @@ from glance_geo.db.calls import location_scope
 from glance_geo.db.records.record_store import RecordStore
 
 
-class State(enum.StrEnum):
-    """What became of an image; doc/source/adopting.rst explains each."""
+class AdoptionState(enum.StrEnum):
+    """The result of adopting one image; see ``doc/source/adopting.rst``."""
 
     COPIED = 'copied'
     PRESENT = 'present'
@@ -34,66 +37,84 @@ class State(enum.StrEnum):
     KEPT = 'kept'
 
 
-_GOOD = State.COPIED, State.PRESENT, State.DELETED, State.PLANNED
+_SUCCESS_STATES = (
+    AdoptionState.COPIED,
+    AdoptionState.PRESENT,
+    AdoptionState.DELETED,
+    AdoptionState.PLANNED,
+)
 
 
 @dataclasses.dataclass(frozen=True)
 class Outcome:
-    """One line of the report.
+    """The result for one image in the report of ``glance-geo store adopt``.
 
-    :ivar size: in bytes; 0 if it is not known
-    :ivar detail: why, and what to do
+    :ivar image: image ID
+    :ivar size: image size in bytes; 0 if unknown
+    :ivar detail: the reason for the state, and what the operator should do
     """
 
     image: str
     name: str | None
     size: int
-    state: State
+    state: AdoptionState
     detail: str = ''
 
     @property
     def is_problem(self) -> bool:
-        return self.state not in _GOOD
+        """Whether the image needs an operator's attention."""
+        return self.state not in _SUCCESS_STATES
 
 
 class NotAdopted(Exception):
-    """One image stays as it is; the work on the others goes on.
+    """One image could not be adopted; processing continues with the next
+    image.
 
-    It never leaves an adoption, and is no ``GeoError``: those are made from a
-    name and a text alone when they cross the wire.
+    The exception is always caught within this package. It is not a
+    ``GeoError``, because those must be reconstructible from a class name and a
+    message alone.
     """
 
-    def __init__(self, state: State, why: str):
-        super().__init__(why)
+    def __init__(self, state: AdoptionState, reason: str):
+        super().__init__(reason)
         self.state = state
 
 
 class OldStore(Protocol):
-    """The store of Glance's that is adopted.
+    """The existing Glance store from which images are migrated to the geo
+    store.
 
-    :ivar name: as in ``enabled_backends``
+    :ivar name: the store's name in Glance's ``enabled_backends`` option
     """
 
     name: str
 
     def may_have(self, url: str, store: str | None) -> bool:
-        """Say whether a location is in no other store of the site.
+        """Return True unless a location belongs to another store of this site.
 
-        :param store: the one that the location's metadata names
+        :param url: URL of the image location
+        :param store: store name in the location's metadata, if any
         """
 
     def read(self, url: str) -> Iterator[bytes]:
-        """Yield the bytes at a location; raises NotAdopted."""
+        """Yield the image data at a location URL, in blocks.
+
+        :raises NotAdopted: the data is missing or cannot be read
+        """
 
     def delete(self, url: str) -> None:
-        """Delete them; may be repeated; raises StoreUnusable."""
+        """Delete the image data at a location URL. Safe to call again.
+
+        :raises StoreUnusable: the store failed to delete the data
+        """
 
 
 class OldCopy(NamedTuple):
-    """An image's location in the old store.
+    """The location of an image in the Glance store that is being migrated.
 
-    :ivar size: of the image, in bytes; 0 if it is not known
-    :ivar field: of the image's record
+    :ivar image: image ID
+    :ivar size: image size in bytes; 0 if unknown
+    :ivar field: the field of the image's record that stores this location
     """
 
     image: str
@@ -102,17 +123,18 @@ class OldCopy(NamedTuple):
     field: str
     url: str
 
-    def outcome(self, state: State, detail: str = '') -> Outcome:
+    def outcome(self, state: AdoptionState, detail: str = '') -> Outcome:
+        """Return a report entry for this image with the given state."""
         return Outcome(self.image, self.name, self.size, state, detail)
 
 
 def columns(record: Record) -> dict[str, Any]:
-    """Return an image's status, size, hashes, and so on, as Glance has."""
+    """Return an image's Glance attributes, such as status, size and hashes."""
     return dict(image_fields.image_columns(record.id, resolved_values(record)))
 
 
 def has_data(record: Record | None) -> bool:
-    """Say whether an image's upload is complete, and it is not deleted."""
+    """Return True if an image is completely uploaded and not deleted."""
     if record is None:
         return False
     image = columns(record)
@@ -123,7 +145,10 @@ def has_data(record: Record | None) -> bool:
 
 
 def geo_locations(record: Record | None) -> list[GeoLocation]:
-    """Return the geo locations from which Glance serves an image."""
+    """Return an image's active locations in the geo store.
+
+    The list is empty if the image is missing, deleted or not uploaded yet.
+    """
     if record is None or not has_data(record):
         return []
     values = resolved_values(record)
@@ -136,15 +161,21 @@ def geo_locations(record: Record | None) -> list[GeoLocation]:
     ]
 
 
-def _of_image(record: Record, site: str, old: OldStore) -> Iterator[OldCopy]:
+def _find_image_copies(
+    record: Record, site: str, old: OldStore
+) -> Iterator[OldCopy]:
     image = columns(record)
     for field, data in resolved_values(record).items():
         if not LOCATIONS.has(field) or data['site'] != site:
             continue
-        # A deletion that was interrupted is to be finished.
-        going = data['status'] == 'pending_delete' and is_superseded(data)
+        # Include interrupted deletions, so that they are completed.
+        is_being_deleted = data[
+            'status'
+        ] == 'pending_delete' and is_superseded(data)
         store = json.loads(data['metadata']).get('store')
-        if (going or not data['removed']) and old.may_have(data['url'], store):
+        if (is_being_deleted or not data['removed']) and old.may_have(
+            data['url'], store
+        ):
             size = image['size'] or 0
             yield OldCopy(record.id, image['name'], size, field, data['url'])
 
@@ -152,67 +183,79 @@ def _of_image(record: Record, site: str, old: OldStore) -> Iterator[OldCopy]:
 def find(
     records: RecordStore, old: OldStore, images: Collection[str] = ()
 ) -> list[OldCopy]:
-    """Return the copies in the old store, the smallest first.
+    """Return the image locations in the store being migrated, smallest first.
 
-    :param images: the ids of those to look at; none: all
-    :raises ConfigurationInvalid: an id is that of no image
-    :raises RecordCorrupt, RecordTooNew: an image's record can't be read
+    :param images: IDs of the images to consider; empty for all images
+    :raises ConfigurationInvalid: an ID does not match any image
+    :raises RecordCorrupt, RecordTooNew: an image's record cannot be read
     """
     return sorted(
         (
             copy
-            for record in _chosen(records, images)
+            for record in _select_images(records, images)
             if has_data(record)
-            for copy in _of_image(record, records.site, old)
+            for copy in _find_image_copies(record, records.site, old)
         ),
         key=lambda copy: (copy.size, copy.image),
     )
 
 
-def _chosen(records: RecordStore, images: Collection[str]) -> Iterable[Record]:
+def _select_images(
+    records: RecordStore, images: Collection[str]
+) -> Iterable[Record]:
     if not images:
         yield from records.list_strict('image')
     for image in set(images):
         record = records.get('image', image)
         if record is None:
             raise errors.ConfigurationInvalid(
-                f'site {records.site} knows no image with the id {image}; '
-                f'"glance-geo image list" shows the ids'
+                f'site {records.site} has no image with the id {image}; '
+                '"glance-geo image list" shows the ids'
             )
         yield record
 
 
 Advance = Callable[[int], None]
-"""Is told how many bytes of an image are done."""
+"""A callback that receives the number of processed bytes of one image."""
 
 
-def work_through(
+def process_copies(
     copies: Sequence[OldCopy],
     work: Callable[[OldCopy, Advance], Outcome],
-    what: str,
+    label: str,
     progress: ProgressReporter,
 ) -> Iterator[Outcome]:
-    """Yield the outcome of some work on each copy; progress is in bytes."""
+    """Apply a function to each image copy, and yield the results.
+
+    A failure of one image becomes its result. If the chunk store is full, all
+    remaining images are reported as failed.
+
+    :param copies: the copies to process, smallest first
+    :param label: name of the step in progress reports, which count bytes
+    """
     total, done = sum(copy.size for copy in copies), 0
-    for place, copy in enumerate(copies):
+    for index, copy in enumerate(copies):
 
         def advance(
             part: int, before: int = done, size: int = copy.size
         ) -> None:
-            progress(what, before + min(part, size), total)
+            progress(label, before + min(part, size), total)
 
         try:
             yield work(copy, advance)
         except NotAdopted as error:
             yield copy.outcome(error.state, str(error))
         except errors.RecordTooLarge as error:
-            yield copy.outcome(State.FAILED, str(error))
+            yield copy.outcome(AdoptionState.FAILED, str(error))
         except errors.StoreFull as error:
-            # Those that follow are larger, and would fill the disk again.
-            why = f'{error}; make room, and run the command again'
+            # The remaining images are larger, so they would not fit either.
+            reason = (
+                f'{error}; free some disk space, and run the command again'
+            )
             yield from (
-                each.outcome(State.FAILED, why) for each in copies[place:]
+                remaining.outcome(AdoptionState.FAILED, reason)
+                for remaining in copies[index:]
             )
             break
         done += copy.size
-    progress(what, total, total)
+    progress(label, total, total)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes an image's bits, and reads them back, against its hashes."""
+"""Writes image data to the geo store and verifies it against Glance's hash."""
 
 import hashlib
 from collections.abc import Iterable, Iterator
@@ -14,9 +14,9 @@ from glance_geo.core.images.image_info import (
 from glance_geo.core.images.location import GeoLocation
 from glance_geo.core.records.record import Record
 from glance_geo.operations.adoption.source_store import (
+    AdoptionState,
     Advance,
     NotAdopted,
-    State,
     columns,
 )
 from glance_geo.store.body import SizeMismatch
@@ -26,31 +26,31 @@ from glance_geo.store.upload import upload
 
 
 class Digest(NamedTuple):
-    """A hash of an image's bytes.
+    """A hash of an image's data.
 
-    :ivar algorithm: as ``hashlib`` names it
-    :ivar value: in hexadecimal; None: it is not known
+    :ivar algorithm: ``hashlib`` algorithm name
+    :ivar value: hexadecimal digest; None if unknown
     """
 
     algorithm: str
     value: str | None
 
 
-def recorded(record: Record) -> Digest:
-    """Return the best hash that Glance has of an image.
+def get_recorded_digest(record: Record) -> Digest:
+    """Return the strongest hash that Glance has stored for an image.
 
-    Images from before Rocky have only an MD5 checksum, and those that were
-    created by setting a location may have none.
+    Images from before OpenStack Rocky have only an MD5 checksum. Images that
+    were created by adding a location may have no hash; the value is then None.
 
-    :raises NotAdopted: the algorithm is not known here
+    :raises NotAdopted: Python on this node does not support the hash algorithm
     """
     image = columns(record)
     if image['os_hash_value']:
         if image['os_hash_algo'] not in hashlib.algorithms_available:
             raise NotAdopted(
-                State.FAILED,
-                f'it can not be verified: Python at this node lacks the '
-                f'os_hash_algo {image["os_hash_algo"]}',
+                AdoptionState.FAILED,
+                'the image cannot be verified: Python on this node does not '
+                f'support os_hash_algo {image["os_hash_algo"]}',
             )
         return Digest(image['os_hash_algo'], image['os_hash_value'].lower())
     if image['checksum']:
@@ -58,16 +58,18 @@ def recorded(record: Record) -> Digest:
     return Digest('sha512', None)
 
 
-def computed(algorithm: str, blocks: Iterable[bytes]) -> Digest:
-    """Return the hash of some bytes."""
-    found = hashlib.new(algorithm)
+def compute_digest(algorithm: str, blocks: Iterable[bytes]) -> Digest:
+    """Hash a stream of byte blocks with the named ``hashlib`` algorithm."""
+    hasher = hashlib.new(algorithm)
     for block in blocks:
-        found.update(block)
-    return Digest(algorithm, found.hexdigest())
+        hasher.update(block)
+    return Digest(algorithm, hasher.hexdigest())
 
 
-def counting(blocks: Iterable[bytes], advance: Advance) -> Iterator[bytes]:
-    """Yield blocks, and tell how many bytes have passed."""
+def count_bytes(blocks: Iterable[bytes], advance: Advance) -> Iterator[bytes]:
+    """Yield the blocks unchanged, passing the running byte count to
+    ``advance``.
+    """
     done = 0
     for block in blocks:
         done += len(block)
@@ -75,8 +77,8 @@ def counting(blocks: Iterable[bytes], advance: Advance) -> Iterator[bytes]:
         yield block
 
 
-class _Stream:
-    """Blocks of any size, to be read like a file."""
+class _BlockReader:
+    """A file-like reader over an iterable of byte blocks."""
 
     def __init__(self, blocks: Iterable[bytes]):
         self._blocks = filter(None, blocks)
@@ -88,17 +90,17 @@ class _Stream:
         return bytes(block[:size])
 
 
-def _damaged(how: str) -> NotAdopted:
+def _make_damage_error(problem: str) -> NotAdopted:
     return NotAdopted(
-        State.DAMAGED,
-        f'the old copy {how}; restore it from a backup, or delete the image',
+        AdoptionState.DAMAGED,
+        f'the old copy {problem}; restore it from a backup, or delete the image',
     )
 
 
 class GeoStore(NamedTuple):
-    """This node's geo store.
+    """This node's geo store, as the destination of an image migration.
 
-    :ivar name: as in ``enabled_backends``
+    :ivar name: the store's name in Glance's ``enabled_backends`` option
     :ivar site_wide: all projects share chunks (``geo_dedup_scope = site``)
     """
 
@@ -109,55 +111,66 @@ class GeoStore(NamedTuple):
     def write(
         self, record: Record, nonce: str, blocks: Iterable[bytes]
     ) -> tuple[bytes, Digest]:
-        """Store an image's bits durably; return their manifest and hash.
+        """Store an image's data durably, and return its manifest ID and hash.
 
-        May be repeated with the same nonce.
+        Safe to call again with the same nonce. Nothing is kept after an error.
 
-        :raises NotAdopted: they are not the image's; nothing is kept
-        :raises StoreFull: nothing is kept
+        :param nonce: unique part of the new location, which identifies the
+            upload
+        :raises NotAdopted: the size or the hash does not match the image's
+            record
+        :raises StoreFull: the chunk store has too little free space
         """
-        bits, wanted = read_image_info(record), recorded(record)
+        image_info, expected = (
+            read_image_info(record),
+            get_recorded_digest(record),
+        )
         try:
             stored = upload(
                 self.chunks,
                 record.id,
                 nonce,
-                _Stream(blocks),
-                bits.size or 0,
-                wanted.algorithm,
-                project=chunk_project(bits, self.site_wide),
+                _BlockReader(blocks),
+                image_info.size or 0,
+                expected.algorithm,
+                project=chunk_project(image_info, self.site_wide),
             )
         except SizeMismatch as error:
-            raise _damaged(f'is not {bits.size} bytes long') from error
-        if wanted.value not in (None, stored.multihash):
-            if stored.manifest not in bits.manifests:
+            raise _make_damage_error(
+                f'is not {image_info.size} bytes long'
+            ) from error
+        if expected.value not in (None, stored.multihash):
+            if stored.manifest not in image_info.manifests:
                 self.chunks.refs.drop(record.id, stored.manifest, nonce)
-            raise _damaged(f'has another {wanted.algorithm} hash')
-        return stored.manifest, Digest(wanted.algorithm, stored.multihash)
+            raise _make_damage_error(
+                f"does not match the image's {expected.algorithm} hash"
+            )
+        return stored.manifest, Digest(expected.algorithm, stored.multihash)
 
-    def is_complete(self, bits: ImageInfo) -> bool:
+    def is_complete(self, image_info: ImageInfo) -> bool:
         """Return True if the index lists every chunk of an image."""
         counts = (
-            self.chunks.view(bits.names, manifest).chunk_counts()
-            for manifest in bits.manifests
+            self.chunks.view(image_info.names, manifest).chunk_counts()
+            for manifest in image_info.manifests
         )
-        return any(here == total > 0 for here, total, _ in counts)
+        return any(present == total > 0 for present, total, _ in counts)
 
     def holds(
-        self, location: GeoLocation, wanted: Digest, advance: Advance
+        self, location: GeoLocation, expected: Digest, advance: Advance
     ) -> bool:
-        """Say whether this node alone keeps, and gives back, the right bytes.
+        """Return True if this node stores the complete image with the expected
+        hash.
 
-        All are read. Chunks that are found damaged are set aside, so that the
-        next ``write`` replaces them.
+        Reads all of the data without contacting other nodes. Damaged chunks
+        are quarantined, so that the next ``write`` replaces them.
         """
         image, manifest = location.image, location.manifest
         if not self.chunks.refs.domains([image], manifest):
             return False
         reader = ImageReader(self.chunks, image, manifest, NoSource())
         try:
-            blocks = counting(reader.read()[0], advance)
-            found = computed(wanted.algorithm, blocks)
+            blocks = count_bytes(reader.read()[0], advance)
+            actual = compute_digest(expected.algorithm, blocks)
         except (errors.ImageDataUnavailable, errors.ManifestInvalid):
             return False
-        return wanted.value in (None, found.value)
+        return expected.value in (None, actual.value)
