@@ -153,7 +153,7 @@ def _client(
 
 def limits(conf: cfg.ConfigOpts) -> Limits:
     """Return the limits on what others may take of this node's agent."""
-    from glance_geo.replication.rpc.deadlines import Pace
+    from glance_geo.replication.rpc.deadlines import MinimumRatePolicy
     from glance_geo.replication.rpc.limits import Limits
 
     group = conf[options.GROUP]
@@ -167,7 +167,9 @@ def limits(conf: cfg.ConfigOpts) -> Limits:
         group.metadata_threads,
         group.data_threads,
         group.local_fetches,
-        Pace(group.rpc_grace_period, group.rpc_min_rate, group.rpc_timeout),
+        MinimumRatePolicy(
+            group.rpc_grace_period, group.rpc_min_rate, group.rpc_timeout
+        ),
     )
 
 

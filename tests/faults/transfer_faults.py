@@ -50,7 +50,7 @@ class _Rogue:
         self._server._calls.update(
             {
                 path: functools.partial(self._answer, self._honest[path])
-                for path in framing.OF_BITS
+                for path in framing.DATA_PATHS
             }
         )
         return self

@@ -112,7 +112,7 @@ class InProcessPeer(PeerClient):
         self.torn: int | None = None
         self._here, self._server = here, server
         self._heard = Heard()
-        self._linked, self._took = linked, took
+        self._linked, self._rtt_samples = linked, took
         self._passed = passed
         self._shows = shows
         self.certificate, self.has_ended = None, False
@@ -155,7 +155,7 @@ class InProcessPeer(PeerClient):
             if path == '/v1/records' and _seen(frame, own) > number:
                 waiting.append(frame)
             else:
-                self._took(path, frame)
+                self._rtt_samples(path, frame)
 
         with super()._frames(path, document, maximum, passes, most) as reader:
             watched = Watched(reader, took, torn)
@@ -164,11 +164,11 @@ class InProcessPeer(PeerClient):
             finally:
                 self.frames_received += watched.count
         for frame in waiting:
-            self._took(path, frame)
+            self._rtt_samples(path, frame)
 
     def claim_home(self, image: str) -> bytes:
         frame = super().claim_home(image)
-        self._took('/v1/home', frame)
+        self._rtt_samples('/v1/home', frame)
         return frame
 
 

@@ -183,7 +183,7 @@ def test_p6_a_stolen_key_uses_up_nothing_that_its_site_may_have(
     held = [opened(speakers.body(Thief, victim.port)) for _ in range(6)]
     wait(
         lambda: (
-            connection_limiter.OF_SITE
+            connection_limiter.TOO_MANY_FROM_SITE
             in victim.refused(admission.REVOKED_KEYS)
         )
     )

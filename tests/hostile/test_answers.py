@@ -10,7 +10,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records.stability_rounds import Round
-from glance_geo.replication.rpc.deadlines import Pace
+from glance_geo.replication.rpc.deadlines import MinimumRatePolicy
 from glance_geo.replication.rpc.peer_client import PeerClient
 from tests.hostile import answerers
 from tests.support.agents import IMAGE, wait
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.system
 
 NAME = bytes(32)
 # Such that what is slow or endless is given up while one looks.
-SHORT = Pace(grace=0.3, least_rate=5000, limit=1.5)
+SHORT = MinimumRatePolicy(grace=0.3, min_rate=5000, limit=1.5)
 _TIMEOUT = 0.5
 # More than an answer may have, and less than what bombs grow to.
 _MEMORY = 48 << 20

@@ -9,7 +9,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.rpc import connection, connection_limiter
-from glance_geo.replication.rpc.deadlines import Pace
+from glance_geo.replication.rpc.deadlines import MinimumRatePolicy
 from glance_geo.replication.rpc.limits import Limits
 from tests.hostile import speakers
 from tests.support.agents import IMAGE, data_of, read, wait
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.system
 SHORT = Limits(
     handshake_timeout=0.3,
     request_timeout=0.3,
-    pace=Pace(grace=0.3, least_rate=200_000),
+    pace=MinimumRatePolicy(grace=0.3, min_rate=200_000),
 )
 
 
@@ -181,7 +181,7 @@ def test_an_unfinished_header_is_cut_off_when_a_connection_is_not_kept(
 
 def test_p6_a_link_that_becomes_slow_is_no_slow_reader(make, opened):
     """What the kernel took while it was fast takes a while then."""
-    pace = Pace(grace=0.5, least_rate=100_000)
+    pace = MinimumRatePolicy(grace=0.5, min_rate=100_000)
     victim, honest = make('paris', Limits(pace=pace)), make('nantes')
     victim.serve()
     victim.connect([])
@@ -242,7 +242,11 @@ def test_one_site_has_no_more_than_its_connections(make, opened):
         )
     )
     opened(speakers.body(hostile, victim.port))
-    wait(lambda: connection_limiter.OF_SITE in victim.refused('nantes'))
+    wait(
+        lambda: (
+            connection_limiter.TOO_MANY_FROM_SITE in victim.refused('nantes')
+        )
+    )
     assert all(map(speakers.still_there, first))
 
 
@@ -259,7 +263,7 @@ def test_one_site_has_no_more_than_its_exchanges(make, opened):
     attack = attack_of('bits', victim)
     for _ in range(4):
         opened(attack(hostile, victim.port))
-    wait(lambda: connection.EXCHANGES in victim.refused('nantes'))
+    wait(lambda: connection.TOO_MANY_REQUESTS in victim.refused('nantes'))
     peer = hostile.agent.peers['paris']
     with pytest.raises(errors.Unreachable, match='503'):
         with peer.chunks(IMAGE, bytes(32), [bytes(32)]) as frames:

@@ -16,7 +16,7 @@ GIVEN = ['paris/paris', 4096, 1]
 
 
 def told(*given):
-    return chunk_positions.crowd(
+    return chunk_positions.parse_swarm_info(
         framing.pack({'given': list(given), 'seen': 1})
     )
 

@@ -26,7 +26,7 @@ FRAMES = {
 
 @pytest.mark.parametrize('what', variants(FRAMES, ['another chunk']))
 def test_p2_false_differences_are_refused(sites, monkeypatch, what):
-    monkeypatch.setattr(framing, 'DIFFERENCES_BELOW', float('inf'))
+    monkeypatch.setattr(framing, 'DELTA_RATE_THRESHOLD', float('inf'))
     paris, rennes, nantes = sites
     update = Update(paris, rennes, nantes)
     assert update.read(nantes) == update.newer

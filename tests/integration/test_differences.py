@@ -20,7 +20,7 @@ sites = agents.sites
 @pytest.fixture
 def slow(monkeypatch):
     """Have all links seem slow once something came over them."""
-    monkeypatch.setattr(framing, 'DIFFERENCES_BELOW', float('inf'))
+    monkeypatch.setattr(framing, 'DELTA_RATE_THRESHOLD', float('inf'))
 
 
 def failures(site):
@@ -42,7 +42,7 @@ def test_p5_of_an_updated_image_only_what_changed_comes(sites, slow):
 def test_where_links_are_fast_all_of_it_comes(sites, monkeypatch):
     paris, rennes, _ = sites
     update = Update(paris, rennes)
-    monkeypatch.setattr(framing, 'DIFFERENCES_BELOW', 0.5)
+    monkeypatch.setattr(framing, 'DELTA_RATE_THRESHOLD', 0.5)
     update.begin(rennes)
     assert update.rest(rennes) > 2_000_000
 

@@ -7,8 +7,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from glance_geo.replication.rpc.deadlines import Pace, Patience
-from glance_geo.replication.rpc.fair_pool import Lane
+from glance_geo.replication.rpc.deadlines import (
+    MinimumRatePolicy,
+    TimeAllowance,
+)
+from glance_geo.replication.rpc.fair_pool import FairThreadPool
 
 
 @pytest.fixture
@@ -16,7 +19,7 @@ def lane():
     made = []
 
     def one(*arguments):
-        made.append(Lane('test', *arguments))
+        made.append(FairThreadPool('test', *arguments))
         return made[-1]
 
     yield one
@@ -100,7 +103,10 @@ def test_a_lane_that_stops_begins_nothing_more(lane):
 
 
 _PACES = st.builds(
-    Pace, st.floats(1, 60), st.floats(10, 1e5), st.floats(100, 1e5)
+    MinimumRatePolicy,
+    st.floats(1, 60),
+    st.floats(10, 1e5),
+    st.floats(100, 1e5),
 )
 
 
@@ -108,11 +114,11 @@ _PACES = st.builds(
 def test_p6_who_drips_has_an_end(pace, every, share):
     """Whoever passes less than the least rate is given up after a time that
     depends on how much less, however small the steps."""
-    patience, waited = Patience(pace), 0.0
+    patience, waited = TimeAllowance(pace), 0.0
     most = pace.grace / (1 - share) + every
     while patience.left:
         step = min(every, patience.left)
-        patience.waited(step, int(share * step * pace.least_rate))
+        patience.waited(step, int(share * step * pace.min_rate))
         waited += step
         assert waited <= most + 1e-3
 
@@ -120,9 +126,9 @@ def test_p6_who_drips_has_an_end(pace, every, share):
 @given(_PACES, st.integers(1, 1 << 20))
 def test_p5_a_step_at_the_least_rate_does_not_use_up_the_grace(pace, length):
     stepping = pace.in_steps(length)
-    patience = Patience(stepping)
+    patience = TimeAllowance(stepping)
     for _ in range(20):
-        seconds = min(length / pace.least_rate, pace.limit / 40)
+        seconds = min(length / pace.min_rate, pace.limit / 40)
         patience.waited(seconds)
         assert patience.left
         patience.waited(0, length)
@@ -133,7 +139,7 @@ def test_p5_a_step_at_the_least_rate_does_not_use_up_the_grace(pace, length):
     st.lists(st.tuples(st.floats(0, 1), st.integers(0, 10**9)), max_size=200),
 )
 def test_p6_no_speed_buys_more_than_the_grace(pace, steps):
-    patience = Patience(pace)
+    patience = TimeAllowance(pace)
     for seconds, passed in steps:
         patience.waited(seconds, passed)
         assert patience.left <= pace.grace
@@ -141,8 +147,8 @@ def test_p6_no_speed_buys_more_than_the_grace(pace, steps):
 
 @given(_PACES, st.floats(0.01, 0.5), st.integers(1, 200))
 def test_p6_who_keeps_the_least_rate_is_waited_for(pace, part, steps):
-    patience = Patience(pace)
+    patience = TimeAllowance(pace)
     for _ in range(steps):
         seconds = min(part * pace.grace, pace.limit / (2 * steps))
-        patience.waited(seconds, int(pace.least_rate * seconds * 1.1) + 1)
+        patience.waited(seconds, int(pace.min_rate * seconds * 1.1) + 1)
         assert patience.left

@@ -206,18 +206,20 @@ def test_p3_five_hundred_peers_that_hang_take_few_threads(make, monkeypatch):
 
 def test_p9_a_clock_that_is_a_year_off_is_told(cut, monkeypatch):
     paris, rennes, _ = cut
-    honest = clock_skew.text
+    honest = clock_skew.format_date
     monkeypatch.setattr(
-        clock_skew, 'text', lambda now: honest(now - 365 * 24 * 3600)
+        clock_skew, 'format_date', lambda now: honest(now - 365 * 24 * 3600)
     )
 
     def told():
         return rennes.agent.syncs['paris'].status()['clock_ahead_seconds']
 
     wait(lambda: (told() or 0) < -31_000_000)
-    monkeypatch.setattr(clock_skew, 'text', lambda now: 'no time at all')
+    monkeypatch.setattr(
+        clock_skew, 'format_date', lambda now: 'no time at all'
+    )
     wait(lambda: told() is None)
-    monkeypatch.setattr(clock_skew, 'text', honest)
+    monkeypatch.setattr(clock_skew, 'format_date', honest)
     wait(lambda: told() is not None and abs(told()) < 30)
 
 

@@ -27,19 +27,21 @@ class Guest:
         self.address, self.who = address, who or address
         self.busy, self.why = False, None
 
-    def cut(self, why):
-        self.why = why
+    def cut(self, reason):
+        self.why = reason
         self._rules.leave(self)
 
 
 def test_the_oldest_silent_one_of_an_address_makes_room():
-    rules = connection_limiter.Door(Limits(handshakes_per_address=2))
+    rules = connection_limiter.ConnectionLimiter(
+        Limits(handshakes_per_address=2)
+    )
     guests = [Guest(rules, address) for address in 'aabaa']
     for guest in guests:
         rules.enter(guest)
     assert [guest.why for guest in guests] == [
-        connection_limiter.SILENT,
-        connection_limiter.SILENT,
+        connection_limiter.TOO_MANY_UNAUTHENTICATED,
+        connection_limiter.TOO_MANY_UNAUTHENTICATED,
         None,
         None,
         None,
@@ -48,19 +50,21 @@ def test_the_oldest_silent_one_of_an_address_makes_room():
 
 
 def test_the_oldest_silent_one_of_all_makes_room():
-    rules = connection_limiter.Door(
+    rules = connection_limiter.ConnectionLimiter(
         Limits(handshakes_per_address=2, connections=16)
     )
     guests = [Guest(rules, str(number)) for number in range(6)]
     for guest in guests:
         rules.enter(guest)
     assert [guest.why for guest in guests] == [
-        connection_limiter.SILENT
+        connection_limiter.TOO_MANY_UNAUTHENTICATED
     ] * 2 + [None] * 4
 
 
 def test_who_is_idle_makes_room_for_its_site_and_nobody_who_is_busy_does():
-    rules = connection_limiter.Door(Limits(connections_per_site=3))
+    rules = connection_limiter.ConnectionLimiter(
+        Limits(connections_per_site=3)
+    )
     guests = [Guest(rules, 'a', 'nantes') for _ in range(3)]
     for guest in guests:
         assert rules.recognise(guest)
@@ -68,30 +72,35 @@ def test_who_is_idle_makes_room_for_its_site_and_nobody_who_is_busy_does():
     assert rules.recognise(Guest(rules, 'a', 'nantes'))
     assert [guest.why for guest in guests] == [
         None,
-        connection_limiter.OF_SITE,
+        connection_limiter.TOO_MANY_FROM_SITE,
         None,
     ]
     assert rules.recognise(Guest(rules, 'a', 'rennes'))
 
 
 def test_where_all_of_a_site_are_busy_the_new_one_is_refused():
-    rules = connection_limiter.Door(Limits(connections_per_site=3))
+    rules = connection_limiter.ConnectionLimiter(
+        Limits(connections_per_site=3)
+    )
     guests = [Guest(rules, 'a', 'nantes') for _ in range(3)]
     for guest in guests:
         assert rules.recognise(guest)
         guest.busy = True
     last = Guest(rules, 'a', 'nantes')
-    assert not rules.recognise(last) and last.why == connection_limiter.OF_SITE
+    assert (
+        not rules.recognise(last)
+        and last.why == connection_limiter.TOO_MANY_FROM_SITE
+    )
     assert not any(guest.why for guest in guests)
 
 
 def test_all_sites_together_have_a_bound():
-    rules = connection_limiter.Door(Limits(connections=2))
+    rules = connection_limiter.ConnectionLimiter(Limits(connections=2))
     busy, idle, more, refused = (Guest(rules, 'a', who) for who in 'wxyz')
     busy.busy = more.busy = True
     assert rules.recognise(busy) and rules.recognise(idle)
     assert rules.recognise(more)
-    assert idle.why == connection_limiter.ALL
+    assert idle.why == connection_limiter.TOO_MANY_CONNECTIONS
     assert not rules.recognise(refused)
     assert rules.state()['connections'] == 2
 

@@ -232,7 +232,7 @@ def test_p3_a_node_that_did_not_answer_once_is_asked_again(make, monkeypatch):
         peer.last_error, peer._failed = 'timed out', time.monotonic()
     with pytest.raises(errors.ImageDataUnavailable, match='paris'):
         rennes.agent.transfers.check_sources(bits, manifest)
-    monkeypatch.setattr(http_client, '_SILENT_SECONDS', 0.0)
+    monkeypatch.setattr(http_client, '_UNRESPONSIVE_SECONDS', 0.0)
     rennes.agent.transfers.check_sources(bits, manifest)
 
 

@@ -286,14 +286,14 @@ def test_p6_a_read_does_not_wait_for_a_planned_copy_to_begin(
     known(manifest, rennes)
     go_on, asked = threading.Event(), threading.Event()
     calls = paris.agent.peer_server._calls
-    answer = calls[framing.BITS]
+    answer = calls[framing.CHUNKS]
 
     def slow(caller, document):
         asked.set()
         assert go_on.wait(30)
         return answer(caller, document)
 
-    monkeypatch.setitem(calls, framing.BITS, slow)
+    monkeypatch.setitem(calls, framing.CHUNKS, slow)
     pull = threading.Thread(
         target=rennes.agent.transfers.fetcher.pull, args=(IMAGE, manifest)
     )

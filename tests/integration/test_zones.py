@@ -84,9 +84,9 @@ def test_p7_an_answer_that_is_under_way_ends_when_zones_are_narrower(
     manifest = paris.create(data_of(300_000))
     giving = paris.agent.peer_server._bits
     asked = giving._asked('nantes', {'image': IMAGE, 'manifest': manifest})
-    chunks = giving._load(asked, [manifest] * 3 * chunk_handlers._LOADED)
+    chunks = giving._load(asked, [manifest] * 3 * chunk_handlers._LOAD_BATCH)
     assert next(chunks)
     paris.place(geo_zones='eu-*')
     rest = list(chunks)
-    assert len(rest) == 3 * chunk_handlers._LOADED - 1
-    assert not any(rest[chunk_handlers._LOADED - 1 :])
+    assert len(rest) == 3 * chunk_handlers._LOAD_BATCH - 1
+    assert not any(rest[chunk_handlers._LOAD_BATCH - 1 :])

@@ -32,7 +32,7 @@ BASES = [Base([b'one', b'two' * 100]), Base([b'three' * 50, None])]
 
 
 def joined(*frames):
-    return list(delta_frames.Joined(frames, BASES))
+    return list(delta_frames.DeltaFrameReader(frames, BASES))
 
 
 @given(st.lists(st.tuples(chunks, st.integers(0, deltas.BASES))))

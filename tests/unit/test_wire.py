@@ -80,7 +80,7 @@ def test_a_burst_does_not_make_a_link_seem_faster_than_it_is():
     client._measure(36_000_000, 3.0, False)
     for is_least in (False, True, True):
         client._measure(400_000, 0.01, is_least)
-    assert 12e6 < client.rate < 13e6 < framing.DIFFERENCES_BELOW
+    assert 12e6 < client.rate < 13e6 < framing.DELTA_RATE_THRESHOLD
     client._measure(3_000_000, 3.0, False)
     assert client.rate < 6e6
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.replication.rpc.fair_pool import Lane
+from glance_geo.replication.rpc.fair_pool import FairThreadPool
 
 _FRESH_SECONDS = 1.0
 # Prometheus gives a scrape ten seconds.
@@ -36,7 +36,7 @@ class Probe:
         self._status = status
         self._patience = patience
         self._fresh = fresh
-        self._lane = Lane('probe', 1)
+        self._lane = FairThreadPool('probe', 1)
         self._lock = threading.Lock()
         self._incidents = logs.Incidents(logging.getLogger(__name__))
         self._latest: futures.Future[dict[str, Any]] | None = None

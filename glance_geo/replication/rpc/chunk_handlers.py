@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Giving chunks to other nodes.
+"""Handles requests from other nodes for chunks of image data.
 
-They are given only as parts of an image that lives, whose record lists their
-manifest, and whose placement allows the caller's site to hold it. While
-several nodes fetch an image, each chunk is given to one of them, and the
-others are told who has it; that one goes by the same rules.
+A chunk is served only as part of an image that is not deleted, whose record
+lists the requested manifest, and whose placement policy allows the caller's
+site to store it. When several nodes download an image at once, each chunk is
+sent to one of them. The others are referred to that node, which applies the
+same rules.
 """
 
 import contextlib
@@ -26,7 +27,7 @@ from glance_geo.core.transfer import bitmaps
 from glance_geo.core.transfer.bitmaps import ChunkBitmaps
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.rpc import framing, messages
-from glance_geo.replication.rpc.delta_encoder import Differences
+from glance_geo.replication.rpc.delta_encoder import DeltaEncoder
 from glance_geo.replication.transfer.delta_bases import LocalDeltaBase
 from glance_geo.replication.transfer.manifest_index import (
     ManifestIndex,
@@ -35,292 +36,339 @@ from glance_geo.replication.transfer.manifest_index import (
 from glance_geo.replication.transfer.manifest_members import ManifestMembers
 from glance_geo.replication.transfer.seeding_logs import SeedingLogs
 
-# Chunks read at a time while they are sent.
-_LOADED = 16
-# An answer may take long: so often it is looked whether the caller may still
-# have the image.
+# Number of chunks read from the store at a time while streaming.
+_LOAD_BATCH = 16
+# A response can take long, so the caller's permission to store the image is
+# checked again at this interval.
 _CHECK_SECONDS = 1.0
 
-_Named = tuple[int, int, bytes | None]
-"""(part, mask, name) of one chunk; no name: its segment is not here."""
+_PositionedName = tuple[int, int, bytes | None]
+"""(part, bit mask, name) of one chunk. The name is None if the manifest
+segment that lists the chunk is not stored locally.
+"""
 
 
-class _Asked(NamedTuple):
-    """Some data of an image that a site asks for, and may have.
+class _ChunkRequest(NamedTuple):
+    """An authorized request by a site for the data of one image.
 
-    :ivar image: by which id it asks
-    :ivar view: what is here of it
-    :ivar level: of compression, as the site wants it
-    :ivar told: returns chunks as they are to be told
+    :ivar image: the image ID in the request
+    :ivar view: the chunks of the image that this node stores
+    :ivar level: zstd compression level that the caller requested
+    :ivar encode: converts chunks to response frames, for example to deltas
     """
 
     site: str
     image: str
     manifest: bytes
-    bits: ImageInfo
+    image_info: ImageInfo
     view: ChunkView
     level: int
     told: Callable[[Iterator[bytes]], Iterator[bytes]] = iter
 
-    def answer(
+    def response(
         self,
         frames: Iterator[bytes],
         chunks: int,
         last: bytes | Callable[[], bytes] = b'',
     ) -> webob.Response:
-        """Return the answer that has some chunks.
+        """Return a streaming response that contains the given chunks.
 
-        :param chunks: how many there are, about
+        :param chunks: approximate number of chunks, used to tune compression
+        :param last: the trailer frame, or a function that returns it
         """
         return messages.streamed(
             self.told(frames), last, self.level, chunks * chunker.AVERAGE
         )
 
 
-class Bits:
-    """Answers the calls for chunks.
+class ChunkHandlers:
+    """Handles requests from peers for chunks, enforcing the placement policy.
 
-    :ivar sent: how many chunks were given
+    :param seeding_logs: record which chunks were sent to which node
+    :ivar sent: total number of chunks sent
     """
 
     def __init__(
         self,
         site: str,
-        log: RecordReader,
+        records: RecordReader,
         store: ChunkReader,
-        ledgers: SeedingLogs,
+        seeding_logs: SeedingLogs,
     ):
         self._site = site
-        self._log = log
+        self._records = records
         self._store = store
         self._members = ManifestMembers()
         self._tables = TableCache()
-        self._ledgers = ledgers
-        self._differences = Differences()
+        self._seeding_logs = seeding_logs
+        self._differences = DeltaEncoder()
         self.sent = 0
 
-    def named(self, peer: str, document: dict[str, Any]) -> webob.Response:
-        """Answer ``/v1/chunks``: chunks by their names."""
-        names = messages.names(document, 'names')
-        asked = self._asked(peer, document)
-        strangers = set(
-            self._members.find_unlisted(asked.view, asked.manifest, names)
+    def named(self, peer: str, message: dict[str, Any]) -> webob.Response:
+        """Handle ``/v1/chunks``: stream the chunks that a peer requests by
+        name (hash).
+
+        A chunk that is missing, or is not in the image's manifest, is sent as
+        an empty frame.
+
+        :param peer: name of the requesting site
+        :raises PeerRefused: the image is unknown, or the site may not store it
+        """
+        names = messages.names(message, 'names')
+        request = self._asked(peer, message)
+        unlisted = set(
+            self._members.find_unlisted(request.view, request.manifest, names)
         )
-        return asked.answer(
-            self._load(asked, [None if n in strangers else n for n in names]),
+        return request.response(
+            self._load(request, [None if n in unlisted else n for n in names]),
             len(names),
         )
 
-    def placed(self, caller: str, document: dict[str, Any]) -> webob.Response:
-        """Answer ``/v1/parts``: chunks by their places in the manifest, or
-        what a read needs to begin at a place of the image.
+    def serve_by_position(
+        self, caller: str, message: dict[str, Any]
+    ) -> webob.Response:
+        """Handle ``/v1/parts``: stream chunks selected by their position in
+        the manifest.
 
-        :param caller: the name of the node
+        If the request has a byte range (``start``, ``stop``) instead of
+        positions, the response contains the manifest and the first chunks
+        needed to read that range.
+
+        :param caller: name of the requesting node
+        :raises PeerRefused: the image is unknown, or the caller's site may not
+            store it
         """
-        asked = self._asked(site_of(caller), document)
-        tables = ManifestIndex(lambda: asked.view, self._tables)
-        if 'bases' in document:
-            asked = asked._replace(
+        request = self._asked(site_of(caller), message)
+        tables = ManifestIndex(lambda: request.view, self._tables)
+        if 'bases' in message:
+            request = request._replace(
                 told=functools.partial(
                     self._differences.frames,
-                    asked.manifest,
+                    request.manifest,
                     tables,
-                    self._bases(site_of(caller), document),
-                    Priority.from_wire(document.get('purpose'))
+                    self._bases(site_of(caller), message),
+                    Priority.from_wire(message.get('purpose'))
                     <= Priority.READ,
                 )
             )
-        if 'start' in document:
-            names = [asked.manifest]
+        if 'start' in message:
+            names = [request.manifest]
             with contextlib.suppress(errors.ChunkMissing):
                 names += tables.first_request_names(
-                    messages.number(document, 'start'),
-                    messages.number(document, 'stop'),
-                    messages.number(document, 'most'),
+                    messages.number(message, 'start'),
+                    messages.number(message, 'stop'),
+                    messages.number(message, 'most'),
                 )
-            with self._ledgers.open(asked.manifest) as ledger:
-                others = ledger.register_request(caller, time.monotonic())
-            return asked.answer(
-                self._load(asked, names),
+            with self._seeding_logs.open(request.manifest) as seeding_log:
+                others = seeding_log.register_request(caller, time.monotonic())
+            return request.response(
+                self._load(request, names),
                 len(names),
                 framing.pack({'others': others}),
             )
-        wanted = _named(
+        requested = _names_at(
             tables,
             bitmaps.validate_positions(
-                document.get('places'), messages.NAMES_MAXIMUM
+                message.get('places'), messages.NAMES_MAXIMUM
             ),
         )
-        if 'seen' not in document:
-            return asked.answer(
-                self._load(asked, [name for _, _, name in wanted]), len(wanted)
+        if 'seen' not in message:
+            return request.response(
+                self._load(request, [name for _, _, name in requested]),
+                len(requested),
             )
-        return self._share(caller, asked, wanted, document)
+        return self._serve_swarm_request(caller, request, requested, message)
 
-    def _share(
+    def _serve_swarm_request(
         self,
         caller: str,
-        asked: _Asked,
-        wanted: Sequence[_Named],
-        document: dict[str, Any],
+        request: _ChunkRequest,
+        requested: Sequence[_PositionedName],
+        message: dict[str, Any],
     ) -> webob.Response:
-        """Give chunks, and tell who was given some; if the caller wants to
-        know without whom it has to do, only what no other one was given."""
-        without = messages.texts(document, 'without')
-        seen = messages.number(document, 'seen')
-        most = messages.number(document, 'most')
-        here: ChunkBitmaps = {}
+        """Send chunks, and report which other nodes have already received
+        some.
+
+        If the request has a ``without`` list of nodes that the caller cannot
+        use, chunks that were sent to any other node are not sent again.
+        """
+        without = messages.texts(message, 'without')
+        seen = messages.number(message, 'seen')
+        limit = messages.number(message, 'most')
+        available: ChunkBitmaps = {}
         placement = decisions.Placement(
-            self._log, asked.bits, include_prefetch=False
+            self._records, request.image_info, include_prefetch=False
         )
-        for part, bit, name in wanted:
+        for part, bit, name in requested:
             if name is not None:
-                bitmaps.add(here, part, bit)
-        with self._ledgers.open(asked.manifest) as ledger:
-            # Nobody is sent to a site that may not have the image by now.
+                bitmaps.add(available, part, bit)
+        with self._seeding_logs.open(request.manifest) as seeding_log:
+            # Never refer the caller to a site that may no longer store the
+            # image.
             without.update(
                 node
-                for node in ledger.nodes
+                for node in seeding_log.nodes
                 if not placement.at(site_of(node)).allowed
             )
-            given, elsewhere = (
-                ledger.allocate(caller, here, most, without, time.monotonic())
-                if 'without' in document
-                else (bitmaps.first_positions(here.items(), most), [])
+            allocated, elsewhere = (
+                seeding_log.allocate(
+                    caller, available, limit, without, time.monotonic()
+                )
+                if 'without' in message
+                else (bitmaps.first_positions(available.items(), limit), [])
             )
 
         def told() -> bytes:
-            with self._ledgers.open(asked.manifest) as ledger:
-                news, told = ledger.entries_since(caller, seen)
+            with self._seeding_logs.open(request.manifest) as seeding_log:
+                news, told = seeding_log.entries_since(caller, seen)
             return framing.pack(
                 {
                     'seen': told,
                     'given': [
-                        its
-                        for its in (*elsewhere, *news)
-                        if its.node not in without
+                        entry
+                        for entry in (*elsewhere, *news)
+                        if entry.node not in without
                     ],
                 }
             )
 
-        return asked.answer(
-            self._give(caller, asked, wanted, given),
-            bitmaps.count(given),
+        return request.response(
+            self._send_allocated(caller, request, requested, allocated),
+            bitmaps.count(allocated),
             told,
         )
 
-    def _give(
+    def _send_allocated(
         self,
         caller: str,
-        asked: _Asked,
-        wanted: Sequence[_Named],
-        given: ChunkBitmaps,
+        request: _ChunkRequest,
+        requested: Sequence[_PositionedName],
+        allocated: ChunkBitmaps,
     ) -> Iterator[bytes]:
-        """Yield chunks; what does not go out was not given."""
-        left = dict(given)
+        """Yield the allocated chunks, and cancel the allocation of any not
+        sent.
+        """
+        unsent = dict(allocated)
         names = [
-            name if given.get(part, 0) & bit else None
-            for part, bit, name in wanted
+            name if allocated.get(part, 0) & bit else None
+            for part, bit, name in requested
         ]
         try:
             for (part, bit, _), data in zip(
-                wanted, self._load(asked, names), strict=True
+                requested, self._load(request, names), strict=True
             ):
                 if data:
-                    bitmaps.remove(left, part, bit)
+                    bitmaps.remove(unsent, part, bit)
                 yield data
         finally:
-            if left:
-                with self._ledgers.open(asked.manifest) as ledger:
-                    for place in left.items():
-                        ledger.cancel_allocation(caller, *place)
+            if unsent:
+                with self._seeding_logs.open(request.manifest) as seeding_log:
+                    for position in unsent.items():
+                        seeding_log.cancel_allocation(caller, *position)
 
     def _load(
-        self, asked: _Asked, names: Sequence[bytes | None]
+        self, request: _ChunkRequest, names: Sequence[bytes | None]
     ) -> Iterator[bytes]:
-        """Yield each chunk's bytes; b'' for one that is not given."""
-        due = time.monotonic() + _CHECK_SECONDS
-        for start in range(0, len(names), _LOADED):
-            if time.monotonic() >= due:
-                if not self._may_go_on(asked):
+        """Yield the data of each chunk, or b'' if it is missing or not
+        permitted.
+        """
+        next_check = time.monotonic() + _CHECK_SECONDS
+        for start in range(0, len(names), _LOAD_BATCH):
+            if time.monotonic() >= next_check:
+                if not self._is_still_allowed(request):
                     yield from itertools.repeat(b'', len(names) - start)
                     return
-                due = time.monotonic() + _CHECK_SECONDS
-            batch = names[start : start + _LOADED]
-            wanted = [name for name in batch if name is not None]
-            here, _ = asked.view.load(wanted) if wanted else ({}, [])
-            self.sent += len(here)
-            yield from (here.get(name or b'', b'') for name in batch)
+                next_check = time.monotonic() + _CHECK_SECONDS
+            batch = names[start : start + _LOAD_BATCH]
+            requested = [name for name in batch if name is not None]
+            loaded, _ = request.view.load(requested) if requested else ({}, [])
+            self.sent += len(loaded)
+            yield from (loaded.get(name or b'', b'') for name in batch)
 
-    def _may_go_on(self, asked: _Asked) -> bool:
-        """Say whether a site may still have what it is being given."""
-        bits = find_by_manifest(
-            self._log.images_of(asked.image), asked.manifest
+    def _is_still_allowed(self, request: _ChunkRequest) -> bool:
+        """Return True if the requesting site is still allowed to store the
+        image.
+        """
+        image_info = find_by_manifest(
+            self._records.images_of(request.image), request.manifest
         )
         return (
-            bits is not None
+            image_info is not None
             and decisions.decide(
-                self._log, bits, asked.site, include_prefetch=False
+                self._records, image_info, request.site, include_prefetch=False
             ).allowed
         )
 
     def _bases(
-        self, site: str, document: dict[str, Any]
+        self, site: str, message: dict[str, Any]
     ) -> dict[int, LocalDeltaBase]:
-        """Return those images that a site says it has which it may have, and
-        their places in what it says."""
-        found = {}
-        for which, base in enumerate(messages.bases(document)):
-            with contextlib.suppress(errors.PeerRefused):
-                its = self._asked(site, base)
-                found[which] = LocalDeltaBase(
-                    base['image'], its.manifest, its.view, self._tables
-                )
-        return found
+        """Return the delta bases in a request that the site is allowed to
+        store.
 
-    def _asked(self, site: str, document: dict[str, Any]) -> _Asked:
-        """Return what a site asks about, if it may have it.
-
-        :raises PeerRefused: it may not
+        The keys are the positions of the bases in the request.
         """
-        image = messages.text(document, 'image')
-        manifest = messages.name(document, 'manifest')
-        bits = find_by_manifest(self._log.images_of(image), manifest)
-        if bits is None:
+        bases = {}
+        for position, base in enumerate(messages.bases(message)):
+            with contextlib.suppress(errors.PeerRefused):
+                base_request = self._asked(site, base)
+                bases[position] = LocalDeltaBase(
+                    base['image'],
+                    base_request.manifest,
+                    base_request.view,
+                    self._tables,
+                )
+        return bases
+
+    def _asked(self, site: str, message: dict[str, Any]) -> _ChunkRequest:
+        """Parse a request, and check that the site may store the requested
+        image.
+
+        :raises PeerRefused: the manifest is unknown, or the placement policy
+            forbids it
+        """
+        image = messages.text(message, 'image')
+        manifest = messages.name(message, 'manifest')
+        image_info = find_by_manifest(self._records.images_of(image), manifest)
+        if image_info is None:
             raise errors.PeerRefused(
-                f'site {self._site} does not list that data'
+                f'site {self._site} has no record of the requested image data'
             )
         decision = decisions.decide(
-            self._log, bits, site, include_prefetch=False
+            self._records, image_info, site, include_prefetch=False
         )
         if not decision.allowed:
             raise errors.PeerRefused(
-                f'it may not be copied to site {site}: {decision.reason}'
+                f'the image may not be copied to site {site}: '
+                f'{decision.reason}'
             )
-        level = document.get('level')
+        level = message.get('level')
         if (
             not isinstance(level, int)
             or not 1 <= level <= framing.LEVEL_MAXIMUM
         ):
             level = framing.LEVEL
-        view = self._store.view(bits.names | {image}, manifest)
-        return _Asked(site, image, manifest, bits, view, level)
+        view = self._store.view(image_info.names | {image}, manifest)
+        return _ChunkRequest(site, image, manifest, image_info, view, level)
 
 
-def _named(tables: ManifestIndex, wanted: ChunkBitmaps) -> list[_Named]:
-    """Return the names at some places.
+def _names_at(
+    tables: ManifestIndex, requested: ChunkBitmaps
+) -> list[_PositionedName]:
+    """Look up the names of the chunks at the given manifest positions.
 
-    :raises PeerMisbehaved: the manifest has no such place
+    :raises PeerMisbehaved: a position is outside the manifest
     """
-    named: list[_Named] = []
-    for part, bit in bitmaps.iter_positions(wanted):
+    named: list[_PositionedName] = []
+    for part, bit in bitmaps.iter_positions(requested):
         name = None
         try:
             table = tables.table(bitmaps.table_of(part))
             name = table[bitmaps.table_index(part, bit)]
         except errors.ChunkMissing:
-            pass  # of a segment that is not here, nothing is
+            pass  # no chunk is served from a missing segment
         except IndexError as error:
-            raise errors.PeerMisbehaved('no such place') from error
+            raise errors.PeerMisbehaved(
+                'a requested chunk position is outside the manifest'
+            ) from error
         named.append((part, bit, name))
     return named

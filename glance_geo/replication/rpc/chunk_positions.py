@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Places of chunks, and who was given some, as nodes tell each other."""
+"""Encodes requests for chunks by manifest position, and parses their trailers.
+
+The trailer of a response reports which other nodes are downloading the same
+image (the swarm), and which chunks they have received.
+"""
 
 from collections.abc import Sequence
 from typing import Any
@@ -15,69 +19,81 @@ from glance_geo.core.transfer.requests import (
 )
 from glance_geo.replication.rpc import framing
 
-# Each costs more to take in than to send: twice what is told of one request.
-_GIVEN_MAXIMUM = 2 * MAX_REQUEST_CHUNKS
+# Entries cost more to process than to send, so accept at most twice as many as
+# one request can produce.
+_MAX_ALLOCATIONS = 2 * MAX_REQUEST_CHUNKS
 
 
-def asked(
+def encode_selection(
     names: PositionedNames, bases: Sequence[DeltaBase] = ()
 ) -> dict[str, Any]:
-    """Return what a request says of the chunks that it wants.
+    """Return the fields of a ``/v1/parts`` request that select the chunks to
+    send.
 
-    :param bases: images that are here, and may be used to tell them
+    :param names: the requested chunks, with their positions in the manifest
+    :param bases: locally stored images against which the peer may encode
+        deltas
     """
-    found: dict[str, Any] = {
+    selection: dict[str, Any] = {
         'places': dict(names.positions),
         'most': names.limit,
     }
     if names.seen is not None:
-        found['seen'] = names.seen
+        selection['seen'] = names.seen
         if names.once:
-            found['without'] = sorted(names.excluded_nodes)
+            selection['without'] = sorted(names.excluded_nodes)
     if bases:
-        found['bases'] = [[each.image, each.manifest] for each in bases]
-    return found
+        selection['bases'] = [[base.image, base.manifest] for base in bases]
+    return selection
 
 
-def crowd(last: bytes) -> SwarmInfo:
-    """Return what the last frame of an answer tells.
+def parse_swarm_info(last: bytes) -> SwarmInfo:
+    """Parse which chunks a peer has sent to other nodes that download the same
+    image.
 
-    :raises PeerMisbehaved: it is malformed
+    :param last: the final frame of a ``/v1/parts`` response
+    :raises PeerMisbehaved: the frame is malformed
     """
-    document = framing.unpack(last, framing.RECORD_MAXIMUM)
-    given, seen = (
-        (document.get('given'), document.get('seen'))
-        if isinstance(document, dict)
+    message = framing.unpack(last, framing.RECORD_MAXIMUM)
+    allocations, seen = (
+        (message.get('given'), message.get('seen'))
+        if isinstance(message, dict)
         else (None, None)
     )
     if (
-        not isinstance(given, list)
-        or len(given) > _GIVEN_MAXIMUM
-        or not all(map(_is_given, given))
+        not isinstance(allocations, list)
+        or len(allocations) > _MAX_ALLOCATIONS
+        or not all(map(_is_allocation, allocations))
         or type(seen) is not int
     ):
-        raise errors.PeerMisbehaved('what was given to others is malformed')
-    return SwarmInfo([(node, part, mask) for node, part, mask in given], seen)
+        raise errors.PeerMisbehaved(
+            "the peer's list of chunks sent to other nodes is malformed"
+        )
+    return SwarmInfo(
+        [(node, part, mask) for node, part, mask in allocations], seen
+    )
 
 
-def others(last: bytes) -> int:
-    """Return how many other nodes fetch an image, as the last frame of a
-    read's first answer tells.
+def parse_swarm_size(last: bytes) -> int:
+    """Return the number of other nodes that are downloading the same image.
 
-    :raises PeerMisbehaved: it is malformed
+    :param last: the final frame of the response to the first request of a read
+    :raises PeerMisbehaved: the frame is malformed
     """
-    document = framing.unpack(last, framing.RECORD_MAXIMUM)
-    found = document.get('others') if isinstance(document, dict) else None
-    if type(found) is not int:
-        raise errors.PeerMisbehaved('who else fetches it is malformed')
-    return found
+    message = framing.unpack(last, framing.RECORD_MAXIMUM)
+    count = message.get('others') if isinstance(message, dict) else None
+    if type(count) is not int:
+        raise errors.PeerMisbehaved(
+            "the peer's count of other downloading nodes is malformed"
+        )
+    return count
 
 
-def _is_given(each: object) -> bool:
-    if not isinstance(each, list) or len(each) != 3:
+def _is_allocation(entry: object) -> bool:
+    if not isinstance(entry, list) or len(entry) != 3:
         return False
-    node, part, mask = each
-    # Others are told the names of nodes that are not known here.
+    node, part, mask = entry
+    # Validate the name, because unknown node names are passed on to peers.
     if not fields.is_name(node) or type(part) is not int:
         return False
     bitmaps.validate_positions({part: mask}, bitmaps.PART_SIZE)

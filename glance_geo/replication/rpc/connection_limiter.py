@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who may be connected: bounds per address, per site, and of all.
+"""Limits the number of connections per address, per site and in total.
 
-Until a connection has shown a certificate, its address is all that is known
-of it. Where a bound is reached, the one that has said nothing for longest
-makes room: an honest node is through its handshake in a few round trips, and
-comes in however many silent connections there are.
+Until a client presents a certificate, only its address is known. When a limit
+on such connections is reached, the oldest one is closed. A genuine node
+completes its handshake in a few round trips, so it can connect however many
+idle connections an attacker opens.
 """
 
 from collections.abc import Callable
@@ -12,87 +12,114 @@ from typing import Any, Protocol
 
 from glance_geo.replication.rpc.limits import Limits
 
-SILENT = 'too many connections that had not shown a certificate'
-OF_SITE = 'too many connections of one site'
-ALL = 'too many connections'
+TOO_MANY_UNAUTHENTICATED = 'too many unauthenticated connections'
+TOO_MANY_FROM_SITE = 'too many connections from one site'
+TOO_MANY_CONNECTIONS = 'too many connections'
 
 
-class Guest(Protocol):
-    """A connection, as the door sees it.
+class LimitedConnection(Protocol):
+    """The view of a connection that the connection limiter needs.
 
-    :ivar who: its site, or its address before that is known
-    :ivar busy: whether an exchange goes on
+    :ivar client: the client's site name, or its address until it is
+        authenticated
+    :ivar busy: whether a request is in progress
     """
 
     address: str
     who: str
     busy: bool
 
-    def cut(self, why: str) -> None: ...
+    def cut(self, reason: str) -> None: ...
 
 
-class Door:
-    """The connections of one server. For one thread."""
+class ConnectionLimiter:
+    """Enforces one server's connection limits by closing excess connections.
+
+    Not thread-safe: use it only from the server's event loop.
+    """
 
     def __init__(self, limits: Limits):
         self._limits = limits
-        # In the order of their coming.
-        self._unknown: dict[Guest, None] = {}
-        self._known: dict[str, dict[Guest, None]] = {}
+        # Dictionaries serve as sets that keep the order of arrival.
+        self._unauthenticated: dict[LimitedConnection, None] = {}
+        self._by_client: dict[str, dict[LimitedConnection, None]] = {}
         self._count = 0
 
     def state(self) -> dict[str, int]:
+        """Return the number of open connections, in total and unauthenticated."""
         return {
-            'connections': self._count + len(self._unknown),
-            'without_certificate': len(self._unknown),
+            'connections': self._count + len(self._unauthenticated),
+            'without_certificate': len(self._unauthenticated),
         }
 
-    def enter(self, guest: Guest) -> None:
-        """Let somebody in of whom nothing is known yet."""
-        same = [
-            each for each in self._unknown if each.address == guest.address
+    def add_unauthenticated(self, connection: LimitedConnection) -> None:
+        """Register a new connection that has not yet presented a certificate.
+
+        If there are too many such connections from its address or in total,
+        the oldest is closed.
+        """
+        same_address = [
+            other
+            for other in self._unauthenticated
+            if other.address == connection.address
         ]
-        if len(same) >= self._limits.handshakes_per_address:
-            same[0].cut(SILENT)
-        elif len(self._unknown) >= max(
+        if len(same_address) >= self._limits.handshakes_per_address:
+            same_address[0].cut(TOO_MANY_UNAUTHENTICATED)
+        elif len(self._unauthenticated) >= max(
             self._limits.handshakes_per_address, self._limits.connections // 4
         ):
-            next(iter(self._unknown)).cut(SILENT)
-        self._unknown[guest] = None
+            next(iter(self._unauthenticated)).cut(TOO_MANY_UNAUTHENTICATED)
+        self._unauthenticated[connection] = None
 
-    def recognise(self, guest: Guest) -> bool:
-        """Note that somebody has shown who it is; say whether it may stay.
+    def recognise(self, connection: LimitedConnection) -> bool:
+        """Apply the per-site and total limits to a newly authenticated
+        connection.
 
-        Whoever may not has been cut off.
+        At a limit, an idle connection is closed instead if there is one.
+
+        :returns: False if this connection was rejected and closed
         """
-        self._unknown.pop(guest, None)
-        mine = self._known.get(guest.who, {})
-        everybody = (each for them in self._known.values() for each in them)
-        if len(mine) >= self._limits.connections_per_site:
-            return self._instead(guest, mine.__iter__, OF_SITE)
+        self._unauthenticated.pop(connection, None)
+        same_site = self._by_client.get(connection.who, {})
+        all_connections = (
+            other
+            for connections in self._by_client.values()
+            for other in connections
+        )
+        if len(same_site) >= self._limits.connections_per_site:
+            return self._replace_idle(
+                connection, same_site.__iter__, TOO_MANY_FROM_SITE
+            )
         if self._count >= self._limits.connections:
-            return self._instead(guest, lambda: everybody, ALL)
-        return self._stay(guest)
+            return self._replace_idle(
+                connection, lambda: all_connections, TOO_MANY_CONNECTIONS
+            )
+        return self._admit(connection)
 
-    def _instead(
-        self, guest: Guest, others: Callable[..., Any], why: str
+    def _replace_idle(
+        self,
+        connection: LimitedConnection,
+        others: Callable[..., Any],
+        reason: str,
     ) -> bool:
-        """Let a connection make room on which nothing goes on."""
-        idle = next((each for each in others() if not each.busy), None)
-        (idle or guest).cut(why)
-        return idle is not None and self._stay(guest)
+        """Close an idle connection to admit a new one, or else close the new
+        one.
+        """
+        idle = next((other for other in others() if not other.busy), None)
+        (idle or connection).cut(reason)
+        return idle is not None and self._admit(connection)
 
-    def _stay(self, guest: Guest) -> bool:
-        self._known.setdefault(guest.who, {})[guest] = None
+    def _admit(self, connection: LimitedConnection) -> bool:
+        self._by_client.setdefault(connection.who, {})[connection] = None
         self._count += 1
         return True
 
-    def leave(self, guest: Guest) -> None:
-        """Note that a connection has ended; may be repeated."""
-        self._unknown.pop(guest, None)
-        them = self._known.get(guest.who, {})
-        if guest in them:
-            del them[guest]
+    def remove(self, connection: LimitedConnection) -> None:
+        """Unregister a closed connection. Safe to call again."""
+        self._unauthenticated.pop(connection, None)
+        connections = self._by_client.get(connection.who, {})
+        if connection in connections:
+            del connections[connection]
             self._count -= 1
-            if not them:
-                del self._known[guest.who]
+            if not connections:
+                del self._by_client[connection.who]

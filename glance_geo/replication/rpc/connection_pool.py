@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Connections that are kept between requests.
+"""Retries requests that fail on a stale keep-alive connection.
 
-The other end may have given one up meanwhile: its process was started again,
-it lost power, a firewall forgot. Mostly that is seen before the connection is
-used; what crosses on the way is seen only when no answer comes.
+The other end may have dropped a pooled connection after a restart, a power
+failure or a firewall timeout. The pool usually detects this before reuse.
+Otherwise the request fails without a response, and is sent again on a new
+connection.
 """
 
 from collections.abc import Callable
@@ -13,22 +14,23 @@ import httpx
 
 from glance_geo import logs
 
-# It has a line for each request, and one read of an image makes hundreds.
+# These libraries log every request, and one image download makes hundreds.
 logs.quiet('httpx', 'httpcore')
 
 
-class KeptConnections(httpx.BaseTransport):
-    """A transport; asks again, over a new connection, where a kept one broke
-    before there was an answer.
+class ReconnectingTransport(httpx.BaseTransport):
+    """An httpx transport that retries once if a reused connection fails before
+    responding.
 
-    Every request must bear to be carried out twice, and have its content as
-    bytes.
+    The retry uses a new connection. Every request must be idempotent, and its
+    content must be bytes.
 
-    :param make: returns a transport, given whether it keeps connections
+    :param make: creates a transport; its argument says whether to keep
+        connections alive
     """
 
     def __init__(self, make: Callable[[bool], httpx.BaseTransport]):
-        self._kept, self._new = make(True), make(False)
+        self._pooled, self._unpooled = make(True), make(False)
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         connected = False
@@ -39,12 +41,12 @@ class KeptConnections(httpx.BaseTransport):
 
         request.extensions = {**request.extensions, 'trace': trace}
         try:
-            return self._kept.handle_request(request)
+            return self._pooled.handle_request(request)
         except (httpx.ReadError, httpx.WriteError, httpx.RemoteProtocolError):
             if connected:
                 raise
-        return self._new.handle_request(request)
+        return self._unpooled.handle_request(request)
 
     def close(self) -> None:
-        self._kept.close()
-        self._new.close()
+        self._pooled.close()
+        self._unpooled.close()

@@ -1,61 +1,71 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How long another node may take over an exchange: reckoning, no clock.
+"""Computes how long to wait for a peer, based on a minimum transfer rate.
 
-A time limit for a whole exchange would cut large transfers over slow links, a
-limit of silence lets a node drip a byte a second for ever. So each byte buys
-the time that it takes at the least rate, and no more time than the grace can
-be in hand.
+A short total timeout would abort large transfers on slow links. An idle
+timeout would let a peer send one byte per second for ever. Instead, each byte
+earns the time that it would take at the minimum rate, and the credit is capped
+at the grace period. This module reads no clock: callers report the elapsed
+time.
 """
 
 import dataclasses
 
 
 @dataclasses.dataclass(frozen=True)
-class Pace:
-    """Bounds of one exchange.
+class MinimumRatePolicy:
+    """The minimum transfer rate and the time limits of one RPC.
 
-    :ivar grace: seconds for which it may be slower than the least rate
-    :ivar least_rate: bytes per second that have to pass in the long run
-    :ivar limit: seconds that it may take at most
+    :ivar grace: seconds for which the transfer may stall
+    :ivar min_rate: required long-term average, in bytes per second
+    :ivar limit: maximum total duration in seconds
     """
 
     grace: float = 30.0
-    least_rate: float = 1024.0
+    min_rate: float = 1024.0
     limit: float = 21600.0
 
-    def without_credit(self, seconds: float) -> 'Pace':
-        """Return bounds of what must be whole after some time."""
-        return Pace(seconds, float('inf'), seconds)
+    def fixed_timeout(self, seconds: float) -> 'MinimumRatePolicy':
+        """Return a policy with a fixed timeout, which transferred bytes do not
+        extend.
+        """
+        return MinimumRatePolicy(seconds, float('inf'), seconds)
 
-    def in_steps(self, length: int) -> 'Pace':
-        """Return bounds for what is seen to pass in steps only: one that
-        passes at the least rate must not use up the grace."""
+    def in_steps(self, length: int) -> 'MinimumRatePolicy':
+        """Return this policy adapted to progress that is seen in blocks of
+        ``length`` bytes.
+
+        The grace period becomes at least twice the time that one block takes
+        at the minimum rate.
+        """
         return dataclasses.replace(
-            self, grace=max(self.grace, 2 * length / self.least_rate)
+            self, grace=max(self.grace, 2 * length / self.min_rate)
         )
 
 
-class Patience:
-    """What is left of the time that another node has for an exchange.
+class TimeAllowance:
+    """Tracks the time that a peer has left for an RPC under a minimum-rate
+    policy.
 
-    Only the time spent waiting for that node counts.
-
-    :ivar left: seconds
+    Only time spent waiting for the peer is deducted. Transferred bytes earn
+    time back, up to the grace period.
     """
 
-    def __init__(self, pace: Pace):
-        self._pace = pace
-        self._in_hand = pace.grace
-        self._total = pace.limit
+    def __init__(self, policy: MinimumRatePolicy):
+        self._policy = policy
+        self._credit = policy.grace
+        self._total = policy.limit
 
     @property
     def left(self) -> float:
-        return max(0.0, min(self._in_hand, self._total))
+        """Seconds until the RPC times out unless more bytes are transferred."""
+        return max(0.0, min(self._credit, self._total))
 
-    def waited(self, seconds: float, passed: int = 0) -> None:
-        """Note a wait, and how many bytes passed by it."""
+    def waited(self, seconds: float, nbytes: int = 0) -> None:
+        """Deduct the seconds spent waiting, and credit the bytes transferred
+        meanwhile.
+        """
         self._total -= seconds
-        self._in_hand = min(
-            self._pace.grace,
-            self._in_hand - seconds + passed / self._pace.least_rate,
+        self._credit = min(
+            self._policy.grace,
+            self._credit - seconds + nbytes / self._policy.min_rate,
         )

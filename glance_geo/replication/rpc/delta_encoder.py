@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Telling chunks by the difference from those of images that the asker has.
+"""Encodes chunks as deltas against similar chunks that the requester already
+has.
 
-Which ones are like them is looked for in an index, of what those images have
-and the wanted one has not: the rest is never asked for. It is made beside the
-answers, and used as far as it is made.
+Similar chunks are looked up in an index of the requester's images (the delta
+bases). Chunks that also occur in the requested image are not indexed. The
+index is built in a background thread, and is used while still incomplete.
 """
 
 import contextlib
@@ -26,80 +27,84 @@ from glance_geo.replication.transfer.manifest_index import (
 
 LOG = logging.getLogger(__name__)
 
-# So many images that others fetch have an index, of so many chunks at most,
-# which take 12 MB. One that was not used for a while gives way to a new one.
+# Maximum number of indexes, and of chunks in each (about 12 MB). An index that
+# has been idle for a while can be replaced by a new one.
 _INDEXES = 4
 _CHUNKS = 32768
 _IDLE_SECONDS = 60.0
-# For so long after it was begun, answers wait for it for which no reader does.
-# Each holds one of few threads; and who gives nothing for longer seems to have
-# gone.
-_MADE_SECONDS = 2.0
-_LOADED = 16
-# Beside others that went before it a chunk is compressed as well as that.
-_WORTHWHILE = 0.5
-# Names are hashes: so much of them tells nearly all apart.
+# Background transfers wait for a new index for at most this long after its
+# creation. Each waiting response occupies one of few threads, and a longer
+# silence would make this node look unreachable.
+_BUILD_WAIT_SECONDS = 2.0
+_LOAD_BATCH = 16
+# Send a delta only below this fraction of the chunk size. Ordinary stream
+# compression achieves about the same ratio.
+_MAX_DELTA_RATIO = 0.5
+# Size of the table of seen chunks. Names are hashes, so 22 bits distinguish
+# nearly all of them.
 _MARKS = 1 << 22
 
-_Place = tuple[bytes, int, int]
-"""(manifest, table, name)"""
+_Position = tuple[bytes, int, int]
+"""(manifest, table number, index in the table)"""
 
 
 class _Index:
-    """Chunks by which those of one image may be told.
+    """A similarity index of the delta bases for one requested image.
 
-    :ivar chunks: as far as they are in it
-    :ivar made: set when all are
-    :ivar until: when nobody waits for that any more, in seconds
-    :ivar used: when it was, in seconds
+    :ivar chunks: the chunks indexed so far
+    :ivar built: set when indexing has finished
+    :ivar wait_until: monotonic time after which responses no longer wait for
+        indexing
+    :ivar last_used: monotonic time of the last use
     """
 
     def __init__(self) -> None:
-        self.chunks = SimilarityIndex[_Place](0)
+        self.chunks = SimilarityIndex[_Position](0)
         self.made = threading.Event()
-        self.used = time.monotonic()
-        self.until = self.used + _MADE_SECONDS
+        self.last_used = time.monotonic()
+        self.wait_until = self.last_used + _BUILD_WAIT_SECONDS
 
     def fill(
-        self, wanted: ManifestIndex, bases: Sequence[LocalDeltaBase]
+        self, target: ManifestIndex, bases: Sequence[LocalDeltaBase]
     ) -> None:
-        """Add what some images have, and the wanted one has not."""
-        known = bytearray(_MARKS)
-        for _, table in _segments(wanted):
+        """Index the chunks that are in the bases but not in the target image."""
+        seen = bytearray(_MARKS)
+        for _, table in _segments(target):
             for mark in _marks(table):
-                known[mark] = 1
-        own, room = [], _CHUNKS
+                seen[mark] = 1
+        selected, remaining = [], _CHUNKS
         for base in bases:
-            names = list(itertools.islice(_unknown(base, known), room))
-            own.append((base, names))
-            room -= len(names)
-        self.chunks = SimilarityIndex(_CHUNKS - room)
-        for base, names in own:
-            for start in range(0, len(names), _LOADED):
-                self._add(base, dict(names[start : start + _LOADED]))
+            names = list(
+                itertools.islice(_unseen_chunks(base, seen), remaining)
+            )
+            selected.append((base, names))
+            remaining -= len(names)
+        self.chunks = SimilarityIndex(_CHUNKS - remaining)
+        for base, names in selected:
+            for start in range(0, len(names), _LOAD_BATCH):
+                self._add(base, dict(names[start : start + _LOAD_BATCH]))
 
     def _add(
         self, base: LocalDeltaBase, names: Mapping[bytes, tuple[int, int]]
     ) -> None:
-        here, _ = base.view.load(list(names))
-        for name, data in here.items():
+        loaded, _ = base.view.load(list(names))
+        for name, data in loaded.items():
             self.chunks.add((base.manifest, *names[name]), data)
 
 
-def _unknown(
-    base: LocalDeltaBase, known: bytearray
+def _unseen_chunks(
+    base: LocalDeltaBase, seen: bytearray
 ) -> Iterator[tuple[bytes, tuple[int, int]]]:
-    """Yield (name, its place) of chunks that are not known, which they are
-    then."""
+    """Yield (name, position) of each chunk not seen yet, and mark it as seen."""
     for number, table in _segments(base.tables):
         for index, mark in enumerate(_marks(table)):
-            if not known[mark]:
-                known[mark] = 1
+            if not seen[mark]:
+                seen[mark] = 1
                 yield table[index], (number, index)
 
 
 def _segments(tables: ManifestIndex) -> Iterator[tuple[int, ManifestTable]]:
-    """Yield (number, table) of what is here of a manifest's segments."""
+    """Yield (number, table) for each manifest segment that is stored locally."""
     with contextlib.suppress(errors.ChunkMissing):
         for number in tables.root.numbers.values():
             with contextlib.suppress(errors.ChunkMissing):
@@ -111,8 +116,10 @@ def _marks(table: ManifestTable) -> Iterator[int]:
         yield int.from_bytes(table.names[start : start + 4]) % _MARKS
 
 
-class Differences:
-    """Tells chunks for those who have others. Safe for several threads."""
+class DeltaEncoder:
+    """Encodes chunks as deltas against images that the requester has.
+    Thread-safe.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -121,60 +128,82 @@ class Differences:
     def frames(
         self,
         manifest: bytes,
-        wanted: ManifestIndex,
+        target: ManifestIndex,
         bases: Mapping[int, LocalDeltaBase],
         is_read: bool,
         chunks: Iterator[bytes],
     ) -> Iterator[bytes]:
-        """Yield chunks of an image as ``rpc.delta_frames`` has them.
+        """Yield one frame per chunk, containing a delta if that is much
+        smaller.
 
-        :param bases: by their places in what the asker named
-        :param is_read: a reader waits for them
+        The frame format is described in ``rpc.delta_frames``. An empty chunk
+        yields an empty frame.
+
+        :param manifest: name of the requested image's manifest
+        :param target: index of that manifest
+        :param bases: images that both nodes store, by their position in the
+            request
+        :param is_read: a user's download is waiting, so do not wait for the
+            similarity index
         """
-        index = self._index(manifest, wanted, list(bases.values()))
+        index = self._index(manifest, target, list(bases.values()))
         if index is not None and not is_read:
-            index.made.wait(index.until - time.monotonic())
-        numbers = {base.manifest: which for which, base in bases.items()}
+            index.made.wait(index.wait_until - time.monotonic())
+        numbers = {
+            base.manifest: base_number for base_number, base in bases.items()
+        }
         for data in chunks:
             yield _frame(data, index, bases, numbers) if data else b''
 
     def _index(
         self,
         manifest: bytes,
-        wanted: ManifestIndex,
+        target: ManifestIndex,
         bases: Sequence[LocalDeltaBase],
     ) -> _Index | None:
-        """Return what is known of some images by now; begin to make it."""
+        """Return the index for an image and its bases, starting to build it if
+        necessary.
+
+        The result is None if there are no bases, or too many indexes exist.
+        """
         key = manifest, frozenset(base.manifest for base in bases)
         now = time.monotonic()
         with self._lock:
-            found = self._indexes.get(key)
-            if found is not None:
-                found.used = now
-                return found
-            for other, its in list(self._indexes.items()):
-                # Each that is made takes a thread, and reads up to a gigabyte.
-                if its.made.is_set() and now - its.used > _IDLE_SECONDS:
-                    del self._indexes[other]
+            index = self._indexes.get(key)
+            if index is not None:
+                index.last_used = now
+                return index
+            for cached_key, cached in list(self._indexes.items()):
+                # Never evict an unfinished index: each build uses a thread and
+                # reads up to a gigabyte.
+                if (
+                    cached.made.is_set()
+                    and now - cached.last_used > _IDLE_SECONDS
+                ):
+                    del self._indexes[cached_key]
             if not bases or len(self._indexes) >= _INDEXES:
                 return None
-            found = self._indexes[key] = _Index()
+            index = self._indexes[key] = _Index()
         threading.Thread(
             target=_fill,
-            args=(found, wanted, bases),
+            args=(index, target, bases),
             name='differences',
             daemon=True,
         ).start()
-        return found
+        return index
 
 
 def _fill(
-    index: _Index, wanted: ManifestIndex, bases: Sequence[LocalDeltaBase]
+    index: _Index, target: ManifestIndex, bases: Sequence[LocalDeltaBase]
 ) -> None:
     try:
-        index.fill(wanted, bases)
+        index.fill(target, bases)
     except errors.GeoError as error:
-        LOG.debug('Chunks are told by fewer others: %s', error)
+        LOG.debug(
+            'Cannot index all delta bases, so fewer chunks are sent as '
+            'deltas: %s',
+            error,
+        )
     finally:
         index.made.set()
 
@@ -185,13 +214,20 @@ def _frame(
     bases: Mapping[int, LocalDeltaBase],
     numbers: Mapping[bytes, int],
 ) -> bytes:
-    found = index.chunks.find(data) if index is not None else []
-    places = [(numbers[its], table, at) for its, table, at in found]
-    if places:
+    similar = index.chunks.find(data) if index is not None else []
+    positions = [
+        (numbers[manifest], table, offset)
+        for manifest, table, offset in similar
+    ]
+    if positions:
         with contextlib.suppress(errors.ChunkMissing):
             delta = deltas.encode_delta(
-                data, [bases[which].read(*at) for which, *at in places]
+                data,
+                [
+                    bases[base_number].read(*offset)
+                    for base_number, *offset in positions
+                ],
             )
-            if len(delta) < len(data) * _WORTHWHILE:
-                return delta_frames.frame(delta, places)
+            if len(delta) < len(data) * _MAX_DELTA_RATIO:
+                return delta_frames.frame(delta, positions)
     return delta_frames.frame(data)

@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chunks that come as the difference from others, as they cross a link.
+"""The wire format of chunks that are sent as deltas against other chunks.
 
-Who asks for chunks may name images that both ends have, *bases*. Each frame
-that is not empty then begins with the number of chunks by which one is told,
-and the place of each: which of the images, which table of its manifest, which
-name there. The difference from them follows; or, if there are none, the chunk.
+A request for chunks may name images that both nodes store, the *bases*. Each
+non-empty response frame then starts with the number of base chunks used,
+followed by the position of each: the base image, the table of its manifest,
+and the index in that table. The rest of the frame is the delta, or the chunk
+itself if the number is 0.
 """
 
 import struct
@@ -15,26 +16,38 @@ from glance_geo.core.images import deltas
 from glance_geo.core.transfer.requests import DeltaBase
 from glance_geo.replication.rpc import framing
 
-Place = tuple[int, int, int]
-"""(which of the bases, table, name)"""
-_PLACE = struct.Struct('<BIH')
+BasePosition = tuple[int, int, int]
+"""(number of the base image, table number, index in the table)"""
+_POSITION = struct.Struct('<BIH')
 
 
-def frame(data: bytes, places: Sequence[Place] = ()) -> bytes:
-    """Return a frame.
+def frame(data: bytes, positions: Sequence[BasePosition] = ()) -> bytes:
+    """Build a response frame that contains a chunk or a delta.
 
-    :param data: a chunk; or, with places, its difference from those there
+    :param data: the chunk, or the delta if ``positions`` is not empty
+    :param positions: manifest positions of the chunks against which the delta
+        was encoded
     """
     return b''.join(
-        (bytes([len(places)]), *(_PLACE.pack(*its) for its in places), data)
+        (
+            bytes([len(positions)]),
+            *(_POSITION.pack(*position) for position in positions),
+            data,
+        )
     )
 
 
-class Joined:
-    """The chunks of an answer; its frames are read as they are taken.
+class DeltaFrameReader:
+    """Iterates over a delta-encoded response, yielding the reconstructed
+    chunks.
 
-    :raises BaseMissing: a chunk by which one is told is not here any more
-    :raises PeerMisbehaved: a frame is none, or tells by what was not named
+    Frames are read lazily. An empty result means that the peer did not send
+    that chunk.
+
+    :param bases: the locally stored images that the request named as delta
+        bases
+    :raises DeltaBaseMissing: a base chunk is no longer stored locally
+    :raises PeerMisbehaved: a frame is malformed, or refers to an unknown base
     """
 
     def __init__(
@@ -45,7 +58,7 @@ class Joined:
 
     @property
     def received(self) -> int:
-        """How many bytes came, as they cross the link."""
+        """The number of compressed bytes received so far."""
         return self._frames.received
 
     def __iter__(self) -> Iterator[bytes]:
@@ -54,23 +67,29 @@ class Joined:
 
     def _chunk(self, frame: bytes) -> bytes:
         count = frame[0]
-        end = 1 + count * _PLACE.size
+        end = 1 + count * _POSITION.size
         if not count:
             return frame[1:]
         if count > deltas.BASES or len(frame) < end:
-            raise errors.PeerMisbehaved('a difference from too many chunks')
+            raise errors.PeerMisbehaved(
+                'a delta frame is truncated or refers to too many base chunks'
+            )
         return deltas.decode_delta(
             frame[end:],
-            [self._read(place) for place in _PLACE.iter_unpack(frame[1:end])],
+            [
+                self._read(position)
+                for position in _POSITION.iter_unpack(frame[1:end])
+            ],
         )
 
-    def _read(self, place: Place) -> bytes:
-        which, table, index = place
+    def _read(self, position: BasePosition) -> bytes:
+        base_number, table, index = position
         try:
-            return self._bases[which].read(table, index)
+            return self._bases[base_number].read(table, index)
         except IndexError as error:
             raise errors.PeerMisbehaved(
-                'a difference from a chunk that was not named'
+                'a delta refers to a chunk outside the bases named in the '
+                'request'
             ) from error
         except (errors.ChunkMissing, errors.StoreUnusable) as error:
             raise errors.DeltaBaseMissing(str(error)) from error

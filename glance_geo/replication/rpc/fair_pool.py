@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lanes: threads that do one kind of work, and share it out among its owners.
+"""A thread pool that is shared fairly between owners, such as peer sites.
 
-A lane's threads only work: whoever waits for another node holds none of them.
-Owners take turns, and none has more than a share of the threads, so that one
-that asks for much, or for what takes long, leaves the others theirs.
+Owners are served round-robin, and each may use only some of the threads. An
+owner with many or slow jobs therefore cannot starve the others. The server
+does not use these threads to wait for slow clients.
 """
 
 import threading
@@ -15,37 +15,43 @@ from typing import Any
 _Job = tuple[Future[Any], Callable[[], Any]]
 
 
-class Lane:
-    """Threads of one kind of work, started as they are needed.
+class FairThreadPool:
+    """A thread pool that serves the owners of its jobs round-robin.
 
-    What waits is bounded by whoever submits.
+    Threads start on demand. The queue is unbounded, so callers must limit
+    their submissions.
 
-    :param threads: how many there may be
-    :param each: how many of them one owner may have at a time
+    :param threads: maximum number of threads
+    :param per_owner: maximum number of threads that one owner uses at a time;
+        None means no limit
     """
 
-    def __init__(self, name: str, threads: int, each: int | None = None):
+    def __init__(self, name: str, threads: int, per_owner: int | None = None):
         self.name = name
         self._threads = threads
-        self._each = each or threads
+        self._per_owner = per_owner or threads
         self._changed = threading.Condition()
-        # Owner -> what it waits for; the first owner is the next one's turn.
+        # Queued jobs by owner, in the order in which the owners are served.
         self._waiting: dict[str, deque[_Job]] = {}
         self._running: Counter[str] = Counter()
-        self._started = self._resting = 0
+        self._started = self._idle = 0
         self._stopped = False
 
     def submit(self, owner: str, work: Callable[[], Any]) -> Future[Any]:
-        """Do some work for an owner when it is its turn."""
+        """Queue a job on behalf of an owner, and return a future for its
+        result.
+
+        The future is cancelled if the pool has been stopped.
+        """
         future: Future[Any] = Future()
         with self._changed:
             if self._stopped:
                 future.cancel()
                 return future
             self._waiting.setdefault(owner, deque()).append((future, work))
-            # Who rests may have been woken for other work already.
+            # Idle threads may already have been woken for other queued jobs.
             if (
-                sum(map(len, self._waiting.values())) > self._resting
+                sum(map(len, self._waiting.values())) > self._idle
                 and self._started < self._threads
             ):
                 self._started += 1
@@ -58,7 +64,9 @@ class Lane:
         return future
 
     def stop(self) -> None:
-        """Begin nothing more; what runs ends by itself."""
+        """Cancel queued jobs and accept no more. Running jobs finish in the
+        background.
+        """
         with self._changed:
             self._stopped = True
             for jobs in self._waiting.values():
@@ -68,7 +76,7 @@ class Lane:
             self._changed.notify_all()
 
     def state(self) -> dict[str, int]:
-        """Return how much of it runs and waits."""
+        """Return the thread limit and the numbers of running and waiting jobs."""
         with self._changed:
             return {
                 'threads': self._threads,
@@ -76,12 +84,12 @@ class Lane:
                 'waiting': sum(map(len, self._waiting.values())),
             }
 
-    def _turn(self) -> tuple[str, _Job] | None:
-        """Take the next work whose owner has not its share already."""
+    def _next_job(self) -> tuple[str, _Job] | None:
+        """Dequeue the next job whose owner is below its thread limit."""
         for owner, jobs in self._waiting.items():
-            if self._running[owner] < self._each:
+            if self._running[owner] < self._per_owner:
                 job = jobs.popleft()
-                # To the end of the row, behind those that waited meanwhile.
+                # Move the owner to the end of the round-robin order.
                 del self._waiting[owner]
                 if jobs:
                     self._waiting[owner] = jobs
@@ -91,15 +99,15 @@ class Lane:
     def _run(self) -> None:
         while True:
             with self._changed:
-                turn = self._turn()
-                while turn is None:
+                next_job = self._next_job()
+                while next_job is None:
                     if self._stopped:
                         return
-                    self._resting += 1
+                    self._idle += 1
                     self._changed.wait()
-                    self._resting -= 1
-                    turn = self._turn()
-                owner, (future, work) = turn
+                    self._idle -= 1
+                    next_job = self._next_job()
+                owner, (future, work) = next_job
                 self._running[owner] += 1
             if future.set_running_or_notify_cancel():
                 try:
@@ -108,12 +116,13 @@ class Lane:
                     future.set_exception(error)
                 else:
                     future.set_result(result)
-            # Nothing of it is kept while the thread rests.
-            del turn, future, work
+            # Do not keep the job's objects alive while the thread is idle.
+            del next_job, future, work
             result = None
             with self._changed:
                 self._running[owner] -= 1
                 if not self._running[owner]:
                     del self._running[owner]
-                # Its share may have been all that held its next work up.
+                # The owner's next job may have been blocked only by its thread
+                # limit.
                 self._changed.notify()

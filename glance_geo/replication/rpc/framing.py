@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What crosses the link: the frames of the peers' protocol, both ends.
+"""Encodes and decodes the messages and frame streams of the peer protocol.
 
-Bodies of requests are MessagePack maps. Answers that carry records or chunks
-are one zstd stream of frames: u32 length, then that many bytes; a length of
-0xFFFFFFFF is followed by a last frame, whose presence tells that the stream
-is whole. Receivers bound every length before they take it.
+A request body is a MessagePack map. A response with records or chunks is one
+zstd stream of frames, each a little-endian u32 length followed by that many
+bytes. The length 0xFFFFFFFF introduces a final frame (the trailer), which
+proves that the stream is complete. Receivers check every length against a
+limit before reading.
 """
 
 import functools
@@ -18,55 +19,63 @@ import zstandard
 
 from glance_geo.core import errors
 
-BITS, PARTS = OF_BITS = '/v1/chunks', '/v1/parts'
-"""The calls for chunks."""
+CHUNKS, PARTS = DATA_PATHS = '/v1/chunks', '/v1/parts'
+"""The request paths that transfer chunks."""
 REQUEST_MAXIMUM = 4 * 1024 * 1024
 RECORD_MAXIMUM = 16 * 1024 * 1024
 PAGE = 2000
-"""Records that one answer brings, about."""
+"""Approximate number of records in one response."""
 FRAMES_MAXIMUM = 100_000
-"""Of one page: records, and word of those that can't be sent, once for each of
-their writes."""
-RECORDS_PASSED = 1024 * 1024 * 1024
+"""Maximum frames in one page: the records, plus one placeholder for each write
+to a record that cannot be sent.
+"""
+RECORD_SKIP_LIMIT = 1024 * 1024 * 1024
 BLOB_MAXIMUM = 8 * 1024 * 1024
-# Each empty list is a byte on the wire, and 64 in memory.
+# An empty list takes 1 byte on the wire but 64 bytes in memory.
 _CONTAINERS_MAXIMUM = 65536
 _LENGTH = struct.Struct('<I')
 _LAST = 0xFFFFFFFF
 _READ = 256 * 1024
-# Most answers bring little or nothing. Where the length is known, compressing
-# that costs an eighth of the time.
+# Most responses are short or empty. Compressing them in one call, with a known
+# length, takes an eighth of the time.
 _SHORT = 16 * 1024
 FETCH = 'fetch'
-"""What a bootstrap asks first: the site has not begun anew yet."""
+"""The ``bootstrap`` value of a site that downloads records before it
+reinitializes.
+"""
 LEVEL = 3
 LEVEL_MAXIMUM = 12
-# Of what a stream is compressed with.
-_WINDOW_BITS = 22
-_TABLE_BITS = 20
+# Base-2 logarithms of the maximum zstd window and table sizes.
+_WINDOW_LOG = 22
+_TABLE_LOG = 20
 _LEVELS = ((30e6, 1), (15e6, 4), (4e6, 6), (1e6, 9))
 
 
-DIFFERENCES_BELOW = 15e6
-"""Bytes per second of a link up to which chunks are told by the difference
-from others."""
+DELTA_RATE_THRESHOLD = 15e6
+"""Chunks are requested as deltas on links slower than this, in bytes per
+second.
+"""
 
 
-def pack(document: Any) -> bytes:
-    return bytes(msgpack.packb(document, use_bin_type=True))
+def pack(message: Any) -> bytes:
+    """Encode a message as MessagePack."""
+    return bytes(msgpack.packb(message, use_bin_type=True))
 
 
 def unpack(data: bytes, maximum: int = REQUEST_MAXIMUM) -> Any:
-    """Return a MessagePack document.
+    """Decode an untrusted MessagePack message.
 
-    :raises PeerMisbehaved: too long, no MessagePack, or much more than its
-        length says
+    :param maximum: maximum size of ``data`` in bytes
+    :raises PeerMisbehaved: the data is too long, is not valid MessagePack, or
+        contains too many lists and maps
     """
     if len(data) > maximum:
-        raise errors.PeerMisbehaved(f'message of {len(data)} bytes')
+        raise errors.PeerMisbehaved(
+            f'the message is too large ({len(data)} bytes)'
+        )
     count = itertools.count(1)
 
-    def one_more(container: Any) -> Any:
+    def count_container(container: Any) -> Any:
         if next(count) > _CONTAINERS_MAXIMUM:
             raise ValueError('too many lists and maps')
         return container
@@ -76,45 +85,50 @@ def unpack(data: bytes, maximum: int = REQUEST_MAXIMUM) -> Any:
             data,
             raw=False,
             strict_map_key=False,
-            list_hook=one_more,
-            object_hook=one_more,
+            list_hook=count_container,
+            object_hook=count_container,
         )
-    except Exception as error:  # whatever the bytes make it raise
+    except Exception as error:  # malformed input can raise many types
         raise errors.PeerMisbehaved(
-            f'message does not parse: {error}'
+            f'cannot parse the message: {error}'
         ) from error
 
 
 def level_for(rate: float | None) -> int:
-    """Return the zstd level that fits a link.
+    """Choose the zstd compression level for a link: the slower, the higher.
 
-    Each level compresses faster, on one core, than the links it is for
-    carry, so that a slow level is never what makes a link look slow.
+    Each level compresses faster on one core than the links that it is chosen
+    for, so compression is never the bottleneck.
 
-    :param rate: bytes per second that came over it last; None: not known
+    :param rate: measured throughput in bytes per second; None selects the
+        default level
     """
-    for least, level in _LEVELS:
-        if rate is not None and rate >= least:
+    for min_rate, level in _LEVELS:
+        if rate is not None and rate >= min_rate:
             return level
     return LEVEL if rate is None else LEVEL_MAXIMUM
 
 
 @functools.lru_cache
-def _parameters(level: int, bits: int) -> zstandard.ZstdCompressionParameters:
-    """Return how a stream of many is compressed at a time: what the highest
-    levels would take by themselves is forty megabytes for each.
+def _parameters(
+    level: int, size_log: int
+) -> zstandard.ZstdCompressionParameters:
+    """Return zstd parameters with bounded memory use.
 
-    :param bits: of its length, at most
+    Many streams are compressed at once, and the highest levels would use 40 MB
+    each by default.
+
+    :param size_log: base-2 logarithm of the maximum stream length
     """
-    usual = zstandard.ZstdCompressionParameters.from_level(
-        level, source_size=1 << bits
+    defaults = zstandard.ZstdCompressionParameters.from_level(
+        level, source_size=1 << size_log
     )
     return zstandard.ZstdCompressionParameters.from_level(
         level,
-        source_size=1 << bits,
-        window_log=min(usual.window_log, _WINDOW_BITS),
-        hash_log=min(usual.hash_log, _TABLE_BITS),
-        chain_log=min(usual.chain_log, _TABLE_BITS),
+        source_size=1 << size_log,
+        window_log=min(defaults.window_log, _WINDOW_LOG),
+        hash_log=min(defaults.hash_log, _TABLE_LOG),
+        chain_log=min(defaults.chain_log, _TABLE_LOG),
     )
 
 
@@ -124,19 +138,22 @@ def frames(
     level: int = LEVEL,
     size: int | None = None,
 ) -> Iterator[bytes]:
-    """Yield the compressed stream of some frames and the last one.
+    """Encode items as length-prefixed frames, and yield the zstd-compressed
+    stream.
 
-    :param last: or what returns it, once all others were taken
-    :param size: how many bytes the frames have, about, if that is known
+    :param last: the final frame, or a function that returns it after all items
+        are consumed
+    :param level: zstd compression level
+    :param size: approximate total size of the items in bytes, if known
     """
     pieces = _framed(items, last)
-    begun = bytearray()
+    head = bytearray()
     for piece in pieces:
-        begun += piece
-        if len(begun) > _SHORT:
+        head += piece
+        if len(head) > _SHORT:
             break
     else:
-        yield zstandard.ZstdCompressor(level=level).compress(begun)
+        yield zstandard.ZstdCompressor(level=level).compress(head)
         return
     compressor = (
         zstandard.ZstdCompressor(level=level)
@@ -145,7 +162,7 @@ def frames(
             compression_params=_parameters(level, max(size, 1).bit_length())
         )
     ).compressobj()
-    for piece in itertools.chain((bytes(begun),), pieces):
+    for piece in itertools.chain((bytes(head),), pieces):
         data = compressor.compress(piece)
         if data:
             yield data
@@ -163,7 +180,7 @@ def _framed(
 
 
 class _Inflated:
-    """Reads exact lengths from a compressed stream of byte pieces."""
+    """Decompresses a zstd stream, and reads exact numbers of bytes from it."""
 
     def __init__(self, pieces: Iterable[bytes]):
         source: Any = _Pieces(pieces)
@@ -173,9 +190,9 @@ class _Inflated:
         ).stream_reader(source, read_size=_READ)
 
     @property
-    def taken(self) -> int:
-        """How many compressed bytes were read."""
-        return int(self._source.taken)
+    def bytes_read(self) -> int:
+        """The number of compressed bytes read so far."""
+        return int(self._source.bytes_read)
 
     def exactly(self, length: int) -> bytes:
         parts = []
@@ -183,9 +200,11 @@ class _Inflated:
             try:
                 data = self._reader.read(min(length, _READ))
             except zstandard.ZstdError as error:
-                raise errors.PeerMisbehaved(f'stream: {error}') from error
+                raise errors.PeerMisbehaved(
+                    f'cannot decompress the response stream: {error}'
+                ) from error
             if not data:
-                raise errors.Unreachable('the stream ended early')
+                raise errors.Unreachable('the response stream ended early')
             parts.append(data)
             length -= len(data)
         return b''.join(parts)
@@ -201,41 +220,46 @@ class _Pieces:
     def __init__(self, pieces: Iterable[bytes]):
         self._pieces = iter(pieces)
         self._left = b''
-        self.taken = 0
+        self.bytes_read = 0
 
     def read(self, size: int) -> bytes:
         if not self._left:
             self._left = next(self._pieces, b'')
-            self.taken += len(self._left)
+            self.bytes_read += len(self._left)
         data, self._left = self._left[:size], self._left[size:]
         return data
 
 
 class FrameReader:
-    """Iterates over the frames of an answer; ``last`` is set at the end.
+    """Iterates over the frames of a compressed response from a peer.
 
-    :param passes: so many bytes of frames that are longer than allowed are
-        passed over: each comes as an empty frame, and holds up no other;
-        none may be empty by itself then
-    :ivar most: how many frames were asked for; None: as many as there are
-    :ivar count: how many came
-    :raises PeerMisbehaved: a frame is longer than allowed, or one too many
-    :raises Unreachable: the stream ended before its last frame
+    :param pieces: the compressed response body
+    :param maximum: maximum size of a frame in bytes
+    :param skip_limit: total bytes of oversized frames to skip instead of
+        failing. A skipped frame is yielded as empty, so if this is positive
+        the peer must not send empty frames.
+    :ivar max_frames: maximum number of frames; None means no limit
+    :ivar count: number of frames received so far
+    :ivar last: the final frame (trailer), set when iteration ends
+    :raises PeerMisbehaved: a frame is too large, or there are too many
+    :raises Unreachable: the stream ended before its final frame
     """
 
-    def __init__(self, pieces: Iterable[bytes], maximum: int, passes: int = 0):
+    def __init__(
+        self, pieces: Iterable[bytes], maximum: int, skip_limit: int = 0
+    ):
         self._inflated = _Inflated(pieces)
         self._maximum = maximum
-        self._passes = passes
-        self._no_empty = passes > 0
-        self.most: int | None = None
+        self._skip_limit = skip_limit
+        self._no_empty = skip_limit > 0
+        self.max_frames: int | None = None
         self.count = 0
         self.last: bytes | None = None
 
     @property
     def received(self) -> int:
-        """How many bytes came, as they cross the link."""
-        return self._inflated.taken
+        """The number of compressed bytes received so far."""
+        return self._inflated.bytes_read
 
     def __iter__(self) -> Iterator[bytes]:
         while True:
@@ -244,16 +268,20 @@ class FrameReader:
             if final:
                 (length,) = _LENGTH.unpack(self._inflated.exactly(4))
             else:
-                # Compressed, millions of frames of nothing take no room.
+                # Count the frames: millions of empty ones compress to almost
+                # nothing.
                 self.count += 1
                 self._check(self.count, length)
-            if self._maximum < length <= self._passes and not final:
-                self._passes -= length
+            if self._maximum < length <= self._skip_limit and not final:
+                self._skip_limit -= length
                 self._inflated.skip(length)
                 yield b''
                 continue
             if length > self._maximum:
-                raise errors.PeerMisbehaved(f'a frame of {length} bytes')
+                raise errors.PeerMisbehaved(
+                    'the response contains a frame that is too large '
+                    f'({length} bytes)'
+                )
             data = self._inflated.exactly(length)
             if final:
                 self.last = data
@@ -262,8 +290,9 @@ class FrameReader:
 
     def _check(self, count: int, length: int) -> None:
         if self._no_empty and not length:
-            raise errors.PeerMisbehaved('an empty frame')
-        if self.most is not None and count > self.most:
+            raise errors.PeerMisbehaved('the response contains an empty frame')
+        if self.max_frames is not None and count > self.max_frames:
             raise errors.PeerMisbehaved(
-                f'more frames than the {self.most} that were asked for'
+                f'the response contains more frames than the {self.max_frames} '
+                'that were requested'
             )

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Exchanges with another node's agent, over connections that are kept."""
+"""The HTTPS client that sends RPCs to another node over keep-alive
+connections.
+
+It verifies the peer's identity, measures the round-trip time, and translates
+failures into glance_geo errors.
+"""
 
 import collections
 import logging
@@ -18,53 +23,57 @@ from glance_geo.replication.pki import certificates, tls_errors
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.credentials import TLS
 from glance_geo.replication.rpc import clock_skew, framing, transport
-from glance_geo.replication.rpc.connection_pool import KeptConnections
-from glance_geo.replication.rpc.deadlines import Pace
+from glance_geo.replication.rpc.connection_pool import ReconnectingTransport
+from glance_geo.replication.rpc.deadlines import MinimumRatePolicy
 
 LOG = logging.getLogger(__name__)
 
-# Some answers take the other node long: the fastest of so many tells how far
-# it is.
-_TIMED = 8
-# A handshake costs round trips and kilobytes: keep connections between
-# exchanges. Less than the server waits (serving.IDLE_SECONDS).
+# Some requests take the peer long to process, so the round-trip time is the
+# minimum of this many samples.
+_RTT_SAMPLES = 8
+# A handshake costs round trips and kilobytes, so connections are reused. This
+# is shorter than the server's idle timeout (listeners.IDLE_SECONDS).
 _KEEPALIVE_SECONDS = 60.0
-# What may follow the last frame: the end of the transfer coding.
+# Bytes allowed after the final frame, for the end of the transfer coding.
 _TRAILER_MAXIMUM = 4096
 _METADATA_CONNECTIONS = 4
-_BITS_CONNECTIONS = 48
-PACE = Pace()
-# A node that did not answer counts as silent for so long: then it has to be
-# asked again, or nothing would tell that it answers.
-_SILENT_SECONDS = 60.0
+_DATA_CONNECTIONS = 48
+DEFAULT_RATE_POLICY = MinimumRatePolicy()
+# A node counts as unresponsive for this long after a failure. It must then be
+# tried again, or its recovery would never be noticed.
+_UNRESPONSIVE_SECONDS = 60.0
 TEXT_MAXIMUM = 64 * 1024
-"""Of an error, or of nothing."""
+"""Maximum size in bytes of an error response or an ignored response body."""
 _TEXT_SHOWN = 500
 
-_REFUSALS: dict[int, type[errors.PeerRefused]] = {
+_ERRORS_BY_STATUS: dict[int, type[errors.PeerRefused]] = {
     404: errors.UnknownToPeer,
     409: errors.VectorNotCached,
     410: errors.SiteRetired,
 }
 
 
-class Exchanges:
-    """With one other node, over mutual TLS. Safe for several threads.
+class PeerHTTPClient:
+    """An HTTP client for one peer, using mutual TLS. Thread-safe.
 
-    What is asked raises ``Unreachable`` when the node does not answer,
-    ``PeerRefused`` when it declines, ``PeerMisbehaved`` when the answer breaks
-    the protocol.
+    Requests raise ``Unreachable`` if the peer does not respond,
+    ``PeerRefused`` if it rejects the request, and ``PeerMisbehaved`` if the
+    response violates the protocol.
 
-    :param check: called with the certificate of whoever answers; raises
-        PeerRefused where it does not count any more
-    :ivar node: which one has to answer; None: any of the site
-    :ivar others: returns where the site's nodes are, if it has several: the
-        next one is asked when one does not answer
-    :ivar certificate: the one that the node showed last
-    :ivar has_ended: whether it was refused because it had ended
-    :ivar rtt: seconds of a round trip, and of what a node does for the least
-        request; None before the first
-    :ivar clock_ahead: by how many seconds its clock is; None: not known
+    :param timeout: seconds to wait for a connection or for the start of a
+        response
+    :param check: called with the peer's certificate; raises PeerRefused if it
+        is no longer accepted
+    :ivar node: the node that must respond; None accepts any node of the site
+    :ivar others: returns the addresses of the site's nodes, which are tried in
+        turn after failures
+    :ivar certificate: the certificate that the peer presented last
+    :ivar certificate_expired: whether the last failure was caused by an
+        expired peer certificate
+    :ivar rtt: round-trip time in seconds, including minimal processing; None
+        before the first request
+    :ivar clock_ahead: seconds by which the peer's clock is ahead; None if
+        unknown
     """
 
     def __init__(
@@ -74,8 +83,8 @@ class Exchanges:
         port: int,
         tls: TLS,
         timeout: float,
-        pace: Pace = PACE,
-        check: Callable[[Certificate], object] = lambda its: None,
+        pace: MinimumRatePolicy = DEFAULT_RATE_POLICY,
+        check: Callable[[Certificate], object] = lambda certificate: None,
     ):
         self.site = site
         self.host = host
@@ -85,7 +94,7 @@ class Exchanges:
         self.has_ended = False
         self._check_peer = check
         self.rtt: float | None = None
-        self._took = collections.deque[float](maxlen=_TIMED)
+        self._rtt_samples = collections.deque[float](maxlen=_RTT_SAMPLES)
         self.clock_ahead: int | None = None
         self.last_error: str | None = None
         self._failed = 0.0
@@ -95,32 +104,35 @@ class Exchanges:
         self.label = f'site {site}'
         self._timeout = timeout
         self._pace = pace
-        self._turn = transport.Turn()
-        # Bits never take the connections that metadata needs.
+        self._timers = transport.Turn()
+        # Separate pools, so that image data never blocks metadata requests.
         self._http = self._client(tls, _METADATA_CONNECTIONS)
-        self._bits = self._client(tls, _BITS_CONNECTIONS)
+        self._bits = self._client(tls, _DATA_CONNECTIONS)
 
     def _client(self, tls: TLS, connections: int) -> httpx.Client:
         return httpx.Client(
             base_url=f'https://{self.address}',
             trust_env=False,
             timeout=httpx.Timeout(self._timeout, pool=60.0),
-            # What would be unpacked unasked could be of any size.
+            # Automatic decompression could produce a body of unbounded size.
             headers={'accept-encoding': 'identity'},
-            transport=KeptConnections(
-                lambda keeps: transport.Transport(
+            transport=ReconnectingTransport(
+                lambda keep_alive: transport.Transport(
                     tls,
-                    self._turn,
+                    self._timers,
                     connections,
-                    _KEEPALIVE_SECONDS if keeps else 0.0,
+                    _KEEPALIVE_SECONDS if keep_alive else 0.0,
                 )
             ),
         )
 
     @property
     def certificate_days_left(self) -> int | None:
-        """Whole days for which the node's certificate counts still; less than
-        0: it has ended; None: it has shown none yet."""
+        """Full days until the peer's certificate expires.
+
+        The value is negative if it has expired, and None if the peer has not
+        presented one yet.
+        """
         if self.certificate is None:
             return -1 if self.has_ended else None
         return self.certificate.days_left(time.time_ns() // 1000)
@@ -138,165 +150,188 @@ class Exchanges:
 
     @property
     def is_silent(self) -> bool:
-        """Whether the node did not answer when it was asked just now."""
+        """Whether the latest request failed with a connection error in the
+        past 60 seconds.
+        """
         return (
             self.last_error is not None
-            and time.monotonic() - self._failed < _SILENT_SECONDS
+            and time.monotonic() - self._failed < _UNRESPONSIVE_SECONDS
         )
 
     def close(self) -> None:
+        """Close all connections to the peer."""
         self._http.close()
         self._bits.close()
 
     @contextmanager
-    def _request(self, path: str, document: Any) -> Iterator[httpx.Response]:
-        began = time.monotonic()
-        http = self._bits if path in framing.OF_BITS else self._http
+    def _request(self, path: str, message: Any) -> Iterator[httpx.Response]:
+        started_at = time.monotonic()
+        http = self._bits if path in framing.DATA_PATHS else self._http
         address = self.address
         try:
             with (
-                self._turn.of(self._pace, self._timeout),
+                self._timers.of(self._pace, self._timeout),
                 http.stream(
-                    'POST', path, content=framing.pack(document)
-                ) as answer,
+                    'POST', path, content=framing.pack(message)
+                ) as response,
             ):
-                self._turn.answered(self._pace)
-                self._check(answer)
-                self.clock_ahead = clock_skew.ahead(
-                    answer.headers.get(clock_skew.HEADER), time.time()
+                self._timers.answered(self._pace)
+                self._check(response)
+                self.clock_ahead = clock_skew.offset_seconds(
+                    response.headers.get(clock_skew.HEADER), time.time()
                 )
                 with self._lock:
-                    self._took.append(time.monotonic() - self._turn.sent)
-                    self.rtt = min(self._took)
+                    self._rtt_samples.append(
+                        time.monotonic() - self._timers.sent
+                    )
+                    self.rtt = min(self._rtt_samples)
                     self.last_error = None
-                yield answer
-                self._tell(path, answer, time.monotonic() - began)
+                yield response
+                self._log_request(
+                    path, response, time.monotonic() - started_at
+                )
         except (RuntimeError, ValueError, AttributeError) as error:
-            # httpx raises the first once it is closed; ssl the others, where
-            # another thread has closed the socket that this one uses.
+            # httpx raises RuntimeError after it is closed. ssl raises the
+            # other two if another thread has closed the socket.
             if not http.is_closed:
                 raise
             raise errors.Unreachable(
-                f'site {self.site} ({self.address}) is no peer any more'
+                f'site {self.site} ({self.address}) is no longer a peer: the '
+                'connection was closed'
             ) from error
         except (httpx.TransportError, OSError) as error:
             text = str(error) or type(error).__name__
             self.last_error, self._failed = text, time.monotonic()
             self.has_ended = tls_errors.is_expiry_error(error)
-            self._ask_another(address)
+            self._fail_over(address)
             raise errors.Unreachable(
                 f'site {self.site} ({address}): {text}',
                 None
                 if tls_errors.is_certificate_error(error)
-                else f'{self.label} is cut off',
+                else f'{self.label} is unreachable',
             ) from error
 
-    def _ask_another(self, address: str) -> None:
-        """Ask the site's next node from now on."""
-        others = [str(each) for each in self.others()]
+    def _fail_over(self, address: str) -> None:
+        """Switch to the site's next node after a failure at ``address``."""
+        others = [str(other) for other in self.others()]
         if not others:
             return
-        # As ``peers`` has it, it may be reached otherwise than it says.
-        known = list(dict.fromkeys([self._first, *others]))
+        # Keep the configured address, which may differ from the advertised
+        # ones.
+        addresses = list(dict.fromkeys([self._first, *others]))
         with self._lock:
             if self.address == address:
-                at = known.index(address) if address in known else -1
-                self.address = known[(at + 1) % len(known)]
+                index = (
+                    addresses.index(address) if address in addresses else -1
+                )
+                self.address = addresses[(index + 1) % len(addresses)]
                 for http in (self._http, self._bits):
                     http.base_url = f'https://{self.address}'
 
-    def _tell(self, path: str, answer: httpx.Response, seconds: float) -> None:
-        """Tell of an exchange whoever looks closely."""
-        frames = answer.extensions.get('frames')
+    def _log_request(
+        self, path: str, response: httpx.Response, seconds: float
+    ) -> None:
+        """Log the size and duration of a completed request at debug level."""
+        frames = response.extensions.get('frames')
         LOG.debug(
-            'Site %s, %s: %d bytes came in %.3f s%s',
+            'Site %s, %s: received %d bytes in %.3f s%s',
             self.site,
             path,
-            answer.num_bytes_downloaded,
+            response.num_bytes_downloaded,
             seconds,
             '' if frames is None else f'; records or chunks: {frames}',
         )
 
-    def _check(self, answer: httpx.Response) -> None:
-        network = answer.extensions.get('network_stream')
+    def _check(self, response: httpx.Response) -> None:
+        network = response.extensions.get('network_stream')
         tls = network.get_extra_info('ssl_object') if network else None
-        shown = certificates.from_peer_cert(tls.getpeercert() if tls else None)
-        if shown.site != self.site:
+        certificate = certificates.from_peer_cert(
+            tls.getpeercert() if tls else None
+        )
+        if certificate.site != self.site:
             raise errors.PeerRefused(
-                f'{self.address} is site {shown.site}, not {self.site}: '
+                f'{self.address} is site {certificate.site}, not {self.site}: '
                 f'check [glance_geo] peers, or advertise_address at site '
                 f'{self.site}'
             )
-        if self.node not in (None, node_name(shown.site, shown.node)):
+        if self.node not in (
+            None,
+            node_name(certificate.site, certificate.node),
+        ):
             raise errors.PeerRefused(
-                f'{self.address} is node {shown.site}/{shown.node}, not '
+                f'{self.address} is node {certificate.site}/{certificate.node}, not '
                 f'{self.node}: check advertise_address there, and '
                 f'"glance-geo site init --node"'
             )
-        self.certificate, self.has_ended = shown, False
-        self._check_peer(shown)
-        if answer.status_code >= 400:
-            # It goes into logs and onto terminals.
+        self.certificate, self.has_ended = certificate, False
+        self._check_peer(certificate)
+        if response.status_code >= 400:
+            # Sanitize the text, because it is written to logs and terminals.
             text = shorten(
-                self._body(answer, TEXT_MAXIMUM).decode(errors='replace'),
+                self._body(response, TEXT_MAXIMUM).decode(errors='replace'),
                 _TEXT_SHOWN,
             )
-            if answer.status_code >= 500:
+            if response.status_code >= 500:
                 kind = (
                     errors.PeerBusy
-                    if answer.status_code == 503
+                    if response.status_code == 503
                     else errors.Unreachable
                 )
-                raise kind(f'site {self.site}: {answer.status_code} {text}')
+                raise kind(f'site {self.site}: {response.status_code} {text}')
             if not text.startswith(f'site {self.site} '):
                 text = f'site {self.site}: {text}'
-            raise _REFUSALS.get(answer.status_code, errors.PeerRefused)(text)
+            raise _ERRORS_BY_STATUS.get(
+                response.status_code, errors.PeerRefused
+            )(text)
 
     @contextmanager
     def _frames(
         self,
         path: str,
-        document: Any,
+        message: Any,
         maximum: int,
-        passes: int = 0,
-        most: int | None = None,
+        skip_limit: int = 0,
+        max_frames: int | None = None,
     ) -> Iterator[framing.FrameReader]:
-        with self._request(path, document) as answer:
-            pieces = self._pieces(answer)
-            reader = framing.FrameReader(pieces, maximum, passes)
-            reader.most = most
+        with self._request(path, message) as response:
+            pieces = self._pieces(response)
+            reader = framing.FrameReader(pieces, maximum, skip_limit)
+            reader.max_frames = max_frames
             try:
                 yield reader
             finally:
-                # Not the reader: httpx's answers and their streams refer to
-                # each other, and would keep its megabytes until garbage is
-                # looked for.
-                answer.extensions['frames'] = reader.count
+                # Store the count, not the reader: httpx responses are in
+                # reference cycles, and would keep its buffers until garbage
+                # collection.
+                response.extensions['frames'] = reader.count
             if reader.last is not None:
-                # Read to the end, or the connection can't be used again.
+                # Read to the end, or the connection cannot be reused.
                 extra = 0
                 for piece in pieces:
                     extra += len(piece)
                     if extra > _TRAILER_MAXIMUM:
-                        raise errors.PeerMisbehaved('bytes after the end')
+                        raise errors.PeerMisbehaved(
+                            'the response has unexpected bytes after its '
+                            'final frame'
+                        )
 
-    def _pieces(self, answer: httpx.Response) -> Iterator[bytes]:
-        for piece in answer.iter_raw():
+    def _pieces(self, response: httpx.Response) -> Iterator[bytes]:
+        for piece in response.iter_raw():
             self.bytes_received += len(piece)
             yield piece
 
     def _body(
-        self, answer: httpx.Response, maximum: int = framing.RECORD_MAXIMUM
+        self, response: httpx.Response, maximum: int = framing.RECORD_MAXIMUM
     ) -> bytes:
-        """Return a body as it came: nothing is unpacked.
+        """Read a raw response body, without decompressing it.
 
-        :raises PeerMisbehaved: it is longer than allowed
+        :raises PeerMisbehaved: the body is longer than ``maximum`` bytes
         """
         body = bytearray()
-        for piece in self._pieces(answer):
+        for piece in self._pieces(response):
             body += piece
             if len(body) > maximum:
                 raise errors.PeerMisbehaved(
-                    f'site {self.site}: an answer that is too long'
+                    f'site {self.site}: the response is too long'
                 )
         return bytes(body)

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """The agent's HTTP server: a WSGI application behind Tornado's HTTP/1.1.
 
-One thread of each server waits for all its connections: for handshakes,
-requests, and for answers to be taken. What the application does is done in
-lanes. So a connection that is silent, or drips, costs memory and a file
-descriptor, both bounded, and holds up nothing else.
+One event loop thread per server handles all handshakes, reads and writes. The
+application runs in separate thread pools. An idle or slow connection therefore
+costs only a bounded amount of memory and one file descriptor, and blocks no
+other request.
 """
 
 import asyncio
@@ -22,12 +22,12 @@ from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki.credentials import TLS
 from glance_geo.replication.rpc.addresses import host
 from glance_geo.replication.rpc.connection import (
-    AHEAD_MAXIMUM,
+    READ_BUFFER_MAXIMUM,
     SLICE,
     Connection,
 )
-from glance_geo.replication.rpc.connection_limiter import Door
-from glance_geo.replication.rpc.fair_pool import Lane
+from glance_geo.replication.rpc.connection_limiter import ConnectionLimiter
+from glance_geo.replication.rpc.fair_pool import FairThreadPool
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.rejection_counters import Refusals
 
@@ -38,24 +38,30 @@ _ACCEPTED_AT_ONCE = 64
 _PAUSE_SECONDS = 0.5
 _ENDED_SECONDS = 5.0
 _STOP_SECONDS = 5.0
-_NO_ROOM = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
+_RESOURCE_ERRORS = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 
 class Route(NamedTuple):
-    """Where a call is worked on, and the longest body that it may have."""
+    """The thread pool that handles a request path, and the maximum body size
+    in bytes.
+    """
 
-    lane: Lane
+    pool: FairThreadPool
     body_maximum: int
 
 
 class Service(NamedTuple):
-    """What a server serves, and how.
+    """The configuration of one HTTP server: its WSGI application, routes and
+    limits.
 
-    :ivar route: returns what a path needs; None: there is no such call
-    :ivar tls: makes each connection secure; None: without TLS
-    :ivar idle: seconds for which a connection may be kept between requests
-    :ivar exchanges: how many one site may have in a lane; None: any number
-    :ivar admission: knows the callers; None: they show no certificates
+    :ivar route: returns the thread pool and body limit for a path, or None for
+        HTTP 404
+    :ivar tls: TLS context for connections; None means plain HTTP
+    :ivar idle: seconds for which a connection stays open between requests
+    :ivar max_requests: concurrent requests allowed per site and thread pool;
+        None means no limit
+    :ivar admission: identifies the clients; None if they present no
+        certificates
     """
 
     name: str
@@ -64,17 +70,20 @@ class Service(NamedTuple):
     limits: Limits
     tls: TLS | None = None
     idle: float = 75.0
-    exchanges: int | None = None
+    max_requests: int | None = None
     admission: Admission | None = None
 
 
 class HTTPServer:
-    """One running server."""
+    """An HTTP server that runs a WSGI application on a listening socket.
+
+    The constructor starts the server's event loop in a new thread.
+    """
 
     def __init__(self, service: Service, listener: socket.socket):
         self.service = service
         self.address = listener.getsockname()
-        self.door = Door(service.limits)
+        self.limiter = ConnectionLimiter(service.limits)
         self.refusals = Refusals(f'Connections to {service.name}')
         self.parameters = http1connection.HTTP1ConnectionParameters(
             header_timeout=service.idle,
@@ -82,7 +91,7 @@ class HTTPServer:
             chunk_size=SLICE,
             max_body_size=0,
         )
-        self._exchanges: Counter[tuple[str, str]] = Counter()
+        self._active_requests: Counter[tuple[str, str]] = Counter()
         self._listener = listener
         self._streams: set[iostream.IOStream] = set()
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -97,11 +106,14 @@ class HTTPServer:
         self._ready.wait()
 
     def state(self) -> dict[str, Any]:
-        """Return how many are connected, and who was refused."""
-        return {**self.door.state(), 'rejected': self.refusals.state()}
+        """Return the connection counts and the list of rejected clients."""
+        return {**self.limiter.state(), 'rejected': self.refusals.state()}
 
     def stop(self) -> None:
-        with contextlib.suppress(RuntimeError):  # stopped before
+        """Close the listener and all connections, waiting up to 5 seconds for
+        the thread.
+        """
+        with contextlib.suppress(RuntimeError):  # already stopped
             self.loop.call_soon_threadsafe(self._stopping.set)
         self._thread.join(_STOP_SECONDS)
 
@@ -118,7 +130,9 @@ class HTTPServer:
             stream.close()
 
     def spawn(self, work: Any) -> None:
-        """Run a coroutine, which lasts as long as it does."""
+        """Run a coroutine on the event loop, keeping a reference until it
+        finishes.
+        """
         task = self.loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -135,27 +149,31 @@ class HTTPServer:
             except BlockingIOError:
                 return
             except OSError as error:
-                if error.errno in _NO_ROOM:
+                if error.errno in _RESOURCE_ERRORS:
                     self._pause()
                     return
-                continue  # it went before it was let in
-            self._welcome(accepted, host(address[0]) if address else '')
+                continue  # the client left before it was accepted
+            self._start_connection(
+                accepted, host(address[0]) if address else ''
+            )
 
     def _pause(self) -> None:
-        """Take in nobody for a moment: there are no file descriptors."""
+        """Stop accepting connections briefly, because file descriptors ran
+        out.
+        """
         self.refusals.note(self.service.name, NO_FILES)
         self.loop.remove_reader(self._listener)
 
-        def again() -> None:
+        def resume() -> None:
             if not self._stopping.is_set():
                 self.loop.add_reader(self._listener, self._accept)
 
-        self.loop.call_later(_PAUSE_SECONDS, again)
+        self.loop.call_later(_PAUSE_SECONDS, resume)
 
-    def _welcome(self, accepted: socket.socket, address: str) -> None:
+    def _start_connection(self, accepted: socket.socket, address: str) -> None:
         accepted.setblocking(False)
         try:
-            made = (
+            stream_class = (
                 iostream.IOStream
                 if self.service.tls is None
                 else iostream.SSLIOStream
@@ -164,28 +182,38 @@ class HTTPServer:
                 accepted = self.service.tls.wrap_socket(
                     accepted, server_side=True, do_handshake_on_connect=False
                 )
-            stream = made(
-                accepted, max_buffer_size=AHEAD_MAXIMUM, read_chunk_size=SLICE
+            stream = stream_class(
+                accepted,
+                max_buffer_size=READ_BUFFER_MAXIMUM,
+                read_chunk_size=SLICE,
             )
         except OSError:
-            accepted.close()  # it is gone already
+            accepted.close()  # the client has already disconnected
             return
         self._streams.add(stream)
         self.spawn(Connection(self, stream, address).begin())
 
-    def begins(self, who: str, lane: str) -> bool:
-        """Note that somebody's exchange begins, if there may be another."""
-        most = self.service.exchanges
-        if most is not None and self._exchanges[who, lane] >= most:
+    def begin_request(self, client: str, pool: str) -> bool:
+        """Reserve a slot for a client's request in the named thread pool.
+
+        :returns: False if the client already has the maximum number of
+            requests there
+        """
+        limit = self.service.max_requests
+        if limit is not None and self._active_requests[client, pool] >= limit:
             return False
-        self._exchanges[who, lane] += 1
+        self._active_requests[client, pool] += 1
         return True
 
-    def ends(self, who: str, lane: str) -> None:
-        self._exchanges[who, lane] -= 1
-        if not self._exchanges[who, lane]:
-            del self._exchanges[who, lane]
+    def end_request(self, client: str, pool: str) -> None:
+        """Release the request slot that ``begin_request`` reserved for a
+        client.
+        """
+        self._active_requests[client, pool] -= 1
+        if not self._active_requests[client, pool]:
+            del self._active_requests[client, pool]
 
-    def left(self, connection: Connection) -> None:
+    def remove_connection(self, connection: Connection) -> None:
+        """Unregister a connection that has been closed."""
         self._streams.discard(connection.stream)
-        self.door.leave(connection)
+        self.limiter.remove(connection)

@@ -1,16 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What one address, one site and all of them may take of an agent."""
+"""Limits on the agent resources that one address, one site or all clients can
+use.
+"""
 
 import dataclasses
 
-from glance_geo.replication.rpc.deadlines import Pace
+from glance_geo.replication.rpc.deadlines import MinimumRatePolicy
 
 
 @dataclasses.dataclass(frozen=True)
 class Limits:
-    """Bounds of what the agent serves; see ``conf/server_options.py``.
+    """Timeouts (in seconds), connection limits and thread counts of the
+    agent's servers.
 
-    :ivar pace: of exchanges, those that it asks for too
+    The corresponding options are documented in ``conf/server_options.py``.
+
+    :ivar pace: minimum transfer rate and time limits, for incoming and
+        outgoing RPCs
     """
 
     handshake_timeout: float = 10.0
@@ -22,4 +28,4 @@ class Limits:
     metadata_threads: int = 8
     data_threads: int = 4
     local_fetches: int = 64
-    pace: Pace = Pace()
+    pace: MinimumRatePolicy = MinimumRatePolicy()

@@ -16,7 +16,7 @@ from glance_geo.disk import ownership
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki.credentials import TLS
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.rpc.fair_pool import Lane
+from glance_geo.replication.rpc.fair_pool import FairThreadPool
 from glance_geo.replication.rpc.http_server import HTTPServer, Route, Service
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.peer_server import BODY_MAXIMA
@@ -38,7 +38,10 @@ class Serving:
     """A server, its lanes, and what it says of itself."""
 
     def __init__(
-        self, service: Service, listener: socket.socket, lanes: Iterable[Lane]
+        self,
+        service: Service,
+        listener: socket.socket,
+        lanes: Iterable[FairThreadPool],
     ):
         self._lanes = list(lanes)
         self._congestion_control = _congestion_control(listener)
@@ -105,12 +108,14 @@ def serve_peers(
     :raises ConfigurationInvalid: the address can't be bound
     """
     limits = _fitting(limits)
-    metadata = Lane(
+    metadata = FairThreadPool(
         'metadata',
         limits.metadata_threads,
         max(1, limits.metadata_threads // 2),
     )
-    bits = Lane('data', limits.data_threads, max(1, limits.data_threads // 2))
+    bits = FairThreadPool(
+        'data', limits.data_threads, max(1, limits.data_threads // 2)
+    )
     listener = _listen('listen', address)
     with contextlib.suppress(OSError):  # not every kernel has it, or lets us
         # Others take each lost packet for a sign that the link is full.
@@ -121,7 +126,7 @@ def serve_peers(
         if path not in BODY_MAXIMA:
             return None
         return Route(
-            bits if path in framing.OF_BITS else metadata, BODY_MAXIMA[path]
+            bits if path in framing.DATA_PATHS else metadata, BODY_MAXIMA[path]
         )
 
     return Serving(
@@ -166,15 +171,15 @@ def serve_local(
     :raises ConfigurationInvalid: another agent runs, or the path is unusable
     """
     lanes = {
-        '/fetch': Lane('fetch', limits.local_fetches),
-        '/claim': Lane('claim', _CLAIM_THREADS),
-        '/room': Lane('space', _WORK_THREADS),
-        '/audit': Lane('maintenance', _WORK_THREADS),
+        '/fetch': FairThreadPool('fetch', limits.local_fetches),
+        '/claim': FairThreadPool('claim', _CLAIM_THREADS),
+        '/room': FairThreadPool('space', _WORK_THREADS),
+        '/audit': FairThreadPool('maintenance', _WORK_THREADS),
     }
     lanes['/collect'] = lanes['/compact'] = lanes['/pins'] = lanes['/audit']
-    lanes['/reach'] = lanes['/leave'] = Lane('sites', _CLAIM_THREADS)
+    lanes['/reach'] = lanes['/leave'] = FairThreadPool('sites', _CLAIM_THREADS)
     lanes['/holdings'] = lanes['/latest'] = lanes['/reach']
-    tell = Lane('status', _TELL_THREADS)
+    tell = FairThreadPool('status', _TELL_THREADS)
     try:
         ownership.make_directory(os.path.dirname(path))
         _remove_stale(path)
@@ -238,7 +243,10 @@ def _serve_openly(
     name: str, application: Any, listener: socket.socket, limits: Limits
 ) -> Serving:
     """Serve without TLS. Health checks wait for no other request."""
-    lane, checks = Lane(name, _TELL_THREADS), Lane('healthz', 1)
+    lane, checks = (
+        FairThreadPool(name, _TELL_THREADS),
+        FairThreadPool('healthz', 1),
+    )
     return Serving(
         Service(
             name,

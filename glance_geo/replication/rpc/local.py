@@ -23,7 +23,7 @@ from glance_geo.core.interfaces.sources import ChunkSource, ReadPosition
 from glance_geo.core.sql_events import SQLEvent
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.rpc.connection_pool import KeptConnections
+from glance_geo.replication.rpc.connection_pool import ReconnectingTransport
 from glance_geo.replication.transfer import read_stats
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
@@ -89,7 +89,7 @@ class LocalAgent:
             self._http = httpx.Client(
                 base_url='http://agent',
                 trust_env=False,
-                transport=KeptConnections(self._transport),
+                transport=ReconnectingTransport(self._transport),
                 timeout=httpx.Timeout(self._timeout, connect=_CONNECT_SECONDS),
             )
             self._hints = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)

@@ -22,12 +22,12 @@ from glance_geo.core.transfer.requests import (
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.credentials import TLS
 from glance_geo.replication.rpc import chunk_positions, framing
-from glance_geo.replication.rpc.deadlines import Pace
-from glance_geo.replication.rpc.delta_frames import Joined
+from glance_geo.replication.rpc.deadlines import MinimumRatePolicy
+from glance_geo.replication.rpc.delta_frames import DeltaFrameReader
 from glance_geo.replication.rpc.http_client import (
-    PACE,
+    DEFAULT_RATE_POLICY,
     TEXT_MAXIMUM,
-    Exchanges,
+    PeerHTTPClient,
 )
 from glance_geo.replication.rpc.vector_cache import Heard
 
@@ -37,7 +37,7 @@ _KEPT = 0.7
 _MEASURABLE = 256 * 1024
 
 
-class PeerClient(Exchanges):
+class PeerClient(PeerHTTPClient):
     """Asks one other node. Every call may be repeated.
 
     :param own: returns where this site is reached; None: nobody is told
@@ -51,7 +51,7 @@ class PeerClient(Exchanges):
         port: int,
         tls: TLS,
         timeout: float,
-        pace: Pace = PACE,
+        pace: MinimumRatePolicy = DEFAULT_RATE_POLICY,
         check: Callable[[Certificate], object] = lambda its: None,
         own: Callable[[], Address | None] = lambda: None,
     ):
@@ -126,7 +126,7 @@ class PeerClient(Exchanges):
             '/v1/records',
             document,
             framing.RECORD_MAXIMUM,
-            framing.RECORDS_PASSED,
+            framing.RECORD_SKIP_LIMIT,
             framing.FRAMES_MAXIMUM,
         )
 
@@ -137,9 +137,9 @@ class PeerClient(Exchanges):
             '/v1/states',
             {'keys': list(keys)},
             framing.RECORD_MAXIMUM,
-            framing.RECORDS_PASSED,
+            framing.RECORD_SKIP_LIMIT,
         ) as frames:
-            frames.most = len(keys)
+            frames.max_frames = len(keys)
             yield frames
 
     def digest(self, document: dict[str, Any]) -> dict[str, Any]:
@@ -195,7 +195,7 @@ class PeerClient(Exchanges):
         manifest: bytes,
         names: Sequence[bytes],
         priority: Priority = Priority.READ,
-    ) -> Iterator[framing.FrameReader | Joined]:
+    ) -> Iterator[framing.FrameReader | DeltaFrameReader]:
         """Ask for chunks of an image.
 
         There is one frame per name, in order; an empty one says that the
@@ -215,23 +215,25 @@ class PeerClient(Exchanges):
                 asked['level'] = min(
                     framing.LEVEL, framing.level_for(self.rate)
                 )
-            if (self.rate or math.inf) < framing.DIFFERENCES_BELOW:
+            if (self.rate or math.inf) < framing.DELTA_RATE_THRESHOLD:
                 bases = names.bases()
             path, selection = (
                 framing.PARTS,
-                chunk_positions.asked(names, bases),
+                chunk_positions.encode_selection(names, bases),
             )
         else:
-            path, selection = framing.BITS, {'names': list(names)}
+            path, selection = framing.CHUNKS, {'names': list(names)}
         with self._give(path, {**asked, **selection}, len(names)) as frames:
-            yield Joined(frames, bases) if bases else frames
+            yield DeltaFrameReader(frames, bases) if bases else frames
             if frames.last is not None and frames.count < len(names):
                 raise errors.PeerMisbehaved(
                     f'{self.label} told of {frames.count} chunks where '
                     f'{len(names)} were asked for'
                 )
             if isinstance(names, PositionedNames) and frames.last:
-                names.on_swarm_info(chunk_positions.crowd(frames.last))
+                names.on_swarm_info(
+                    chunk_positions.parse_swarm_info(frames.last)
+                )
 
     @contextmanager
     def first_request(
@@ -252,7 +254,9 @@ class PeerClient(Exchanges):
         ) as frames:
             yield frames
             if frames.last:
-                asked.on_swarm_size(chunk_positions.others(frames.last))
+                asked.on_swarm_size(
+                    chunk_positions.parse_swarm_size(frames.last)
+                )
 
     @contextmanager
     def _give(
@@ -263,7 +267,7 @@ class PeerClient(Exchanges):
             {'level': framing.level_for(self.rate), **document},
             framing.BLOB_MAXIMUM,
         ) as frames:
-            frames.most = most
+            frames.max_frames = most
             began, before = time.monotonic(), self.bytes_received
             yield frames
             self._measure(

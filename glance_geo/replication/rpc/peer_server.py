@@ -34,7 +34,7 @@ from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.placement import drain
 from glance_geo.replication.replicas import leases, remote_progress, shards
 from glance_geo.replication.rpc import clock_skew, framing, messages
-from glance_geo.replication.rpc.chunk_handlers import Bits
+from glance_geo.replication.rpc.chunk_handlers import ChunkHandlers
 from glance_geo.replication.rpc.rejection_counters import Refusals
 from glance_geo.replication.rpc.throttled_response import Giving
 from glance_geo.replication.rpc.vector_cache import Told
@@ -51,7 +51,7 @@ PEER_ENVIRON = 'glance_geo.peer_certificate'
 # that has a certificate: its own record, from which it learns that it must.
 _OF_BOOTSTRAP = ('/v1/records', '/v1/digest')
 _STANDING = '/v1/standing'
-BITS = framing.BITS
+BITS = framing.CHUNKS
 # The longest request of each call.
 BODY_MAXIMA = {
     '/v1/hint': 1024,
@@ -156,7 +156,7 @@ class PeerServer:
         self._hinted = hinted
         self._asked = asked
         self._digests = digests
-        self._bits = Bits(
+        self._bits = ChunkHandlers(
             site, log, store, ledgers or SeedingLogs(node_name(site))
         )
         self._told = Told()
@@ -170,7 +170,7 @@ class PeerServer:
             '/v1/hint': self._hint,
             '/v1/records': self._records,
             BITS: paced(self._bits.named),
-            framing.PARTS: paced(self._bits.placed),
+            framing.PARTS: paced(self._bits.serve_by_position),
             '/v1/home': self._home,
             '/v1/digest': self._digest,
             '/v1/ranges': self._ranges,
@@ -225,7 +225,9 @@ class PeerServer:
                 document,
             )
             INCIDENTS.succeeded(f'Call {request.path_info}')
-            answer.headers[clock_skew.HEADER] = clock_skew.text(time.time())
+            answer.headers[clock_skew.HEADER] = clock_skew.format_date(
+                time.time()
+            )
             return answer
         except errors.PeerMisbehaved as error:
             if caller is not None:

@@ -22,7 +22,10 @@ import httpx
 
 from glance_geo.replication.pki import identity, tls_errors
 from glance_geo.replication.pki.credentials import TLS
-from glance_geo.replication.rpc.deadlines import Pace, Patience
+from glance_geo.replication.rpc.deadlines import (
+    MinimumRatePolicy,
+    TimeAllowance,
+)
 
 _SLOW = 'it is too slow'
 _ENDLESS = 'it does not come to an end'
@@ -50,26 +53,28 @@ class Turn(threading.local):
     :ivar sent: when the request was: not before there was a connection
     """
 
-    asking = answering = Patience(Pace())
+    asking = answering = TimeAllowance(MinimumRatePolicy())
     ends = float('inf')
     sent = 0.0
 
     @contextlib.contextmanager
-    def of(self, pace: Pace, answer_within: float) -> Iterator[None]:
+    def of(
+        self, pace: MinimumRatePolicy, answer_within: float
+    ) -> Iterator[None]:
         """Begin an exchange, whose answer must begin within some seconds."""
         before = self.asking, self.answering, self.ends
         self.sent = time.monotonic()
         self.ends = self.sent + pace.limit
-        self.asking = Patience(pace)
-        self.answering = Patience(pace.without_credit(answer_within))
+        self.asking = TimeAllowance(pace)
+        self.answering = TimeAllowance(pace.fixed_timeout(answer_within))
         try:
             yield
         finally:
             self.asking, self.answering, self.ends = before
 
-    def answered(self, pace: Pace) -> None:
+    def answered(self, pace: MinimumRatePolicy) -> None:
         """The answer has begun; now its body is waited for."""
-        self.answering = Patience(pace)
+        self.answering = TimeAllowance(pace)
 
 
 class _Link(httpcore.NetworkStream):
@@ -83,7 +88,7 @@ class _Link(httpcore.NetworkStream):
 
     def _wait(
         self,
-        patience: Patience,
+        patience: TimeAllowance,
         timeout: float | None,
         step: Callable[[], Any],
         length: Callable[[Any], int],
