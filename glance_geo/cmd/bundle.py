@@ -117,7 +117,7 @@ class BundleCreate(_BundleCommand):
     def take_action(self, parsed_args):
         conf = self.app.configuration()
         store = stores.chunk_store(conf)
-        builder = bundles.Maker(
+        builder = bundles.BundleBuilder(
             conf[options.GROUP].site_name,
             metadata.records(conf),
             store,
@@ -128,7 +128,7 @@ class BundleCreate(_BundleCommand):
         finally:
             store.close()
         self.report(*_format_create_warnings(result))
-        self.exit_code = 1 if result.not_here or result.left_out else 0
+        self.exit_code = 1 if result.unavailable or result.omitted else 0
         return _CREATE_COLUMNS, (
             str(parsed_args.directory),
             *dataclasses.astuple(result),
@@ -148,7 +148,7 @@ class BundleCreate(_BundleCommand):
         plan = builder.plan(site, extra_ids, inventory)
         if parsed_args.dry_run:
             return builder.estimate(site, plan)
-        if parsed_args.fetch and plan.not_here:
+        if parsed_args.fetch and plan.unavailable:
             failures = builder.fetch(
                 plan, local.local_agent(conf), ProgressBars()
             )
@@ -172,17 +172,17 @@ def _format_images(ids):
 
 def _format_create_warnings(result):
     """Yield a message with advice for the data that a new bundle lacks."""
-    if result.not_here:
+    if result.unavailable:
         yield (
             f'This node has no complete replica of '
-            f'{_format_images(result.not_here)}, so the bundle has only the '
+            f'{_format_images(result.unavailable)}, so the bundle has only the '
             f'data that is present. Use --fetch to download the rest from '
             f'other sites first.'
         )
-    if result.left_out:
+    if result.omitted:
         yield (
             f'The medium has no free space for '
-            f'{_format_images(result.left_out)}. Create another bundle on a '
+            f'{_format_images(result.omitted)}. Create another bundle on a '
             f'second medium, or after this bundle has been imported.'
         )
 
@@ -207,23 +207,23 @@ class BundleImport(_BundleCommand):
         conf = self.app.configuration()
         store = stores.chunk_store(conf)
         store_name, _ = store_options.store_directory(conf)
-        node = bundle_import.Node(
+        node = bundle_import.ImportTarget(
             conf[options.GROUP].site_name,
             metadata.records(conf),
             store,
             conf[store_name].geo_dedup_scope == 'site',
         )
         try:
-            bundle = bundle_import.opened(
+            bundle = bundle_import.open_bundle(
                 parsed_args.directory,
                 node,
                 agent.credentials(conf).signer,
                 agent.admission_check(conf),
             )
             result = (
-                bundle_import.planned(bundle, node)
+                bundle_import.plan_import(bundle, node)
                 if parsed_args.dry_run
-                else bundle_import.take(
+                else bundle_import.import_bundle(
                     bundle,
                     node,
                     local.local_agent(conf),

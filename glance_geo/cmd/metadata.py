@@ -60,7 +60,9 @@ class MetadataImport(output.ShowOne):
         from glance_geo.operations import metadata as operations
 
         records = metadata.installed_data_api(self.app.configuration()).records
-        result = operations.take_in(records, parsed_args.file, ProgressBars())
+        result = operations.import_file(
+            records, parsed_args.file, ProgressBars()
+        )
         return ('Records', 'Changed'), (result.records, result.changed)
 
 

@@ -69,8 +69,8 @@ class QuarantineList(output.Lister):
     def take_action(self, parsed_args):
         records = metadata.records(self.app.configuration())
         return _QUARANTINE_COLUMNS, [
-            _make_quarantine_row(entry, quarantine.advice(entry))
-            for entry in quarantine.found(records)
+            _make_quarantine_row(entry, quarantine.suggest_action(entry))
+            for entry in quarantine.list_entries(records)
         ]
 
 
@@ -97,7 +97,7 @@ class QuarantineShow(_QuarantineEntryCommand, output.ShowOne):
     examples = ('quarantine show $ID',)
 
     def take_action(self, parsed_args):
-        details = quarantine.details(
+        details = quarantine.get_details(
             metadata.records(self.app.configuration()), parsed_args.id
         )
         return (*_QUARANTINE_COLUMNS, 'Bytes', 'Values'), (

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Taking the chunks of a bundle that images here need, as if these were
-pulled: kept for each image, within the room for copies."""
+"""Imports the chunks of a bundle into the local chunk store.
+
+The chunks are treated like a download from another site: they are stored as
+replicas of specific images, and only within the space available for replicas.
+"""
 
 from __future__ import annotations
 
@@ -13,65 +16,74 @@ from typing import NamedTuple
 from glance_geo.core import errors, units
 from glance_geo.core.interfaces.progress import ProgressReporter
 from glance_geo.operations import bundle_files
-from glance_geo.operations.bundle_files import Bundle, Carried, ChunkFile
+from glance_geo.operations.bundle_files import Bundle, BundleImage, ChunkFile
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.session import WriteSession
 
-Wanted = dict[str, set[bytes]]
-"""Project -> names of chunks that its images lack."""
+NeededChunks = dict[str, set[bytes]]
+"""Project ID -> names of the chunks that the project's images are missing."""
 
 
 @dataclasses.dataclass(frozen=True)
-class Image:
-    """An image whose bits are taken. There may be very many.
+class ImportCandidate:
+    """An image whose data is to be imported from an offline replication
+    bundle.
 
-    :ivar read_as: the id by which readers have them
-    :ivar fresh: nothing of it was kept here before
+    Instances are kept small, because a bundle can contain very many images.
+
+    :ivar entry: the image's entry in the bundle
+    :ivar location_image_id: image ID under which the chunk store keeps the
+        data
+    :ivar project: project whose chunks the image shares; '' for all projects
+    :ivar is_new: the node had no replica of the image before the import
     """
 
-    carried: Carried
-    read_as: str
+    entry: BundleImage
+    location_image_id: str
     project: str
-    fresh: bool
+    is_new: bool
 
     @property
     def id(self) -> str:
-        return self.carried.image
+        """The image's ID."""
+        return self.entry.image
 
     @property
     def key(self) -> tuple[str, bytes]:
-        return self.read_as, self.carried.manifest
+        """The (image ID, manifest ID) of the replica in the chunk store."""
+        return self.location_image_id, self.entry.manifest
 
 
-class _Look(NamedTuple):
-    """What is here of an image.
+class _LocalStatus(NamedTuple):
+    """The local availability of an image's chunks.
 
-    :ivar total: how many chunks it has, as far as its manifest is here
-    :ivar missing: those of them that are not here
-    :ivar is_whole: all of it is here
+    :ivar total: number of chunks in the locally available parts of the
+        manifest
+    :ivar missing: names of those chunks that are not stored locally
+    :ivar is_complete: the manifest and all chunks are stored locally
     """
 
-    image: Image
+    image: ImportCandidate
     total: int
     missing: set[bytes]
     is_whole: bool
 
 
-class Bits:
-    """Takes the chunks of a bundle that images here need.
+class ChunkImporter:
+    """Copies the chunks that images need from a bundle into the chunk store.
 
-    :ivar stored_bytes: of those that were not here
-    :ivar damaged: what is wrong with the files
+    :ivar stored_bytes: size of the chunks that were added to the store
+    :ivar damaged: one error message for each damaged file of the bundle
     """
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         bundle: Bundle,
         store: ChunkStore,
         progress: ProgressReporter,
     ):
-        self._folder = folder
+        self._directory = directory
         self._bundle = bundle
         self._store = store
         self._progress = progress
@@ -79,145 +91,166 @@ class Bits:
         self.damaged: list[str] = []
 
     def take(
-        self, images: Sequence[Image], refused: dict[str, str]
+        self, images: Sequence[ImportCandidate], rejected: dict[str, str]
     ) -> set[tuple[str, bytes]]:
-        """Take what images need; return those that lack something still.
+        """Import the missing chunks of the images from the bundle.
 
-        :param refused: gets those that do not fit
+        :param rejected: receives image ID -> reason for images that do not fit
+        :returns: (image ID, manifest ID) of the images that are still
+            incomplete
+        :raises StoreFull: the chunk store ran out of space
         """
         images = [
-            # Some of it may be here since long, among other chunks.
+            # An existing replica keeps the project under which it was stored.
             dataclasses.replace(
-                each, project=self._store.add_replica(*each.key, each.project)
+                image,
+                project=self._store.add_replica(*image.key, image.project),
             )
-            for each in images
+            for image in images
         ]
-        for _ in range(2):  # manifests first, then the segments that they name
-            wanted: Wanted = {}
-            for found in self._look(images):
-                its = wanted.setdefault(found.image.project, set())
-                its |= found.missing
-            self._bring(bundle_files.TABLES, wanted)
-        fitting, wanted = self._fit(images, refused)
-        self._bring(bundle_files.CHUNKS, wanted)
-        return self._incomplete(fitting)
+        for _ in range(2):  # manifests first, then the segments that they list
+            needed: NeededChunks = {}
+            for status in self._look(images):
+                project_chunks = needed.setdefault(status.image.project, set())
+                project_chunks |= status.missing
+            self._import_files(bundle_files.TABLES, needed)
+        fitting, needed = self._select_fitting(images, rejected)
+        self._import_files(bundle_files.CHUNKS, needed)
+        return self._find_incomplete(fitting)
 
-    def _look(self, images: Iterable[Image]) -> Iterator[_Look]:
-        """Yield what is here of each image. That stays from now on."""
-        for project, its in itertools.groupby(
-            sorted(images, key=lambda each: each.project),
-            lambda each: each.project,
+    def _look(
+        self, images: Iterable[ImportCandidate]
+    ) -> Iterator[_LocalStatus]:
+        """Yield each image's local status, and protect its stored chunks from
+        GC.
+        """
+        for project, project_images in itertools.groupby(
+            sorted(images, key=lambda image: image.project),
+            lambda image: image.project,
         ):
             session = self._store.session(project, True)
             try:
-                for each in its:
-                    yield self._look_at(each, session)
+                for image in project_images:
+                    yield self._inspect_image(image, session)
                 session.commit()
             except BaseException:
                 session.abort()
                 raise
 
-    def _look_at(self, image: Image, session: WriteSession) -> _Look:
+    def _inspect_image(
+        self, image: ImportCandidate, session: WriteSession
+    ) -> _LocalStatus:
         view = self._store.view([image.key[0]], image.key[1])
         before = 0
         while True:
-            count, missing, is_whole = 0, set[bytes](), True
+            count, missing, is_complete = 0, set[bytes](), True
             for names, has_all in view.walk():
                 count += len(names)
                 missing.update(session.unknown(names))
-                is_whole &= has_all
-            # Parts of the manifest that all projects share can be read for
-            # this one only now.
-            if is_whole or missing or count == before:
-                return _Look(image, count, missing, is_whole and not missing)
+                is_complete &= has_all
+            # Manifest segments that all projects share have only now become
+            # readable for this project, so walk again.
+            if is_complete or missing or count == before:
+                return _LocalStatus(
+                    image, count, missing, is_complete and not missing
+                )
             before = count
 
-    def _fit(
-        self, images: Iterable[Image], refused: dict[str, str]
-    ) -> tuple[list[Image], Wanted]:
-        """Return the images for which there is room, and what they lack: none
-        is begun that can't become whole."""
-        fitting: list[Image] = []
-        wanted: Wanted = {}
-        room = self._store.capacity().free_for_replicas
-        for each, total, missing, _ in self._look(images):
-            its = wanted.setdefault(each.project, set())
-            missing -= its
-            need = each.carried.stored * len(missing) // max(1, total)
-            if need > room:
-                refused[each.id] = (
-                    f'it takes {units.size(need)} more, and there is room for '
-                    f'{units.size(max(0, room))} of copies'
-                )
-                if each.fresh:
-                    self._store.drop_replica(*each.key)
-                continue
-            room -= need
-            its |= missing
-            fitting.append(each)
-        return fitting, wanted
+    def _select_fitting(
+        self, images: Iterable[ImportCandidate], rejected: dict[str, str]
+    ) -> tuple[list[ImportCandidate], NeededChunks]:
+        """Return the images that fit into the store, and their missing chunks.
 
-    def _incomplete(self, images: Iterable[Image]) -> set[tuple[str, bytes]]:
-        """Return the images that lack something; note that the others are
-        whole, for the agent to know."""
-        found = set()
-        for each in self._look(images):
-            image, manifest = each.image.key
-            if each.is_whole:
+        An image is not started unless there is enough space to complete it.
+        """
+        fitting: list[ImportCandidate] = []
+        needed: NeededChunks = {}
+        free_bytes = self._store.capacity().free_for_replicas
+        for image, total, missing, _ in self._look(images):
+            project_chunks = needed.setdefault(image.project, set())
+            missing -= project_chunks
+            required_bytes = image.entry.stored * len(missing) // max(1, total)
+            if required_bytes > free_bytes:
+                rejected[image.id] = (
+                    f'the image needs {units.size(required_bytes)} more, but only '
+                    f'{units.size(max(0, free_bytes))} is free for replicas'
+                )
+                if image.is_new:
+                    self._store.drop_replica(*image.key)
+                continue
+            free_bytes -= required_bytes
+            project_chunks |= missing
+            fitting.append(image)
+        return fitting, needed
+
+    def _find_incomplete(
+        self, images: Iterable[ImportCandidate]
+    ) -> set[tuple[str, bytes]]:
+        """Return the incomplete images, and record the others as complete.
+
+        The agent reads that record from the chunk store.
+        """
+        incomplete = set()
+        for status in self._look(images):
+            image, manifest = status.image.key
+            if status.is_whole:
                 self._store.count([image], manifest)
             else:
-                found.add((image, manifest))
-        return found
+                incomplete.add((image, manifest))
+        return incomplete
 
     # -- files ------------------------------------------------------------
-    def _bring(self, kind: str, wanted: Wanted) -> None:
-        """Store what is wanted of the files of a kind; one that is damaged
-        holds up no other."""
+    def _import_files(self, kind: str, needed: NeededChunks) -> None:
+        """Store the needed chunks from all files of one kind; skip damaged
+        files.
+        """
         names = self._bundle.of(kind)
         total = sum(self._bundle.files[name] for name in names)
         done = 0
         for name in names:
-            if not any(wanted.values()):
+            if not any(needed.values()):
                 break
             self._progress(kind, done, total)
             try:
-                with ChunkFile(self._folder / name) as file:
-                    self._take_file(file, wanted)
+                with ChunkFile(self._directory / name) as file:
+                    self._import_file(file, needed)
             except errors.BundleInvalid as error:
                 if str(error) not in self.damaged:
                     self.damaged.append(str(error))
             done += self._bundle.files[name]
         self._progress(kind, total, total)
 
-    def _take_file(self, file: ChunkFile, wanted: Wanted) -> None:
-        """Store what is wanted of a file; durable when this returns."""
-        needs = {
-            project: found
-            for project, its in wanted.items()
-            if (found := its.intersection(file.names))
+    def _import_file(self, file: ChunkFile, needed: NeededChunks) -> None:
+        """Store the needed chunks of one file durably."""
+        needed_from_file = {
+            project: in_file
+            for project, names in needed.items()
+            if (in_file := names.intersection(file.names))
         }
-        if not needs:
+        if not needed_from_file:
             return
-        # What all projects share, each of them finds.
-        shared = needs.get('', set())
-        writers = _Writers(self._store)
+        # A chunk that all projects share does not need a copy per project.
+        shared = needed_from_file.get('', set())
+        writers = _ProjectWriters(self._store)
         try:
             with writers:
                 for name, data in file.chunks():
-                    for project, its in needs.items():
-                        if name in its and not (project and name in shared):
+                    for project, names in needed_from_file.items():
+                        if name in names and not (project and name in shared):
                             writers.put(project, name, data)
         finally:
             self.stored_bytes += writers.stored_bytes
-        for project, its in needs.items():
-            wanted[project] -= its
+        for project, names in needed_from_file.items():
+            needed[project] -= names
 
 
-class _Writers:
-    """Writes chunks of several projects. What came is kept, also of a file
-    that is damaged further on.
+class _ProjectWriters:
+    """Writes chunks with one session per project.
 
-    :ivar stored_bytes: of chunks that were not here
+    If a bundle file turns out to be damaged, the chunks read so far are
+    committed.
+
+    :ivar stored_bytes: size of the chunks that were added to the store
     """
 
     def __init__(self, store: ChunkStore):
@@ -226,9 +259,9 @@ class _Writers:
         self.stored_bytes = 0
 
     def put(self, project: str, name: bytes, data: bytes) -> None:
-        """Take a chunk that was verified.
+        """Store a chunk whose hash has been verified.
 
-        :raises StoreFull: there is no room
+        :raises StoreFull: the chunk store ran out of space
         """
         if project not in self._sessions:
             self._sessions[project] = self._store.session(project, True)
@@ -236,7 +269,7 @@ class _Writers:
             name, *self._store.compress(data), len(data)
         )
 
-    def __enter__(self) -> _Writers:
+    def __enter__(self) -> _ProjectWriters:
         return self
 
     def __exit__(

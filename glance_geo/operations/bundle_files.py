@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The files of a bundle (``doc/source/formats.rst``).
+"""Reads and writes the files of a bundle (see ``doc/source/formats.rst``).
 
-They come on a medium that went through many hands. So what is read here is
-bounded, and held against the names of chunks, or against what a site signed.
+A bundle travels on removable media and is untrusted input. Every read is
+therefore limited in size, and verified against chunk hashes or the signature
+of the site that created the bundle.
 """
 
 from __future__ import annotations
@@ -29,23 +30,31 @@ from glance_geo.replication.rpc import framing
 
 BUNDLE, RECORDS = 'bundle.geo', 'records.geo'
 TABLES, CHUNKS = 'tables', 'chunks'
-"""Kinds of files with chunks: parts of manifests, and what these list."""
+"""The kinds of chunk files: manifest segments, and the chunks that they list.
+"""
 CHUNKS_MAXIMUM = 2048
-"""Chunks in a file: 64 MiB of an image, about. So much is written again after
-a medium was full."""
+"""Maximum number of chunks in a file, about 64 MiB of image data.
+
+At most this much is written again after the medium was full.
+"""
 
 _FORMAT = 'glance_geo bundle 1'
 _PURPOSE = b'bundle\0'
 _BUNDLE_MAXIMUM = 16 * 1024 * 1024
-_PIECE = 256 * 1024
+_BLOCK_BYTES = 256 * 1024
 _FILE = re.compile(rf'(?P<kind>{TABLES}|{CHUNKS})-[0-9a-f]{{32}}\.geo')
 
 
 @dataclasses.dataclass(frozen=True)
-class Carried:
-    """An image whose bits a bundle has, as far as its site lacked them.
+class BundleImage:
+    """The entry for one image in an offline replication bundle.
 
-    :ivar stored: bytes that all of it takes in a chunk store
+    The bundle contains only those chunks that the destination site was
+    missing.
+
+    :ivar image: image ID
+    :ivar manifest: ID of the image's manifest (its chunk list)
+    :ivar stored: bytes that the complete image occupies in a chunk store
     """
 
     image: str
@@ -55,16 +64,15 @@ class Carried:
 
 @dataclasses.dataclass(frozen=True)
 class Bundle:
-    """What a site signs of a bundle.
+    """The signed table of contents of an offline replication bundle.
 
-    :ivar site: for which it is
-    :ivar made: when it was begun, in microseconds since 1970
-    :ivar base: what that site is taken to have: records with newer writes are
-        in the bundle
-    :ivar vector: up to where all writes are in them
-    :ivar records: BLAKE3 of their file; b'': there is none
-    :ivar files: names of files with chunks -> their sizes; first those with
-        parts of manifests
+    :ivar site: name of the destination site
+    :ivar made: start of the bundle's creation, in microseconds since 1970
+    :ivar base: version vector that the destination is assumed to have; the
+        bundle contains the records with newer writes
+    :ivar vector: version vector up to which the bundle's records are complete
+    :ivar records: BLAKE3 hash of the records file; b'' if there is none
+    :ivar files: chunk file name -> size in bytes; manifest files come first
     """
 
     site: str
@@ -72,31 +80,38 @@ class Bundle:
     base: Context
     vector: Context
     records: bytes
-    images: Sequence[Carried]
+    images: Sequence[BundleImage]
     files: Mapping[str, int]
 
     def of(self, kind: str) -> list[str]:
-        """Return the names of the files of a kind."""
+        """Return the names of the chunk files of one kind, ``TABLES`` or
+        ``CHUNKS``.
+        """
         return [name for name in self.files if kind_of(name) == kind]
 
 
 def kind_of(name: str) -> str | None:
-    """Return the kind of a file with chunks; None: it is none."""
+    """Return ``TABLES`` or ``CHUNKS`` for the name of a bundle's chunk file.
+
+    :returns: None if the name is not that of a chunk file
+    """
     match = _FILE.fullmatch(name)
     return None if match is None else match['kind']
 
 
-# -- any file -----------------------------------------------------------------
-def put(path: Path, pieces: Iterable[bytes]) -> None:
-    """Write a file that has its name only when it is whole, and durable but
-    for the name.
+# -- file access --------------------------------------------------------------
+def write_atomically(path: Path, pieces: Iterable[bytes]) -> None:
+    """Write a file atomically, through a temporary file that is synced and
+    renamed.
 
-    :raises DiskFull: its disk has no room left
+    The caller must sync the directory to make the new name durable.
+
+    :raises DiskFull: the disk is full
     """
     part = path.with_name(f'{path.name}.part')
     part.unlink(missing_ok=True)
     try:
-        # A new one: behind a name that is there could be any file.
+        # Create it exclusively: an existing name could be a link to any file.
         with open(
             part, 'xb', opener=ownership.opener_with_mode(0o600)
         ) as file:
@@ -109,14 +124,15 @@ def put(path: Path, pieces: Iterable[bytes]) -> None:
         raise
 
 
-def opened(path: Path) -> IO[bytes]:
-    """Open a file of a bundle.
+def open_file(path: Path) -> IO[bytes]:
+    """Open a file of a bundle for reading, without following a symbolic link.
 
-    :raises BundleInvalid: it is not there, or no file
+    :raises BundleInvalid: the file is missing, unreadable or not a regular
+        file
     """
     try:
-        # Not a link to another file, nor a pipe that never gives anything.
-        file = open(path, 'rb', opener=_not_linked)
+        # Reject symbolic links, and do not block on a named pipe.
+        file = open(path, 'rb', opener=_open_nofollow)
     except OSError as error:
         advice = (
             ownership.permission_hint(path, os.R_OK)
@@ -128,42 +144,46 @@ def opened(path: Path) -> IO[bytes]:
         ) from error
     if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
         file.close()
-        raise errors.BundleInvalid(f'{path} is no file')
+        raise errors.BundleInvalid(f'{path} is not a regular file')
     return file
 
 
-def _not_linked(path: str, flags: int) -> int:
+def _open_nofollow(path: str, flags: int) -> int:
     return os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK)
 
 
-def _read(file: IO[bytes], most: int) -> bytes:
+def _read(file: IO[bytes], max_bytes: int) -> bytes:
     try:
-        return file.read(most)
-    except OSError as error:  # media wear out
+        return file.read(max_bytes)
+    except OSError as error:  # removable media can fail
         raise errors.BundleInvalid(f'{file.name}: {error.strerror}') from error
 
 
-def pieces(file: IO[bytes]) -> Iterator[bytes]:
-    """Yield the rest of a file.
+def read_blocks(file: IO[bytes]) -> Iterator[bytes]:
+    """Return an iterator over the rest of a file, in blocks of up to 256 KiB.
 
-    :raises BundleInvalid: it can't be read
+    :raises BundleInvalid: during iteration, if the file cannot be read
     """
-    return iter(lambda: _read(file, _PIECE), b'')
+    return iter(lambda: _read(file, _BLOCK_BYTES), b'')
 
 
-# -- what the site signs ------------------------------------------------------
-def sign(folder: Path, bundle: Bundle, signer: Signer) -> None:
-    """Make a bundle whole: without this file there is none.
+# -- signed table of contents -------------------------------------------------
+def sign(directory: Path, bundle: Bundle, signer: Signer) -> None:
+    """Complete a bundle by writing its signed table of contents.
 
-    :raises ConfigurationInvalid: as ``signed``
+    A directory without this file is not a valid bundle.
+
+    :raises ConfigurationInvalid: the site's key cannot sign, or the bundle
+        lists too many images
     """
-    put(folder / BUNDLE, [signed(bundle, signer)])
+    write_atomically(directory / BUNDLE, [encode_signed(bundle, signer)])
 
 
-def signed(bundle: Bundle, signer: Signer) -> bytes:
-    """Return what a site signs of a bundle, with its signature.
+def encode_signed(bundle: Bundle, signer: Signer) -> bytes:
+    """Serialize a bundle's table of contents, and sign it with the site's key.
 
-    :raises ConfigurationInvalid: the site can't sign, or there is too much
+    :raises ConfigurationInvalid: the site's key cannot sign, or the bundle
+        lists too many images
     """
     body = framing.pack(
         {
@@ -173,17 +193,18 @@ def signed(bundle: Bundle, signer: Signer) -> bytes:
             'base': bundle.base,
             'vector': bundle.vector,
             'records': bundle.records,
-            'images': [each.image for each in bundle.images],
-            'manifests': b''.join(each.manifest for each in bundle.images),
-            'stored': [each.stored for each in bundle.images],
+            'images': [entry.image for entry in bundle.images],
+            'manifests': b''.join(entry.manifest for entry in bundle.images),
+            'stored': [entry.stored for entry in bundle.images],
             'files': dict(bundle.files),
         }
     )
     signature = signer.sign(_PURPOSE + body)
     if signature is None:
         raise errors.ConfigurationInvalid(
-            '[glance_geo] key_file is of another kind than "glance-geo site '
-            'init" makes: nothing can be signed with it'
+            'cannot sign the bundle: [glance_geo] key_file has an '
+            'unsupported key type; use a key created by "glance-geo site '
+            'init"'
         )
     data = framing.pack([body, *signature])
     if len(data) > _BUNDLE_MAXIMUM:
@@ -193,32 +214,39 @@ def signed(bundle: Bundle, signer: Signer) -> bytes:
     return data
 
 
-def read(folder: Path, signer: Signer) -> tuple[Bundle, Certificate]:
-    """Return the bundle in a folder, and the certificate of who signed it.
+def read(directory: Path, signer: Signer) -> tuple[Bundle, Certificate]:
+    """Read and verify a bundle's table of contents.
 
-    :param signer: of this site: it knows whom to trust
-    :raises BundleInvalid: there is none that is whole
-    :raises PeerRefused: no site signed it that an authority here knows
+    :param signer: this site's signer, which knows the trusted CAs
+    :returns: the table of contents, and the certificate of the site that
+        signed it
+    :raises BundleInvalid: the bundle is missing, incomplete or damaged
+    :raises PeerRefused: the signature is not from a site with a trusted
+        certificate
     """
     try:
-        file = opened(folder / BUNDLE)
+        file = open_file(directory / BUNDLE)
     except errors.BundleInvalid as error:
         if isinstance(error.__cause__, PermissionError):
-            raise  # there is one, perhaps
+            raise  # the bundle may exist, but is not readable
         raise errors.BundleInvalid(
-            f'{folder} has no bundle that was finished ({error}): repeat '
-            f'"glance-geo bundle create" where it was made'
+            f'{directory} contains no completed bundle ({error}): run '
+            '"glance-geo bundle create" again at the source site'
         ) from error
     with file:
         data = _read(file, _BUNDLE_MAXIMUM + 1)
     try:
-        found = framing.unpack(data, _BUNDLE_MAXIMUM)
-        body, certificate, signature = found
-        if not all(isinstance(each, bytes) for each in found):
-            raise ValueError('it is none')
-        # Nothing of it is looked at before.
-        its = signer.who(_PURPOSE + body, Signed(certificate, signature))
-        return _bundle(framing.unpack(body, _BUNDLE_MAXIMUM)), its
+        envelope = framing.unpack(data, _BUNDLE_MAXIMUM)
+        body, certificate, signature = envelope
+        if not all(isinstance(part, bytes) for part in envelope):
+            raise ValueError('it is not a signed bundle')
+        # Verify the signature before parsing the body.
+        signer_certificate = signer.who(
+            _PURPOSE + body, Signed(certificate, signature)
+        )
+        return _parse_bundle(
+            framing.unpack(body, _BUNDLE_MAXIMUM)
+        ), signer_certificate
     except (
         AttributeError,
         KeyError,
@@ -227,55 +255,58 @@ def read(folder: Path, signer: Signer) -> tuple[Bundle, Certificate]:
         errors.PeerMisbehaved,
     ) as error:
         raise errors.BundleInvalid(
-            f'{folder / BUNDLE} is damaged, or of another release: {error}'
+            f'{directory / BUNDLE} is damaged or was created by another '
+            f'release: {error}'
         ) from error
 
 
-def _bundle(found: Mapping[str, Any]) -> Bundle:
-    if found['format'] != _FORMAT:
-        raise ValueError('another release made it')
+def _parse_bundle(document: Mapping[str, Any]) -> Bundle:
+    if document['format'] != _FORMAT:
+        raise ValueError('unsupported bundle format')
     images, manifests, stored = (
-        found[name] for name in ('images', 'manifests', 'stored')
+        document[name] for name in ('images', 'manifests', 'stored')
     )
     if not (
-        fields.is_name(found['site'])
-        and fields.is_count(found['made'])
-        and isinstance(found['records'], bytes)
+        fields.is_name(document['site'])
+        and fields.is_count(document['made'])
+        and isinstance(document['records'], bytes)
         and isinstance(manifests, bytes)
         and len(images) == len(stored)
         and len(images) * NAME_BYTES == len(manifests)
         and all(
-            isinstance(each, str) and validation.is_key(f'image/{each}')
-            for each in images
+            isinstance(image_id, str)
+            and validation.is_key(f'image/{image_id}')
+            for image_id in images
         )
-        and all(map(fields.is_count, (*stored, *found['files'].values())))
+        and all(map(fields.is_count, (*stored, *document['files'].values())))
     ):
-        raise ValueError('it says what no site would')
-    units.moment(found['made'])  # it is shown, once all was taken
-    for name in found['files']:
-        if kind_of(name) is None:  # it becomes a path
-            raise ValueError(f'there is no file {name!r:.99} in a bundle')
+        raise ValueError('the table of contents has invalid fields')
+    # fail now, not when it is displayed after the import
+    units.moment(document['made'])
+    for name in document['files']:
+        if kind_of(name) is None:  # the name is used as a path
+            raise ValueError(f'invalid file name {name!r:.99} in the bundle')
     return Bundle(
-        found['site'],
-        found['made'],
-        validation.parse_vector(found['base']),
-        validation.parse_vector(found['vector']),
-        found['records'],
+        document['site'],
+        document['made'],
+        validation.parse_vector(document['base']),
+        validation.parse_vector(document['vector']),
+        document['records'],
         [
-            Carried(
+            BundleImage(
                 image,
-                manifests[place * NAME_BYTES : (place + 1) * NAME_BYTES],
-                stored[place],
+                manifests[index * NAME_BYTES : (index + 1) * NAME_BYTES],
+                stored[index],
             )
-            for place, image in enumerate(images)
+            for index, image in enumerate(images)
         ],
-        found['files'],
+        document['files'],
     )
 
 
 # -- records ------------------------------------------------------------------
-def write_records(folder: Path, encoded: Iterable[bytes]) -> bytes:
-    """Write records; return the BLAKE3 of their file."""
+def write_records(directory: Path, encoded: Iterable[bytes]) -> bytes:
+    """Write encoded records to a bundle, and return the file's BLAKE3 hash."""
     hasher = blake3.blake3()
 
     def hashed() -> Iterator[bytes]:
@@ -283,51 +314,59 @@ def write_records(folder: Path, encoded: Iterable[bytes]) -> bytes:
             hasher.update(piece)
             yield piece
 
-    put(folder / RECORDS, hashed())
+    write_atomically(directory / RECORDS, hashed())
     return hasher.digest()
 
 
-def read_records(folder: Path, digest: bytes) -> IO[bytes]:
-    """Return a copy of the records, which are as they were signed: a medium
-    may give something else when it is read again.
+def read_records(directory: Path, digest: bytes) -> IO[bytes]:
+    """Copy a bundle's records to a temporary file, verify the copy and return
+    it.
 
-    :raises BundleInvalid: they are others
-    :raises DiskFull: the folder for temporary files has no room
+    The copy is needed because an untrusted medium could return different data
+    on a second read.
+
+    :param digest: expected BLAKE3 hash, from the signed table of contents
+    :raises BundleInvalid: the file is unreadable or does not match the hash
+    :raises DiskFull: the directory for temporary files is full
     """
     hasher = blake3.blake3()
     copy = tempfile.TemporaryFile()
-    with opened(folder / RECORDS) as file:
+    with open_file(directory / RECORDS) as file:
 
         def hashed() -> Iterator[bytes]:
-            for piece in pieces(file):
+            for piece in read_blocks(file):
                 hasher.update(piece)
                 yield piece
 
         free_space.write(hashed(), copy, 'the records are copied to $TMPDIR')
     if hasher.digest() != digest:
         raise errors.BundleInvalid(
-            f'{folder / RECORDS} is not as it was signed: copy the bundle '
-            f'again'
+            f"{directory / RECORDS} does not match the bundle's signature: "
+            'copy the bundle again'
         )
     return copy
 
 
-def records(file: IO[bytes]) -> Iterator[bytes]:
-    """Yield the encoded records of a file, from its beginning.
+def iter_records(file: IO[bytes]) -> Iterator[bytes]:
+    """Yield the encoded records of a bundle's records file, from its start.
 
-    :raises Unreachable, PeerMisbehaved: it is cut short, or damaged
+    :raises Unreachable: the file is truncated
+    :raises PeerMisbehaved: the file is damaged
     """
     file.seek(0)
-    yield from framing.FrameReader(pieces(file), framing.RECORD_MAXIMUM)
+    yield from framing.FrameReader(read_blocks(file), framing.RECORD_MAXIMUM)
 
 
 # -- chunks -------------------------------------------------------------------
 def write_chunks(
-    folder: Path, kind: str, names: Sequence[bytes], data: Iterable[bytes]
+    directory: Path, kind: str, names: Sequence[bytes], data: Iterable[bytes]
 ) -> tuple[str, int]:
-    """Write some chunks to a file; return its name and size.
+    """Write chunks to a new file of a bundle; return its name and size in
+    bytes.
 
-    :param data: of each; b'' for one that is damaged here
+    :param kind: ``TABLES`` for manifest segments, ``CHUNKS`` for image data
+    :param names: the chunks' content hashes
+    :param data: content of each chunk; b'' for a chunk that is damaged locally
     """
     head = b''.join(names)
     name = f'{kind}-{blake3.blake3(head).hexdigest()[:32]}.geo'
@@ -336,35 +375,37 @@ def write_chunks(
         yield head
         yield from data
 
-    put(folder / name, framing.frames(frames(), b''))
-    return name, (folder / name).stat().st_size
+    write_atomically(directory / name, framing.frames(frames(), b''))
+    return name, (directory / name).stat().st_size
 
 
 class ChunkFile:
-    """A file with chunks.
+    """Reads one chunk file of a bundle. Use it as a context manager.
 
-    :ivar names: of those that it has
-    :raises BundleInvalid: it has none
+    :ivar names: content hashes of the chunks in the file
+    :raises BundleInvalid: the file is missing, or its header is invalid
     """
 
     def __init__(self, path: Path):
         self._path = path
-        self._file = opened(path)
+        self._file = open_file(path)
         self._frames = framing.FrameReader(
-            pieces(self._file), framing.BLOB_MAXIMUM
+            read_blocks(self._file), framing.BLOB_MAXIMUM
         )
         self._frames.most = 1 + CHUNKS_MAXIMUM
-        self._each = iter(self._frames)
+        self._frame_iterator = iter(self._frames)
         try:
             head = self._next()
             if len(head) % NAME_BYTES or not head:
-                raise errors.BundleInvalid(f'{path} names no chunks')
+                raise errors.BundleInvalid(
+                    f'{path} is damaged: its chunk list is empty or malformed'
+                )
         except BaseException:
             self._file.close()
             raise
         self.names = [
-            head[at : at + NAME_BYTES]
-            for at in range(0, len(head), NAME_BYTES)
+            head[offset : offset + NAME_BYTES]
+            for offset in range(0, len(head), NAME_BYTES)
         ]
 
     def __enter__(self) -> ChunkFile:
@@ -375,7 +416,7 @@ class ChunkFile:
 
     def _next(self) -> bytes:
         try:
-            return next(self._each)
+            return next(self._frame_iterator)
         except (
             StopIteration,
             errors.Unreachable,
@@ -386,16 +427,18 @@ class ChunkFile:
             ) from error
 
     def chunks(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yield (name, bytes) of each, verified; not of those that were
-        damaged where the file was made. For once.
+        """Yield (name, data) for each chunk, after verifying its hash.
 
-        :raises BundleInvalid: the rest can't be read
+        Chunks that were damaged at the source site are skipped. The file can
+        be iterated only once.
+
+        :raises BundleInvalid: the rest of the file is damaged or unreadable
         """
         for name in self.names:
             data = self._next()
             if data and name_of(data) != name:
                 raise errors.BundleInvalid(
-                    f'{self._path} is damaged: wrong bytes for chunk '
+                    f'{self._path} is damaged: hash mismatch for chunk '
                     f'{name.hex()}'
                 )
             if data:

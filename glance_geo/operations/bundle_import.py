@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Taking in a bundle that another site made for this one.
+"""Imports a bundle that another site created for this site.
 
-The bits come first, and the records then: so no image is listed here before it
-can be read, and the agent finds all of it instead of fetching it by a link.
-What the bundle says is believed as far as a peer is that sends the same.
+Image data is imported before the records. An image is therefore never listed
+before it can be read, and the agent does not download it over the network. The
+bundle is trusted exactly as much as a peer that sends the same data.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from glance_geo.core.topology import incarnation_site
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import bundle_files
-from glance_geo.operations.bundle_chunks import Bits, Image
-from glance_geo.operations.bundle_files import Bundle, Carried
+from glance_geo.operations.bundle_chunks import ChunkImporter, ImportCandidate
+from glance_geo.operations.bundle_files import Bundle, BundleImage
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.signing import Signer
 from glance_geo.replication.replicas.chunk_backend import ARRIVED
@@ -40,13 +40,13 @@ from glance_geo.replication.sync.attestations import Latest
 from glance_geo.replication.sync.pull import pull
 from glance_geo.store.chunks.chunkstore import ChunkStore
 
-# Images that are looked at, or that an agent is told of, at a time.
-_TOGETHER = 1000
+# Number of images that are examined, or reported to the agent, at a time.
+_BATCH_SIZE = 1000
 
 
 @dataclasses.dataclass(frozen=True)
-class Node:
-    """The node that takes a bundle in.
+class ImportTarget:
+    """The node that imports an offline replication bundle.
 
     :ivar site_wide: whether all projects of the site share chunks
     """
@@ -58,18 +58,20 @@ class Node:
 
 
 @dataclasses.dataclass(frozen=True)
-class Taken:
-    """What came of a bundle, or would.
+class BundleImportResult:
+    """The result of importing a bundle, or the prediction of a dry run.
 
-    :ivar maker: the site that made it
-    :ivar images: ids of those that are whole here now
-    :ivar refused: id of an image -> why its bits were not taken
-    :ivar incomplete: ids of those that lack something: it comes by a link
-    :ivar records: how many changed here
-    :ivar stored_bytes: of chunks that were not here
-    :ivar damaged: what is wrong with files of the bundle
-    :ivar full: why the chunk store took no more; '' if it did
-    :ivar behind: why this site does not write now; '' if it does
+    :ivar source_site: the site that created the bundle
+    :ivar made: creation time of the bundle, formatted for display
+    :ivar images: IDs of the images that are now complete on this node
+    :ivar rejected: image ID -> why its data was not imported
+    :ivar incomplete: IDs of the images whose remaining data must be downloaded
+    :ivar records: number of local records that changed
+    :ivar stored_bytes: size of the chunks that were added to the store
+    :ivar damaged: one error message for each damaged file of the bundle
+    :ivar store_full_error: the error if the chunk store filled up; otherwise
+        ''
+    :ivar stale_reason: why this site does not accept writes; '' if it does
     """
 
     maker: str
@@ -85,11 +87,12 @@ class Taken:
 
 
 @dataclasses.dataclass(frozen=True)
-class Opened:
-    """A bundle that this site may take.
+class VerifiedBundle:
+    """A bundle whose signature and destination have been verified for import.
 
-    :ivar maker: the site that made it
-    :ivar records: None: the engine brings them
+    :ivar source_site: the site that created the bundle
+    :ivar records: verified copy of the records file; None if the bundle has no
+        records because the metadata backend replicates them
     """
 
     folder: Path
@@ -98,63 +101,68 @@ class Opened:
     records: IO[bytes] | None
 
 
-def opened(
-    folder: Path,
-    node: Node,
+def open_bundle(
+    directory: Path,
+    node: ImportTarget,
     signer: Signer,
     check: Callable[[Certificate], object],
-) -> Opened:
-    """Return the bundle in a folder.
+) -> VerifiedBundle:
+    """Open the bundle in a directory, and verify that this site may import it.
 
-    :param check: raises PeerRefused or SiteRetired where a site is not let in
-    :raises BundleInvalid: there is none for this site that is whole
-    :raises PeerRefused, SiteRetired: nobody made it who takes part
-    :raises SiteBehind: this site's metadata is an older copy
+    :param check: raises an error unless the certificate belongs to a member
+        site
+    :raises BundleInvalid: the bundle is missing, damaged or for another site
+    :raises PeerRefused, SiteRetired: the source site is not a member
+    :raises SiteStale: this site's metadata is stale
     """
-    bundle, its = bundle_files.read(folder, signer)
-    check(its)
+    bundle, certificate = bundle_files.read(directory, signer)
+    check(certificate)
     if bundle.site != node.site:
         raise errors.BundleInvalid(
-            f'{folder} is for site {bundle.site}, and this is {node.site}'
+            f'the bundle in {directory} is for site {bundle.site}, but this '
+            f'site is {node.site}'
         )
     if node.records.stale_reason:
-        # Another site has to tell what was deleted since, and forgotten.
+        # Only a live site can report the deletions whose tombstones were
+        # garbage-collected in the meantime.
         raise errors.SiteStale(
-            f'the metadata of site {node.site} is an older copy '
-            f'({node.records.stale_reason}): take the bundle when it has synced in, '
-            f'or after "glance-geo site resume", if no other site answers'
+            f'the metadata of site {node.site} is stale '
+            f'({node.records.stale_reason}): import the bundle after the '
+            'site has synchronized, or run "glance-geo site resume" first '
+            'if no other site is reachable'
         )
-    return Opened(
-        folder,
+    return VerifiedBundle(
+        directory,
         bundle,
-        its.site,
-        bundle_files.read_records(folder, bundle.records)
+        certificate.site,
+        bundle_files.read_records(directory, bundle.records)
         if bundle.records
         else None,
     )
 
 
-# -- what the records will say ------------------------------------------------
-class _Records:
-    """The records of a bundle, as a peer that is pulled from has them."""
+# -- previewing the records ---------------------------------------------------
+class _BundleRecordSource:
+    """Presents a bundle's records through the interface of a replication peer."""
 
-    def __init__(self, found: Opened, mine: Context):
-        bundle = found.bundle
-        self.site = found.maker
-        self._file = found.records
-        self._mine = Vector(mine)
-        # It lacks what this site was taken to have. Of whose writes some are
-        # missing here, it can't say that all are here now.
-        short = {
+    def __init__(self, verified: VerifiedBundle, local_vector: Context):
+        bundle = verified.bundle
+        self.site = verified.maker
+        self._file = verified.records
+        self._local_vector = Vector(local_vector)
+        # The bundle omits the writes in its base vector. If some writes of a
+        # site are missing locally, the import must not advance that site's
+        # vector entries.
+        sites_with_gaps = {
             incarnation_site(name)
             for name, number in bundle.base.items()
-            if number > self._mine.get(name, 0)
+            if number > self._local_vector.get(name, 0)
         }
         self.last = framing.pack(
             {
                 name: number
                 for name, number in bundle.vector.items()
-                if incarnation_site(name) not in short
+                if incarnation_site(name) not in sites_with_gaps
             }
         )
 
@@ -163,189 +171,218 @@ class _Records:
         self,
         vector: dict[str, int],
         bootstrap: bool | str = False,
-        **going_on: Any,
-    ) -> Iterator[_Records]:
-        """Give all records, like ``PeerClient.records``."""
+        **resume_options: Any,
+    ) -> Iterator[_BundleRecordSource]:
+        """Open a stream of the bundle's records, like ``PeerClient.records``."""
         yield self
 
     def __iter__(self) -> Iterator[bytes]:
-        """Yield what a peer would send now: nothing that was here. An old
-        bundle would bring back what all sites have forgotten since."""
-        for frame in bundle_files.records(self._file) if self._file else ():
+        """Yield the encoded records that have writes that this site has not
+        seen.
+
+        Without this filter, an old bundle would resurrect records whose
+        tombstones were garbage-collected.
+        """
+        for frame in (
+            bundle_files.iter_records(self._file) if self._file else ()
+        ):
             try:
-                found = codec.decode_frame(frame)
+                record = codec.decode_frame(frame)
             except (errors.RecordCorrupt, errors.RecordTooNew):
-                yield frame  # it is set aside
+                yield frame  # the receiver quarantines it
                 continue
             if (
-                isinstance(found, Record)
-                and not found.is_marker
-                and includes(self._mine, found.seen)
+                isinstance(record, Record)
+                and not record.is_marker
+                and includes(self._local_vector, record.seen)
             ):
                 continue
             yield frame
 
 
-def _of_images(
-    bundle: Bundle, came: Iterable[bytes], site: str
+def _collect_image_records(
+    bundle: Bundle, frames: Iterable[bytes], site: str
 ) -> Mapping[str, list[bytes]]:
-    """Return the encoded records on which a bundle's images rest, by their
-    keys."""
-    found: dict[str, list[bytes]] = {f'site/{site}': []}
-    for each in bundle.images:
-        found.update((key, []) for key in _keys(each))
-    for frame in came:
+    """Return the encoded records that determine the placement of the images.
+
+    :returns: record key -> valid encoded records from the bundle
+    """
+    frames_by_key: dict[str, list[bytes]] = {f'site/{site}': []}
+    for entry in bundle.images:
+        frames_by_key.update((key, []) for key in _keys(entry))
+    for frame in frames:
         with contextlib.suppress(
             errors.RecordCorrupt, errors.RecordTooNew, errors.RecordInvalid
         ):
             record = codec.decode_frame(frame)
-            if isinstance(record, Record) and record.key in found:
+            if isinstance(record, Record) and record.key in frames_by_key:
                 ingest.validate(record)
-                found[record.key].append(frame)
-    return found
+                frames_by_key[record.key].append(frame)
+    return frames_by_key
 
 
-def _keys(image: Carried) -> tuple[str, str]:
+def _keys(image: BundleImage) -> tuple[str, str]:
     return f'image/{image.image}', f'placement/{image.image}'
 
 
 def _preview(
-    node: Node, images: Iterable[Carried], came: Mapping[str, list[bytes]]
+    node: ImportTarget,
+    images: Iterable[BundleImage],
+    frames: Mapping[str, list[bytes]],
 ) -> RecordStore:
-    """Return the records on which some images rest, as they will be once the
-    bundle is taken in."""
+    """Return an in-memory store with the images' records as after the import."""
     keys = [f'site/{node.site}', *itertools.chain(*map(_keys, images))]
-    found = RecordStore(MemoryBackend(), node.site)
+    preview = RecordStore(MemoryBackend(), node.site)
     for record in node.records.states(keys):
         if isinstance(record, Record):
-            found.merge(record)
-    for frame in itertools.chain(*(came[key] for key in keys)):
+            preview.merge(record)
+    for frame in itertools.chain(*(frames[key] for key in keys)):
         record = codec.decode_frame(frame)
         assert isinstance(record, Record)
         with contextlib.suppress(errors.RecordInvalid):
-            found.merge(record)
-    return found
+            preview.merge(record)
+    return preview
 
 
-def _choose(
-    node: Node, images: Iterable[Carried], records: RecordStore
-) -> tuple[list[Image], dict[str, str]]:
-    """Return the images whose bits may be here, and why others may not."""
-    chosen, refused = [], {}
-    for each in images:
+def _select_images(
+    node: ImportTarget, images: Iterable[BundleImage], records: RecordStore
+) -> tuple[list[ImportCandidate], dict[str, str]]:
+    """Return the images that this site may store, and why others are rejected."""
+    selected, rejected = [], {}
+    for entry in images:
         try:
-            record = records.get('image', each.image)
+            record = records.get('image', entry.image)
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
-            refused[each.image] = str(error)
+            rejected[entry.image] = str(error)
             continue
-        bits = None if record is None else read_image_info(record)
-        if bits is None or each.manifest not in bits.manifests:
-            refused[each.image] = 'it was deleted, or has other data now'
+        image_info = None if record is None else read_image_info(record)
+        if image_info is None or entry.manifest not in image_info.manifests:
+            rejected[entry.image] = (
+                'the image was deleted, or its data was replaced'
+            )
             continue
-        decision = decisions.decide(records, bits, node.site)
+        decision = decisions.decide(records, image_info, node.site)
         if not decision.allowed:
-            refused[each.image] = f'it may not be here: {decision.reason}'
+            rejected[entry.image] = (
+                f'the image is not allowed at this site: {decision.reason}'
+            )
             continue
-        chosen.append(
-            Image(
-                each,
-                bits.location_image_id,
-                chunk_project(bits, node.site_wide),
-                node.store.find_image_id(bits.names, each.manifest) is None,
+        selected.append(
+            ImportCandidate(
+                entry,
+                image_info.location_image_id,
+                chunk_project(image_info, node.site_wide),
+                node.store.find_image_id(image_info.names, entry.manifest)
+                is None,
             )
         )
-    return chosen, refused
+    return selected, rejected
 
 
 def _prepare(
-    found: Opened, node: Node
-) -> tuple[_Records, list[Image], dict[str, str]]:
-    """Return the records of a bundle, and the images as ``_choose`` does."""
-    source = _Records(found, node.records.vector())
-    images = found.bundle.images
-    came = _of_images(found.bundle, source, node.site)
-    chosen: list[Image] = []
-    refused: dict[str, str] = {}
-    for start in range(0, len(images), _TOGETHER):
-        # All records at once would take ten times as much memory.
-        some = images[start : start + _TOGETHER]
-        its, others = _choose(node, some, _preview(node, some, came))
-        chosen += its
-        refused |= others
-    return source, chosen, refused
+    verified: VerifiedBundle, node: ImportTarget
+) -> tuple[_BundleRecordSource, list[ImportCandidate], dict[str, str]]:
+    """Return the bundle's record source, and the selected and rejected images."""
+    source = _BundleRecordSource(verified, node.records.vector())
+    images = verified.bundle.images
+    frames = _collect_image_records(verified.bundle, source, node.site)
+    selected: list[ImportCandidate] = []
+    rejected: dict[str, str] = {}
+    for start in range(0, len(images), _BATCH_SIZE):
+        # Previewing all records at once would use ten times as much memory.
+        batch = images[start : start + _BATCH_SIZE]
+        accepted, batch_rejected = _select_images(
+            node, batch, _preview(node, batch, frames)
+        )
+        selected += accepted
+        rejected |= batch_rejected
+    return source, selected, rejected
 
 
-# -- taking it in -------------------------------------------------------------
-def planned(found: Opened, node: Node) -> Taken:
-    """Return what would be taken of a bundle; changes nothing here."""
-    _, chosen, refused = _prepare(found, node)
-    return Taken(
-        found.maker,
-        units.moment(found.bundle.made),
-        [each.id for each in chosen],
-        refused,
+# -- importing ----------------------------------------------------------------
+def plan_import(
+    verified: VerifiedBundle, node: ImportTarget
+) -> BundleImportResult:
+    """Return which images a bundle import would accept, without changing
+    anything.
+    """
+    _, selected, rejected = _prepare(verified, node)
+    return BundleImportResult(
+        verified.maker,
+        units.moment(verified.bundle.made),
+        [image.id for image in selected],
+        rejected,
     )
 
 
-def take(
-    found: Opened,
-    node: Node,
+def import_bundle(
+    verified: VerifiedBundle,
+    node: ImportTarget,
     agent: AgentCalls | None = None,
     progress: ProgressReporter = ignore_progress,
     in_bytes: ProgressReporter = ignore_progress,
-) -> Taken:
-    """Take a bundle in. May run beside everything else, and be repeated: it
-    goes on where it was.
+) -> BundleImportResult:
+    """Import a bundle's image data and metadata into this node.
 
-    :param agent: of this node, which tells others what is here, and asks them
-        whether the bundle is right about them
-    :raises PeerMisbehaved: no site sends such records; no bits stay for them
+    Safe to run while glance-api and the agent are running. An interrupted
+    import resumes when it is run again.
+
+    :param agent: this node's agent, which announces the new replicas and
+        verifies the bundle's claims about other sites
+    :param progress: receives the number of records merged
+    :param in_bytes: receives the number of bytes processed
+    :raises PeerMisbehaved: the records are invalid; image data without a
+        record is discarded
     """
-    source, chosen, refused = _prepare(found, node)
-    bits = Bits(found.folder, found.bundle, node.store, in_bytes)
-    full, changed = '', 0
+    source, selected, rejected = _prepare(verified, node)
+    importer = ChunkImporter(
+        verified.folder, verified.bundle, node.store, in_bytes
+    )
+    store_full_error, changed = '', 0
     try:
-        missing = bits.take(chosen, refused)
+        missing = importer.take(selected, rejected)
     except errors.StoreFull as error:
-        # The records may have what frees some room: deletions.
-        full = str(error)
+        # Import the records anyway: they may contain deletions that free
+        # space.
+        store_full_error = str(error)
         missing = {
-            each.key
-            for each in chosen
-            if node.store.cached_count(*each.key) is None
+            image.key
+            for image in selected
+            if node.store.cached_count(*image.key) is None
         }
     try:
-        if found.records and not node.records.replicates:
+        if verified.records and not node.records.replicates:
             changed = _pull(node.records, source, agent, progress)
     finally:
-        kept = _keep_listed(node, chosen, refused)
+        imported = _drop_unreferenced(node, selected, rejected)
     if agent is not None:
-        _tell(agent, kept)
-    return Taken(
-        found.maker,
-        units.moment(found.bundle.made),
-        [each.id for each in kept if each.key not in missing],
-        refused,
-        [each.id for each in kept if each.key in missing],
+        _notify_agent(agent, imported)
+    return BundleImportResult(
+        verified.maker,
+        units.moment(verified.bundle.made),
+        [image.id for image in imported if image.key not in missing],
+        rejected,
+        [image.id for image in imported if image.key in missing],
         changed,
-        bits.stored_bytes,
-        bits.damaged,
-        full,
+        importer.stored_bytes,
+        importer.damaged,
+        store_full_error,
         node.records.stale_reason,
     )
 
 
 def _pull(
     records: RecordStore,
-    source: _Records,
+    source: _BundleRecordSource,
     agent: AgentCalls | None,
     progress: ProgressReporter,
 ) -> int:
-    """Take the records in; return how many changed here."""
+    """Merge the bundle's records, and return how many local records changed."""
     done = 0
 
     def ask(site: str) -> Latest | None:
-        # Of a site that can be reached nobody else is believed.
+        # If a site is reachable, only its own statement about its writes is
+        # trusted.
         return (
             None if agent is None else claim_verification.ask_by(agent, site)
         )
@@ -361,40 +398,50 @@ def _pull(
     return changed
 
 
-def _keep_listed(
-    node: Node, images: Iterable[Image], refused: dict[str, str]
-) -> list[Image]:
-    """Return the images that are kept. Nothing would ever free the bits of one
-    whose record was not taken."""
-    kept = []
-    for each in images:
-        if each.id in refused:
+def _drop_unreferenced(
+    node: ImportTarget,
+    images: Iterable[ImportCandidate],
+    rejected: dict[str, str],
+) -> list[ImportCandidate]:
+    """Drop new replicas that no record refers to, and return the other images.
+
+    Nothing would ever free the data of an image whose record was not imported.
+    """
+    referenced = []
+    for image in images:
+        if image.id in rejected:
             continue
-        if each.fresh and not _is_listed(node.records, each):
-            node.store.drop_replica(*each.key)
-            refused[each.id] = 'its record was not taken'
+        if image.is_new and not _is_listed(node.records, image):
+            node.store.drop_replica(*image.key)
+            rejected[image.id] = "the image's record was not imported"
         else:
-            kept.append(each)
-    return kept
+            referenced.append(image)
+    return referenced
 
 
-def _tell(agent: AgentCalls, images: Sequence[Image]) -> None:
-    """Have the node's agent see what came without it."""
-    for start in range(0, len(images), _TOGETHER):
-        its = images[start : start + _TOGETHER]
-        # One that does not run looks at all that is here when it starts.
+def _notify_agent(
+    agent: AgentCalls, images: Sequence[ImportCandidate]
+) -> None:
+    """Notify the node's agent of the imported replicas."""
+    for start in range(0, len(images), _BATCH_SIZE):
+        batch = images[start : start + _BATCH_SIZE]
+        # An agent that is not running scans the store when it starts.
         with contextlib.suppress(errors.GeoError):
             agent.call(
                 ARRIVED,
-                {'images': [[each.id, each.carried.manifest] for each in its]},
+                {
+                    'images': [
+                        [image.id, image.entry.manifest] for image in batch
+                    ]
+                },
             )
 
 
-def _is_listed(records: RecordStore, image: Image) -> bool:
+def _is_listed(records: RecordStore, image: ImportCandidate) -> bool:
     try:
         return any(
-            image.carried.manifest in read_image_info(record).manifests
-            for record in records.images_of(image.read_as)
+            image.entry.manifest in read_image_info(record).manifests
+            for record in records.images_of(image.location_image_id)
         )
     except (errors.RecordCorrupt, errors.RecordTooNew):
-        return True  # what it lists is not known
+        return True  # the record is unreadable, so keep the data

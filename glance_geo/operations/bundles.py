@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bundles: what one site lacks, in a folder that a person carries there.
+"""Creates bundles, for replication on removable media instead of the network.
 
-Made while the node runs. One that was cut off, or found its medium full, goes
-on with the files that it has.
+A bundle is a directory with the records and chunks that another site is
+missing. It is created while the node is running. If the creation is
+interrupted or the medium fills up, the next run reuses the files that are
+already written.
 """
 
 from __future__ import annotations
@@ -26,8 +28,8 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.disk import exclusive_directory, free_space
 from glance_geo.operations import bundle_files, missing_data, stores
 from glance_geo.operations.bundle_files import Bundle, ChunkFile
-from glance_geo.operations.missing_data import Lacking
-from glance_geo.operations.site_inventory import SiteChunks
+from glance_geo.operations.missing_data import MissingChunks
+from glance_geo.operations.site_inventory import SiteInventory
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.pki.signing import Signer
 from glance_geo.replication.rpc.peer_server import sendable
@@ -35,21 +37,22 @@ from glance_geo.store.chunks.check import StoreProblem
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.directory import disk_errors, sync_directory
 
-# Chunks that are read at a time.
-_LOADED = 64
+# Number of chunks that are read from the store at a time.
+_READ_BATCH_SIZE = 64
 _ALL = 1 << 62
 
 
 @dataclasses.dataclass(frozen=True)
-class Made:
-    """A bundle, or what one would be.
+class BundleSummary:
+    """The contents of a created bundle, or an estimate of them.
 
-    :ivar records: None: as many as there are, since nobody counted yet
-    :ivar chunk_bytes: what the chunks take in a chunk store; in the folder it
-        is less
-    :ivar kept_bytes: of files that were in the folder already
-    :ivar not_here: ids of images that are not whole at this node
-    :ivar left_out: ids of images for which the medium has no room
+    :ivar site: name of the destination site
+    :ivar records: number of records; None in an estimate
+    :ivar chunk_bytes: size of the chunks in a chunk store; the bundle is
+        smaller
+    :ivar reused_bytes: part of ``chunk_bytes`` that an earlier run had written
+    :ivar unavailable: IDs of the images that are incomplete on this node
+    :ivar omitted: IDs of the images that did not fit on the medium
     """
 
     site: str
@@ -57,16 +60,16 @@ class Made:
     records: int | None
     chunks: int
     chunk_bytes: int
-    kept_bytes: int
-    not_here: Sequence[str]
-    left_out: Sequence[str] = ()
+    reused_bytes: int
+    unavailable: Sequence[str]
+    omitted: Sequence[str] = ()
 
 
-class Maker:
-    """Makes bundles at one site.
+class BundleBuilder:
+    """Creates bundles: directories of the data that another site is missing.
 
-    :param site: this one
-    :param known: sites that may have no record yet
+    :param site: name of this site
+    :param configured_sites: sites that count as members even without a record
     """
 
     def __init__(
@@ -74,63 +77,67 @@ class Maker:
         site: str,
         records: RecordStore,
         store: ChunkStore,
-        known: Collection[str] = (),
+        configured_sites: Collection[str] = (),
     ):
         self._site = site
         self._records = records
         self._store = store
-        self._known = known
+        self._configured_sites = configured_sites
 
     def plan(
         self,
         site: str,
-        others: Collection[str] = (),
-        listed: SiteChunks | None = None,
-    ) -> Lacking:
-        """Find out what a site lacks.
+        extra_images: Collection[str] = (),
+        inventory: SiteInventory | None = None,
+    ) -> MissingChunks:
+        """Determine which chunks the destination site of a bundle is missing.
 
-        :param others: ids of images that it is to have beside those that
-            placement wants there
-        :param listed: what it says that it has; None: by its last holdings
-        :raises ConfigurationInvalid: there is no such site, or one of the
-            images may not be there
-        :raises SiteRetired: it does not take part any more
+        :param site: name of the destination site
+        :param extra_images: IDs of images to include in addition to those that
+            the placement policy requires there
+        :param inventory: the destination's list of its chunks; None to rely on
+            its latest replica reports
+        :raises ConfigurationInvalid: the site is unknown, or an extra image is
+            not allowed there
+        :raises SiteRetired: the destination site was retired
         """
         self._members(site)
-        images, held = missing_data.find_images(
-            self._records, site, others, listed is not None
+        images, complete = missing_data.find_images(
+            self._records, site, extra_images, inventory is not None
         )
-        found = Lacking(self._store, images)
-        if listed is None:
-            found.leave_out_images(held)
+        missing = MissingChunks(self._store, images)
+        if inventory is None:
+            missing.exclude_images(complete)
         else:
-            found.leave_out_listed(listed)
-        found.begin()
-        return found
+            missing.exclude_inventory(inventory)
+        missing.begin()
+        return missing
 
     def fetch(
         self,
-        found: Lacking,
+        missing: MissingChunks,
         source: ChunkSource,
         progress: ProgressReporter = ignore_progress,
     ) -> dict[str, str]:
-        """Bring what is not whole at this node, to be carried on; ``plan`` has
-        it then. May be repeated.
+        """Download the planned images that are incomplete on this node.
 
-        :returns: id of an image -> why that could not be
+        Call ``plan`` again afterwards to include them in the bundle. Safe to
+        run again.
+
+        :returns: image ID -> error message for each download that failed
         """
         failed = {}
-        for image in found.not_here:
+        for image in missing.unavailable:
             record = self._records.get('image', image)
-            bits = None if record is None else read_image_info(record)
-            for manifest in bits.manifests if bits else ():
-                assert bits is not None
+            image_info = None if record is None else read_image_info(record)
+            for manifest in image_info.manifests if image_info else ():
+                assert image_info is not None
                 try:
                     stores.repair(
                         self._store,
                         source,
                         StoreProblem(
-                            'image', bits.location_image_id, '', manifest
+                            'image', image_info.location_image_id, '', manifest
                         ),
                         progress,
                     )
@@ -139,227 +146,273 @@ class Maker:
         return failed
 
     def _members(self, site: str) -> Collection[str]:
-        """Return the sites that take part; raises unless one is among them
-        that can be given something."""
+        """Return the member sites, after checking that ``site`` can receive a
+        bundle.
+        """
         if self._records.stale_reason:
             raise errors.SiteStale(
-                f'the metadata of site {self._site} is an older copy '
-                f'({self._records.stale_reason}): make the bundle at another site'
+                f'the metadata of site {self._site} is stale '
+                f'({self._records.stale_reason}): create the bundle at '
+                'another site'
             )
         since = membership.retired(self._records.get('site', site))
         if since:
             raise errors.SiteRetired(
                 membership.refusal(self._records, site, since)
             )
-        members = membership.members(self._records, self._known)
-        others = [each for each in members if each != self._site]
+        members = membership.members(self._records, self._configured_sites)
+        others = [member for member in members if member != self._site]
         if site not in others:
             raise errors.ConfigurationInvalid(
-                f'no other site {site!r} is known: there are '
-                f'{", ".join(others) or "none"}'
+                f'{site!r} is not another member site; the other members '
+                f'are: {", ".join(others) or "none"}'
             )
         return members
 
-    def estimate(self, site: str, found: Lacking) -> Made:
-        """Return how large a bundle would be."""
-        return Made(
+    def estimate(self, site: str, missing: MissingChunks) -> BundleSummary:
+        """Return the expected size of a bundle for a site, without writing
+        anything.
+        """
+        return BundleSummary(
             site,
-            len(found.images),
+            len(missing.images),
             None,
-            found.count,
-            found.left_bytes,
+            missing.count,
+            missing.remaining_bytes,
             0,
-            found.not_here,
+            missing.unavailable,
         )
 
     def make(
         self,
-        folder: Path,
+        directory: Path,
         site: str,
-        found: Lacking,
+        missing: MissingChunks,
         signer: Signer,
-        listed: SiteChunks | None = None,
+        inventory: SiteInventory | None = None,
         progress: ProgressReporter = ignore_progress,
         in_bytes: ProgressReporter = ignore_progress,
-    ) -> Made:
-        """Write a bundle. May be repeated: what is in the folder already, and
-        is still lacking, is not written again.
+    ) -> BundleSummary:
+        """Write and sign a bundle for a destination site.
 
-        :param found: what the site lacks
-        :param listed: as ``plan`` had it
-        :raises ConfigurationInvalid: the folder holds something else, or the
-            site can't sign
-        :raises DiskFull, StoreFull: the medium has no room for any image, or
-            none was left; what is there stays for the next time
+        Safe to run again: files in the directory that are still needed are
+        reused.
+
+        :param missing: result of ``plan``
+        :param inventory: the inventory that was passed to ``plan``
+        :param progress: receives the number of records written
+        :param in_bytes: receives the number of bytes verified and written
+        :raises ConfigurationInvalid: the directory contains unrelated files,
+            or the site's key cannot sign
+        :raises DiskFull, StoreFull: no image fits on the medium, or the medium
+            filled up; the files written so far are kept for the next run
         """
-        made = time.time_ns() // 1000
+        created_at = time.time_ns() // 1000
         with (
-            disk_errors(str(folder)),
-            exclusive_directory.locked(folder, 'bundle'),
+            disk_errors(str(directory)),
+            exclusive_directory.locked(directory, 'bundle'),
         ):
-            # Its files may go now.
-            (folder / bundle_files.BUNDLE).unlink(missing_ok=True)
-            done = self.estimate(site, found)
-            files = _keep(folder, found, in_bytes, done.chunk_bytes)
-            kept, lacked = done.chunk_bytes - found.left_bytes, found.count
-            left_out = _fit(folder, found)
-            # If it can't be signed that is known before hours of writing.
-            bundle_files.signed(
-                Bundle(site, made, {}, {}, b'', found.images, files), signer
+            # Invalidate the previous bundle before its files are removed.
+            (directory / bundle_files.BUNDLE).unlink(missing_ok=True)
+            result = self.estimate(site, missing)
+            files = _reuse_files(
+                directory, missing, in_bytes, result.chunk_bytes
             )
-            done = dataclasses.replace(
-                done,
-                images=len(found.images),
-                chunks=done.chunks - lacked + found.count,
-                chunk_bytes=kept + found.left_bytes,
-                kept_bytes=kept,
-                left_out=left_out,
+            reused_bytes, missing_count = (
+                result.chunk_bytes - missing.remaining_bytes,
+                missing.count,
+            )
+            omitted = _fit_to_medium(directory, missing)
+            # Detect a signing failure now, not after hours of writing.
+            bundle_files.encode_signed(
+                Bundle(site, created_at, {}, {}, b'', missing.images, files),
+                signer,
+            )
+            result = dataclasses.replace(
+                result,
+                images=len(missing.images),
+                chunks=result.chunks - missing_count + missing.count,
+                chunk_bytes=reused_bytes + missing.remaining_bytes,
+                reused_bytes=reused_bytes,
+                omitted=omitted,
             )
             lost = set[bytes]()
             files.update(
-                _write(folder, found, done.chunk_bytes, in_bytes, lost)
+                _write(directory, missing, result.chunk_bytes, in_bytes, lost)
             )
-            done = dataclasses.replace(
-                done, not_here=sorted({*done.not_here, *found.needing(lost)})
+            result = dataclasses.replace(
+                result,
+                unavailable=sorted(
+                    {*result.unavailable, *missing.find_images_using(lost)}
+                ),
             )
             base, vector, digest, count = self._write_records(
-                folder, site, listed, progress
+                directory, site, inventory, progress
             )
-            sync_directory(folder)
+            sync_directory(directory)
             bundle_files.sign(
-                folder,
-                Bundle(site, made, base, vector, digest, found.images, files),
+                directory,
+                Bundle(
+                    site,
+                    created_at,
+                    base,
+                    vector,
+                    digest,
+                    missing.images,
+                    files,
+                ),
                 signer,
             )
-            sync_directory(folder)
-        return dataclasses.replace(done, records=count)
+            sync_directory(directory)
+        return dataclasses.replace(result, records=count)
 
     def _write_records(
         self,
-        folder: Path,
+        directory: Path,
         site: str,
-        listed: SiteChunks | None,
+        inventory: SiteInventory | None,
         progress: ProgressReporter,
     ) -> tuple[Context, Context, bytes, int]:
-        """Write the records that the site lacks; return what it is taken to
-        have, up to where all is in them, their digest, and how many."""
+        """Write the records that the destination site is missing.
+
+        :returns: the version vector that the site is assumed to have, the
+            vector up to which the file is complete, the file's hash, and the
+            number of records
+        """
         records, count = self._records, 0
         if records.replicates:
-            return {}, {}, b'', 0  # the engine brings them
+            # the metadata backend replicates the records
+            return {}, {}, b'', 0
         base: Context = (
-            # Nobody told yet what a new one has.
+            # There is no stable vector yet if a member has just joined.
             records.stable_vector(self._members(site)) or {}
-            if listed is None
-            else listed.vector
+            if inventory is None
+            else inventory.vector
         )
-        # What is closed here may not be there, and comes in full then.
+        # An incarnation that is sealed here may be unknown to the destination,
+        # so its records are sent in full.
         base = vectors.without_seals(base)
-        mine = records.vector()
+        local_vector = records.vector()
         page = records.newer_page(
             base,
             _ALL,
-            # Who is new can't know what is long gone.
-            None if base.keys() & mine.keys() else b'',
+            # A new site also needs the old deletion markers.
+            None if base.keys() & local_vector.keys() else b'',
         )
 
         def encoded() -> Iterator[bytes]:
             nonlocal count
-            for each in sendable(page.records, base):
+            for frame in sendable(page.records, base):
                 count += 1
                 progress('records', count, None)
-                yield each
+                yield frame
             progress('records', count, count)
 
-        digest = bundle_files.write_records(folder, encoded())
+        digest = bundle_files.write_records(directory, encoded())
         return base, page.vector, digest, count
 
 
-def _keep(
-    folder: Path, found: Lacking, progress: ProgressReporter, total: int
+def _reuse_files(
+    directory: Path,
+    missing: MissingChunks,
+    progress: ProgressReporter,
+    total: int,
 ) -> dict[str, int]:
-    """Return the files of earlier runs that are whole and lacking still, with
-    their sizes; remove the others."""
+    """Return name -> size of the reusable files of earlier runs; delete the
+    rest.
+    """
     files = {}
     done = 0
-    for path in sorted(folder.iterdir()):
+    for path in sorted(directory.iterdir()):
         name = path.name
         if bundle_files.kind_of(name.removesuffix('.part')) is None:
             continue
-        taken = _take(path, found) if not name.endswith('.part') else None
-        if taken is None:
+        reused_bytes = (
+            _reuse_file(path, missing) if not name.endswith('.part') else None
+        )
+        if reused_bytes is None:
             path.unlink()
             continue
-        done += taken
+        done += reused_bytes
         progress('verify', done, total)
         files[name] = path.stat().st_size
     progress('verify', done, done)
     return files
 
 
-def _take(path: Path, found: Lacking) -> int | None:
-    """Take what a file has from what is lacking; return its stored bytes, or
-    None if it is of no use."""
+def _reuse_file(path: Path, missing: MissingChunks) -> int | None:
+    """Remove a file's chunks from the missing set, and return their stored
+    size.
+
+    :returns: None if the file is damaged or has chunks that are not needed
+    """
     try:
         with ChunkFile(path) as file:
-            if not found.lacks(file.names) or len(file.names) != sum(
+            if not missing.lacks(file.names) or len(file.names) != sum(
                 1 for _ in file.chunks()
             ):
                 return None
-            return found.take(file.names)
+            return missing.take(file.names)
     except errors.BundleInvalid:
         return None
 
 
-def _fit(folder: Path, found: Lacking) -> list[str]:
-    """Leave out the images for which there is no room; return their ids.
+def _fit_to_medium(directory: Path, missing: MissingChunks) -> list[str]:
+    """Omit the images that do not fit on the medium, and return their IDs.
 
-    :raises DiskFull: none fits
+    :raises DiskFull: no image fits
     """
-    free = free_space.free(folder) - free_space.RESERVE
-    size = found.left_bytes
-    left_out = found.fit(free)
-    if left_out and not found.images:
+    free = free_space.free(directory) - free_space.RESERVE
+    size = missing.remaining_bytes
+    omitted = missing.fit(free)
+    if omitted and not missing.images:
         raise errors.DiskFull(
-            f'{folder}: no image fits. What is still to be written takes up '
-            f'to {units.size(size)}, and {units.size(max(0, free))} are free: '
-            f'make room and repeat this, what is there stays'
+            f'{directory}: no image fits. The remaining data needs up to '
+            f'{units.size(size)}, but only {units.size(max(0, free))} is '
+            'free: free some space and run the command again; existing '
+            'files are reused'
         )
-    return left_out
+    return omitted
 
 
 def _write(
-    folder: Path,
-    found: Lacking,
+    directory: Path,
+    missing: MissingChunks,
     total: int,
     progress: ProgressReporter,
     lost: set[bytes],
 ) -> Iterator[tuple[str, int]]:
-    """Write what is lacking; yield the name and size of each file.
+    """Write the missing chunks, and yield the name and size of each file.
 
-    :param lost: gets the chunks that turn out to be damaged here
+    :param lost: receives the names of the chunks that are damaged locally
     """
-    for kind, each in (
-        (bundle_files.TABLES, found.tables()),
-        (bundle_files.CHUNKS, found.chunks()),
+    for kind, chunks in (
+        (bundle_files.TABLES, missing.tables()),
+        (bundle_files.CHUNKS, missing.chunks()),
     ):
         while batch := list(
-            itertools.islice(each, bundle_files.CHUNKS_MAXIMUM)
+            itertools.islice(chunks, bundle_files.CHUNKS_MAXIMUM)
         ):
             yield bundle_files.write_chunks(
-                folder, kind, [name for _, name in batch], _load(batch, lost)
+                directory,
+                kind,
+                [name for _, name in batch],
+                _load(batch, lost),
             )
-            progress('write', total - found.left_bytes, total)
+            progress('write', total - missing.remaining_bytes, total)
     progress('write', total, total)
 
 
 def _load(
-    batch: Iterable[missing_data.Place], lost: set[bytes]
+    batch: Iterable[missing_data.ChunkHandle], lost: set[bytes]
 ) -> Iterator[bytes]:
-    """Yield the bytes of chunks; b'' for those that are damaged here."""
-    for view, its in itertools.groupby(batch, lambda each: each[0]):
-        names = [name for _, name in its]
-        for start in range(0, len(names), _LOADED):
-            some = names[start : start + _LOADED]
-            here, damaged = view.load(some)
+    """Yield the content of each chunk; b'' for a chunk that is damaged
+    locally.
+    """
+    for view, group in itertools.groupby(batch, lambda chunk: chunk[0]):
+        names = [name for _, name in group]
+        for start in range(0, len(names), _READ_BATCH_SIZE):
+            batch_names = names[start : start + _READ_BATCH_SIZE]
+            loaded, damaged = view.load(batch_names)
             lost.update(damaged)
-            yield from (here.get(name, b'') for name in some)
+            yield from (loaded.get(name, b'') for name in batch_names)

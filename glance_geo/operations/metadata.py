@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata to a file and back, and from one engine to another."""
+"""Exports and imports metadata, and migrates it between metadata backends."""
 
 import dataclasses
 from collections.abc import Collection, Mapping
@@ -16,15 +16,15 @@ from glance_geo.db.records.entries import RecordEntries
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import record_files
 
-_SHOWN = 10
+_MAX_KEYS_IN_ERROR = 10
 
 
 @dataclasses.dataclass(frozen=True)
-class Taken:
-    """Records that were brought into a store.
+class MetadataImportResult:
+    """The result of importing or migrating metadata records.
 
-    :ivar records: how many there were
-    :ivar changed: how many of them changed something there
+    :ivar records: number of records in the source
+    :ivar changed: number of records that were created or changed in the target
     """
 
     records: int
@@ -36,12 +36,14 @@ def export(
     path: str,
     progress: ProgressReporter = ignore_progress,
 ) -> int:
-    """Write all metadata to a file; return how many records it has.
+    """Export all metadata to a file, and return the number of records.
 
-    The file holds every project's images. One that is there is replaced, but
-    not if a record can't be read: then what can be is put beside it.
+    The file contains the images of all projects. An existing file is replaced,
+    unless a record is unreadable: the readable records are then written to
+    ``<path>.incomplete``.
 
-    :raises MigrationIncomplete: some can't be read; all others are written
+    :raises MigrationIncomplete: some records are unreadable; all others were
+        written
     """
     total = sum(1 for _ in records.everything())
     name = record_files.write(
@@ -50,81 +52,85 @@ def export(
         total,
         records.unreadable,
     )
-    _refuse_unreadable(
+    _raise_if_unreadable(
         records.unreadable,
         'this site',
         (
             ''
             if name == path
-            else f'. {path} was there and stays; what could be read is in '
-            f'{name}'
+            else f'. The existing file {path} was kept; the readable records '
+            f'are in {name}'
         ),
     )
     return total
 
 
-def take_in(
+def import_file(
     records: RecordStore,
     path: str,
     progress: ProgressReporter = ignore_progress,
-) -> Taken:
-    """Merge the metadata of a file into a site; may be repeated.
+) -> MetadataImportResult:
+    """Merge an exported metadata file into this site. Safe to run again.
 
-    :raises MigrationIncomplete: some can't be read; all others were taken
+    :raises MigrationIncomplete: some records are unreadable or invalid; all
+        others were imported
     """
-    taken, rejected = merge_file(records, path, progress)
-    _refuse_unreadable(rejected, path)
-    return taken
+    result, rejected = merge_file(records, path, progress)
+    _raise_if_unreadable(rejected, path)
+    return result
 
 
 def merge_file(
     records: RecordStore,
     path: str,
     progress: ProgressReporter = ignore_progress,
-) -> tuple[Taken, dict[str, str]]:
+) -> tuple[MetadataImportResult, dict[str, str]]:
     """Merge the valid records of a file into a site; safe to run again.
 
     :returns: the counts, and record -> reason for each record that could not
         be read or was quarantined
     """
-    total, found, rejected = record_files.read(path)
+    total, file_records, rejected = record_files.read(path)
     read = changed = 0
-    for record in with_progress(found, 'import', total, progress):
+    for record in with_progress(file_records, 'import', total, progress):
         try:
             changed += records.import_record(record)
         except errors.RecordInvalid as error:
             rejected[record.key] = str(error)
         read += 1
     records.changed()
-    return Taken(read, changed), rejected
+    return MetadataImportResult(read, changed), rejected
 
 
 def migrate(
     source: copy.MigrationSource,
     target: RecordStore,
     progress: ProgressReporter = ignore_progress,
-) -> Taken:
-    """Copy metadata, and compare both. May be cut off and repeated.
+) -> MetadataImportResult:
+    """Copy all records to another metadata backend, and verify the copy.
 
-    What is there already under the same key is left as it is.
+    Safe to interrupt and to run again. Records that already exist in the
+    target are not modified.
 
-    :raises MigrationIncomplete: they differ, or some can't be read
+    :raises MigrationIncomplete: records differ afterwards, or are unreadable
     """
     total = source.count()
     changed = source.copy_to(
         target, make_step_counter('copy', total, progress)
     )
-    return Taken(compare(source, target, progress).records, changed)
+    return MetadataImportResult(
+        compare(source, target, progress).records, changed
+    )
 
 
 def compare(
     source: copy.MigrationSource,
     target: RecordEntries,
     progress: ProgressReporter = ignore_progress,
-) -> Taken:
-    """Make sure that all that a source has is at another place.
+) -> MetadataImportResult:
+    """Verify that every record of the source exists unchanged in the target.
 
-    :raises MigrationIncomplete: they differ, or some can't be read
+    :raises MigrationIncomplete: records differ, or are unreadable
     """
     total = source.count()
     differing = list(
@@ -132,35 +138,37 @@ def compare(
             target, make_step_counter('verify', total, progress)
         )
     )
-    _refuse_differing(
+    _raise_if_differing(
         [key for key in differing if key not in source.unreadable], total
     )
-    _refuse_unreadable(source.unreadable, 'the source')
-    return Taken(total, 0)
+    _raise_if_unreadable(source.unreadable, 'the source')
+    return MetadataImportResult(total, 0)
 
 
-def _named(found: Collection[str]) -> str:
-    keys = list(found)
-    return ', '.join(keys[:_SHOWN]) + (', …' if len(keys) > _SHOWN else '')
+def _format_keys(record_keys: Collection[str]) -> str:
+    keys = list(record_keys)
+    return ', '.join(keys[:_MAX_KEYS_IN_ERROR]) + (
+        ', …' if len(keys) > _MAX_KEYS_IN_ERROR else ''
+    )
 
 
-def _refuse_unreadable(
-    found: Mapping[str, str], where: str, more: str = ''
+def _raise_if_unreadable(
+    unreadable: Mapping[str, str], origin: str, suffix: str = ''
 ) -> None:
-    """End with an error if something could not be read.
+    """Raise ``MigrationIncomplete`` if any record could not be read.
 
-    :param found: key -> why
-    :param more: to be said, too
+    :param unreadable: record key -> reason
+    :param suffix: text to append to the message
     """
-    if found:
+    if unreadable:
         raise errors.MigrationIncomplete(
-            f'{len(found)} records of {where} can not be taken, all others '
-            f'were taken: {_named(found)} ({next(iter(found.values()))})'
-            f'{more}'
+            f'{len(unreadable)} records of {origin} are unreadable or invalid and '
+            f'were skipped; all others were processed: {_format_keys(unreadable)} '
+            f'({next(iter(unreadable.values()))}){suffix}'
         )
 
 
-def _refuse_differing(differing: Collection[str], total: int) -> None:
+def _raise_if_differing(differing: Collection[str], total: int) -> None:
     if not differing:
         return
     defined = [
@@ -168,14 +176,15 @@ def _refuse_differing(differing: Collection[str], total: int) -> None:
         for key in differing
         if key.partition('/')[0] in copy.DEFINITION_KINDS
     ]
-    advice = 'If nothing else writes there, run the command again'
+    advice = 'If nothing else writes to the target, run the command again'
     if len(defined) == len(differing):
         advice = (
-            'They were there already with other contents, as another release '
-            'of Glance defines them, and were left as they are: keep them, or '
-            'delete them there and run the command again'
+            'These metadata definitions already existed with different '
+            'contents, probably from another Glance release, and were not '
+            'modified: keep them, or delete them from the target and run '
+            'the command again'
         )
     raise errors.MigrationIncomplete(
-        f'{len(differing)} of {total} records differ: {_named(differing)}. '
+        f'{len(differing)} of {total} records differ: {_format_keys(differing)}. '
         f'{advice}'
     )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata definitions from files."""
+"""Loads Glance metadata definitions (metadefs) from JSON files."""
 
 import dataclasses
 from pathlib import Path
@@ -15,28 +15,31 @@ from glance_geo.db.migration import metadef_files
 
 
 @dataclasses.dataclass(frozen=True)
-class Loaded:
-    """Number of definitions that were loaded.
+class MetadefLoadResult:
+    """The result of loading Glance metadata definitions.
 
-    :ivar namespaces: how many the files define
-    :ivar created: how many of them were not there before
+    :ivar namespaces: number of namespaces that the files define
+    :ivar created: number of those namespaces that did not exist before
     """
 
     namespaces: int
     created: int
 
 
-def read(folder: Path) -> list[dict[str, Any]]:
-    """Return the definitions in the ``*.json`` files of a folder.
+def read(directory: Path) -> list[dict[str, Any]]:
+    """Return the metadata definitions in the ``*.json`` files of a directory.
 
-    :raises ConfigurationInvalid: there are none, or one is malformed
+    :raises ConfigurationInvalid: there are no such files, or one is malformed
     """
     try:
-        documents = metadef_files.read(folder)
+        documents = metadef_files.read(directory)
     except (OSError, ValueError) as error:
         raise errors.ConfigurationInvalid(str(error)) from error
     if not documents:
-        raise errors.ConfigurationInvalid(f'{folder} holds no *.json files')
+        raise errors.ConfigurationInvalid(
+            f'directory {directory} contains no *.json files with metadata '
+            'definitions'
+        )
     return documents
 
 
@@ -44,8 +47,14 @@ def load(
     data_api: Any,
     documents: list[dict[str, Any]],
     progress: ProgressReporter = ignore_progress,
-) -> Loaded:
-    """Create the namespaces that do not exist yet; may be repeated."""
+) -> MetadefLoadResult:
+    """Create the metadata definition namespaces that do not exist yet.
+
+    Existing namespaces are not modified, so this is safe to run again.
+
+    :param data_api: Glance's data API
+    :param documents: namespace definitions, as returned by ``read``
+    """
     step = make_step_counter('namespaces', len(documents), progress)
     created = metadef_files.load(data_api, documents, lambda name: step())
-    return Loaded(len(documents), created)
+    return MetadefLoadResult(len(documents), created)

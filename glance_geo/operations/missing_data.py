@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a site lacks of the images that it should have, as far as is known
-here: by its last holdings, or by a list that it wrote."""
+"""Computes which chunks a bundle must contain for its destination site.
+
+The result is the chunks of the images that the site needs, minus those that it
+already has according to its replica reports or its inventory file.
+"""
 
 from __future__ import annotations
 
@@ -14,231 +17,263 @@ from glance_geo.core.images.image_info import (
     read_image_info,
 )
 from glance_geo.core.interfaces.records import RecordReader
-from glance_geo.operations.bundle_files import Carried
-from glance_geo.operations.site_inventory import SiteChunks
+from glance_geo.operations.bundle_files import BundleImage
+from glance_geo.operations.site_inventory import SiteInventory
 from glance_geo.replication.replicas import replica_status
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.view import LocalChunkView
 
-Place = tuple[LocalChunkView, bytes]
-"""(where a chunk can be read, its name)"""
+ChunkHandle = tuple[LocalChunkView, bytes]
+"""The view from which a chunk can be read, and the chunk's name."""
 
 
 def find_images(
     records: RecordReader,
     site: str,
-    others: Collection[str] = (),
-    has_list: bool = False,
+    extra_images: Collection[str] = (),
+    has_inventory: bool = False,
 ) -> tuple[list[ImageInfo], list[ImageInfo]]:
-    """Return the images that a site should have and has not, and those that
-    it is known to have whole.
+    """Return the images that a site needs, and those that it has completely.
 
-    :param others: ids of images that it is to have too
-    :param has_list: the site has listed its chunks: what it told counts less
-    :raises ConfigurationInvalid: it may not have one of the others, or there
-        is nothing to carry of it
+    :param extra_images: IDs of images that the site needs in addition to those
+        that the placement policy requires
+    :param has_inventory: the site has supplied a list of its chunks, so its
+        replica reports are ignored and the second list is empty
+    :raises ConfigurationInvalid: an extra image is not allowed at the site, is
+        not active, or has no data in a chunk store
     """
-    whole = {} if has_list else replica_status.complete_at(records)
-    lacking, held, left = [], [], {*others}
+    complete_at = {} if has_inventory else replica_status.complete_at(records)
+    needed, complete_images, unmatched = [], [], {*extra_images}
     for record in records.list('image'):
-        bits = read_image_info(record)
-        if not (bits.ready and bits.manifests):
+        image_info = read_image_info(record)
+        if not (image_info.ready and image_info.manifests):
             continue
-        left.discard(bits.image)
-        if site in whole.get(bits.image, ()):
-            held.append(bits)
+        unmatched.discard(image_info.image)
+        if site in complete_at.get(image_info.image, ()):
+            complete_images.append(image_info)
             continue
-        decision = decisions.decide(records, bits, site)
-        if bits.image in others and not decision.allowed:
+        decision = decisions.decide(records, image_info, site)
+        if image_info.image in extra_images and not decision.allowed:
             raise errors.ConfigurationInvalid(
-                f'image {bits.image} may not be at site {site}: {decision.reason}'
+                f'image {image_info.image} is not allowed at site {site}: '
+                f'{decision.reason}'
             )
-        if decision.required or bits.image in others:
-            lacking.append(bits)
-    if left:
+        if decision.required or image_info.image in extra_images:
+            needed.append(image_info)
+    if unmatched:
         raise errors.ConfigurationInvalid(
-            f'image {min(left)} is not active, or has no bits in a chunk store'
+            f'image {min(unmatched)} is not active, or has no data in a chunk '
+            'store'
         )
-    return lacking, held
+    return needed, complete_images
 
 
 @dataclasses.dataclass(frozen=True)
-class _Listed:
-    """A manifest that is to be carried."""
+class _PlannedManifest:
+    """A manifest that is to be included in the bundle."""
 
-    carried: Carried
+    entry: BundleImage
     project: str
     view: LocalChunkView
 
 
-class Lacking:
-    """The chunks that a site lacks of some images.
+class MissingChunks:
+    """The chunks that remain to be written to a bundle for another site.
 
-    :ivar left_bytes: once it has begun, what the chunks that are left take in
-        a chunk store
-    :ivar not_here: from then on, ids of images that are whole neither there,
-        nor at this node
+    The set starts with all local chunks of the images. Call the ``exclude_*``
+    methods for the data that the site has, then ``finalize``, and then consume
+    the chunks with ``pop_manifest_chunks`` and ``pop_data_chunks``.
+
+    :ivar remaining_bytes: stored size of the remaining chunks; set by
+        ``finalize``
+    :ivar unavailable: IDs of the images that are complete neither at the
+        destination nor on this node; set by ``finalize``
     """
 
     def __init__(self, store: ChunkStore, images: Iterable[ImageInfo]):
         self._store = store
-        self._listed: list[_Listed] = []
-        # Project -> name -> stored bytes. What all projects share is under ''.
+        self._manifests: list[_PlannedManifest] = []
+        # Project -> chunk name -> stored bytes; '' is for chunks that all
+        # projects share.
         self._by_project: dict[str, dict[bytes, int]] = {}
-        self._left: dict[bytes, int] = {}
-        self.left_bytes = 0
+        self._remaining: dict[bytes, int] = {}
+        self.remaining_bytes = 0
         self._partial: list[tuple[str, str, bytes]] = []
-        self.not_here: list[str] = []
-        for bits in images:
-            for manifest in bits.manifests:
-                self._add(bits, manifest)
+        self.unavailable: list[str] = []
+        for image_info in images:
+            for manifest in image_info.manifests:
+                self._add(image_info, manifest)
 
-    def _add(self, bits: ImageInfo, manifest: bytes) -> None:
-        project = chunk_project(bits, site_wide=False)
-        its = self._by_project.setdefault(project, {})
-        view = self._store.view(bits.names, manifest)
-        stored, is_whole = 0, True
+    def _add(self, image_info: ImageInfo, manifest: bytes) -> None:
+        project = chunk_project(image_info, site_wide=False)
+        sizes = self._by_project.setdefault(project, {})
+        view = self._store.view(image_info.names, manifest)
+        stored, is_complete = 0, True
         for names, has_all in view.walk():
             present = view.locate(names)
-            is_whole &= has_all and len(present) == len(names)
-            for name, place in present.items():
-                its[name] = place.stored
-                stored += place.stored
-        if not is_whole:
-            its.setdefault(manifest, 0)
-            self._partial.append((bits.image, project, manifest))
+            is_complete &= has_all and len(present) == len(names)
+            for name, location in present.items():
+                sizes[name] = location.stored
+                stored += location.stored
+        if not is_complete:
+            sizes.setdefault(manifest, 0)
+            self._partial.append((image_info.image, project, manifest))
         if stored:
-            self._listed.append(
-                _Listed(Carried(bits.image, manifest, stored), project, view)
+            self._manifests.append(
+                _PlannedManifest(
+                    BundleImage(image_info.image, manifest, stored),
+                    project,
+                    view,
+                )
             )
 
-    # -- what the site has ------------------------------------------------
-    def leave_out_images(self, held: Iterable[ImageInfo]) -> None:
-        """Leave out what images have that are whole at the site; of those of
-        which nothing is here, it is not known."""
-        for bits in held if self._by_project else ():
-            project = chunk_project(bits, site_wide=False)
+    # -- excluding the data that the site has -----------------------------
+    def exclude_images(self, complete_images: Iterable[ImageInfo]) -> None:
+        """Exclude the chunks of images that the destination site has
+        completely.
+
+        An image has no effect if its manifest is not available on this node.
+        """
+        for image_info in complete_images if self._by_project else ():
+            project = chunk_project(image_info, site_wide=False)
             if project and project not in self._by_project:
                 continue
-            for manifest in bits.manifests:
-                for names, _ in self._store.view(bits.names, manifest).walk():
-                    self._leave_out(project, names)
+            for manifest in image_info.manifests:
+                for names, _ in self._store.view(
+                    image_info.names, manifest
+                ).walk():
+                    self._exclude(project, names)
 
-    def leave_out_listed(self, listed: SiteChunks) -> None:
-        """Leave out what a site has listed."""
-        for project, names in listed.chunks():
-            self._leave_out(project, names)
+    def exclude_inventory(self, inventory: SiteInventory) -> None:
+        """Exclude the chunks that the destination site lists in its inventory
+        file.
+        """
+        for project, names in inventory.chunks():
+            self._exclude(project, names)
 
-    def _leave_out(self, project: str, names: Collection[bytes]) -> None:
-        # What all share is held against each project, of which some have
-        # next to nothing here.
-        left_out = set(names)
-        for other, its in self._by_project.items():
-            if project in ('', other):
-                for name in its.keys() & left_out:
-                    del its[name]
+    def _exclude(self, project: str, names: Collection[bytes]) -> None:
+        # Shared chunks are compared with every project, and many projects have
+        # few chunks. A set intersection iterates over the smaller side.
+        excluded = set(names)
+        for chunk_project_id, sizes in self._by_project.items():
+            if project in ('', chunk_project_id):
+                for name in sizes.keys() & excluded:
+                    del sizes[name]
 
-    # -- what is left -----------------------------------------------------
+    # -- consuming the remaining chunks -----------------------------------
     def begin(self) -> None:
-        """Begin to take what is left: each chunk goes once, whoever needs it.
-        May be repeated."""
+        """End the exclusion phase, and merge the chunks of all projects into
+        one set.
+
+        Each chunk is then written once, even if several projects need it. Safe
+        to call again.
+        """
         for image, project, manifest in self._partial:
             if manifest in self._by_project[project]:
-                self.not_here.append(image)
+                self.unavailable.append(image)
         for _, project, manifest in self._partial:
             if self._by_project[project].get(manifest) == 0:
                 del self._by_project[project][manifest]
-        for its in self._by_project.values():
-            # There may be millions: mostly they are of one project.
-            if self._left:
-                self._left.update(its)
+        for sizes in self._by_project.values():
+            # Avoid a copy: there may be millions of chunks, usually of one
+            # project.
+            if self._remaining:
+                self._remaining.update(sizes)
             else:
-                self._left = its
+                self._remaining = sizes
         self._by_project, self._partial = {}, []
-        self.left_bytes = sum(self._left.values())
+        self.remaining_bytes = sum(self._remaining.values())
 
     @property
-    def images(self) -> list[Carried]:
-        """The images, also those of which nothing is left: the site has their
-        chunks, and need not know it."""
-        return [each.carried for each in self._listed]
+    def images(self) -> list[BundleImage]:
+        """The images to list in the bundle, including those with no missing
+        chunks.
+
+        The destination may have all chunks of an image without having a
+        replica of it.
+        """
+        return [manifest.entry for manifest in self._manifests]
 
     @property
     def count(self) -> int:
-        """How many chunks are left."""
-        return len(self._left)
+        """The number of chunks that remain to be written."""
+        return len(self._remaining)
 
-    def fit(self, room: int) -> list[str]:
-        """Leave out the images for which a medium has no room, once it has
-        begun; return their ids.
+    def fit(self, free_bytes: int) -> list[str]:
+        """Omit the images that do not fit on the medium, and return their IDs.
 
-        :param room: in bytes
+        Call this after ``finalize``.
+
+        :param free_bytes: space available on the medium
         """
-        if self.left_bytes <= room:
+        if self.remaining_bytes <= free_bytes:
             return []
-        fitting, left_out, chosen = [], [], dict[bytes, int]()
-        for each in self._listed:
-            its = {
-                name: self._left[name]
-                for names, _ in each.view.walk()
+        fitting, omitted, selected = [], [], dict[bytes, int]()
+        for manifest in self._manifests:
+            sizes = {
+                name: self._remaining[name]
+                for names, _ in manifest.view.walk()
                 for name in names
-                if name in self._left and name not in chosen
+                if name in self._remaining and name not in selected
             }
-            size = sum(its.values())
-            if size > room:
-                left_out.append(each.carried.image)
+            size = sum(sizes.values())
+            if size > free_bytes:
+                omitted.append(manifest.entry.image)
                 continue
-            room -= size
-            chosen.update(its)
-            fitting.append(each)
-        self._listed, self._left = fitting, chosen
-        self.left_bytes = sum(chosen.values())
-        return left_out
+            free_bytes -= size
+            selected.update(sizes)
+            fitting.append(manifest)
+        self._manifests, self._remaining = fitting, selected
+        self.remaining_bytes = sum(selected.values())
+        return omitted
 
-    def needing(self, names: Set[bytes]) -> Iterator[str]:
-        """Yield the ids of the images that need any of some chunks."""
-        for each in self._listed if names else ():
+    def find_images_using(self, names: Set[bytes]) -> Iterator[str]:
+        """Yield the IDs of the bundle's images that use any of the named
+        chunks.
+        """
+        for manifest in self._manifests if names else ():
             if any(
-                not has_all or not names.isdisjoint(its)
-                for its, has_all in each.view.walk()
+                not has_all or not names.isdisjoint(segment_names)
+                for segment_names, has_all in manifest.view.walk()
             ):
-                yield each.carried.image
+                yield manifest.entry.image
 
     def lacks(self, names: Iterable[bytes]) -> bool:
-        """Say whether all of some chunks are left."""
-        return all(name in self._left for name in names)
+        """Return True if all of the named chunks remain to be written."""
+        return all(name in self._remaining for name in names)
 
     def take(self, names: Iterable[bytes]) -> int:
-        """Take chunks that are in the bundle already; return their stored
-        bytes."""
-        before = self.left_bytes
+        """Mark chunks as already written, and return their stored size in
+        bytes.
+        """
+        before = self.remaining_bytes
         for name in names:
             self._pop(name)
-        return before - self.left_bytes
+        return before - self.remaining_bytes
 
     def _pop(self, name: bytes) -> bool:
-        stored = self._left.pop(name, None)
-        self.left_bytes -= stored or 0
+        stored = self._remaining.pop(name, None)
+        self.remaining_bytes -= stored or 0
         return stored is not None
 
-    def tables(self) -> Iterator[Place]:
-        """Yield the parts of manifests that are left, and take them."""
+    def tables(self) -> Iterator[ChunkHandle]:
+        """Yield the remaining manifest segments, removing each from the set."""
         for view, names in self._walk():
-            yield from self._take(view, names[:1])
+            yield from self._pop_all(view, names[:1])
 
-    def chunks(self) -> Iterator[Place]:
-        """Yield all else that is left, and take it."""
+    def chunks(self) -> Iterator[ChunkHandle]:
+        """Yield the remaining image data chunks, removing each from the set."""
         for view, names in self._walk():
-            yield from self._take(view, names[1:])
+            yield from self._pop_all(view, names[1:])
 
     def _walk(self) -> Iterator[tuple[LocalChunkView, list[bytes]]]:
-        for each in self._listed:
-            for names, _ in each.view.walk():
-                yield each.view, names
+        for manifest in self._manifests:
+            for names, _ in manifest.view.walk():
+                yield manifest.view, names
 
-    def _take(
+    def _pop_all(
         self, view: LocalChunkView, names: Iterable[bytes]
-    ) -> Iterator[Place]:
+    ) -> Iterator[ChunkHandle]:
         for name in names:
             if self._pop(name):
                 yield view, name

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records that were set aside, or can't be read: people decide on them."""
+"""Lists, restores and discards quarantined records.
+
+Records that are invalid or unreadable are kept until an operator decides what
+to do with them.
+"""
 
 import dataclasses
 import hashlib
@@ -28,19 +32,21 @@ from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 
 UNREADABLE = 'unreadable'
-"""A record of this site can't be read, and no other site has given another
-copy yet."""
+"""Entry kind for an unreadable local record that no peer has replaced yet."""
 
 
-def found(records: RecordStore) -> Iterator[QuarantineEntry]:
-    """Yield all that waits for somebody's decision. Reads every record."""
+def list_entries(records: RecordStore) -> Iterator[QuarantineEntry]:
+    """Yield all quarantined records, and all unreadable records of this site.
+
+    This scans every record in the metadata backend.
+    """
     yield from records.list_quarantine()
     for record in records.all_states():
         if isinstance(record, Unreadable):
             entry = records.engine.get(record.key)
             if entry is not None:
                 yield QuarantineEntry(
-                    _id(record.key),
+                    _make_entry_id(record.key),
                     UNREADABLE,
                     None,
                     record.key,
@@ -50,48 +56,48 @@ def found(records: RecordStore) -> Iterator[QuarantineEntry]:
                 )
 
 
-def _id(key: str) -> str:
+def _make_entry_id(key: str) -> str:
     return hashlib.blake2b(
         f'{UNREADABLE} {key}'.encode(), digest_size=6
     ).hexdigest()
 
 
 def find(records: RecordStore, id: str) -> QuarantineEntry:
-    """Return the entry that is listed under an id.
+    """Return the quarantine entry with the given ID.
 
-    :raises ReviewMissing: nothing is
+    :raises QuarantineEntryNotFound: there is no such entry
     """
-    for one in found(records):
-        if one.id == id:
-            return one
+    for entry in list_entries(records):
+        if entry.id == id:
+            return entry
     raise errors.QuarantineEntryNotFound(
-        f'nothing is kept for review under {id}: "glance-geo quarantine list" '
-        f'shows what is'
+        f'there is no quarantine entry {id}: "glance-geo quarantine list" '
+        'shows the entries'
     )
 
 
-def record_of(one: QuarantineEntry) -> Record | None:
-    """Return the record that was set aside, as far as it can be read."""
+def record_of(entry: QuarantineEntry) -> Record | None:
+    """Decode the record in a quarantine entry; return None if it is
+    unreadable.
+    """
     try:
-        return None if one.value is None else codec.decode(one.value)
+        return None if entry.value is None else codec.decode(entry.value)
     except (errors.RecordCorrupt, errors.RecordTooNew):
         return None
 
 
-def values_of(one: QuarantineEntry) -> dict[str, Any] | None:
-    """Return field -> shown value of what was set aside; None if it can't be
-    read."""
-    record = record_of(one)
+def values_of(entry: QuarantineEntry) -> dict[str, Any] | None:
+    """Return field -> value of a quarantined record; None if it is unreadable."""
+    record = record_of(entry)
     return None if record is None or record.sealed else resolved_values(record)
 
 
 @dataclasses.dataclass(frozen=True)
-class Details:
-    """Something that was set aside, opened.
+class QuarantineDetails:
+    """A quarantine entry with its decoded contents, for display.
 
-    :ivar advice: what can be done, in a few words
-    :ivar values: field -> value, as a person reads it; None: the record can't
-        be read
+    :ivar advice: short description of the operator's options
+    :ivar values: field -> value; None if the record is unreadable
     """
 
     one: QuarantineEntry
@@ -99,16 +105,16 @@ class Details:
     values: Mapping[str, Any] | None
 
 
-def details(records: RecordStore, id: str) -> Details:
-    """Return the entry that is listed under an id, with the record's values.
+def get_details(records: RecordStore, id: str) -> QuarantineDetails:
+    """Return the quarantine entry with the given ID, with its decoded fields.
 
-    :raises ReviewMissing: nothing is
+    :raises QuarantineEntryNotFound: there is no such entry
     """
-    one = find(records, id)
-    values = values_of(one)
-    return Details(
-        one,
-        advice(one),
+    entry = find(records, id)
+    values = values_of(entry)
+    return QuarantineDetails(
+        entry,
+        suggest_action(entry),
         None
         if values is None
         else {
@@ -119,39 +125,42 @@ def details(records: RecordStore, id: str) -> Details:
 
 
 def restore(records: RecordStore, id: str) -> Record:
-    """Write what was set aside anew, as this site's own write, so that every
-    site gets it.
+    """Restore a quarantined record as a new write that replicates to all
+    sites.
 
-    An image or a task whose id was deleted gets another one: an id never
-    comes back.
+    A deleted image or task is restored under a new ID, because IDs are never
+    reused.
 
-    :returns: the record as it is now
-    :raises ReviewMissing: nothing is kept under the id
-    :raises RecordInvalid: it can't be restored; the text says why
+    :param id: ID of the quarantine entry
+    :returns: the restored record
+    :raises QuarantineEntryNotFound: there is no such entry
+    :raises RecordInvalid: the record is unreadable, invalid or a deletion, or
+        it would overwrite a live record
     """
-    one = find(records, id)
-    record, values = record_of(one), values_of(one)
+    entry = find(records, id)
+    record, values = record_of(entry), values_of(entry)
     if record is None or values is None:
         raise errors.RecordInvalid(
-            f'{one.key} can not be read ({one.reason}), and so not be restored; '
-            f'"glance-geo audit" brings it if another site has it'
+            f'cannot restore {entry.key} because it is unreadable '
+            f'({entry.reason}); run "glance-geo audit" to fetch it if another '
+            'site has it'
         )
     validation.check_record(record)
     if index_terms.deletion_time(record) is not None:
         raise errors.RecordInvalid(
-            f'{one.key} is a deletion: there is nothing to restore'
+            f'{entry.key} is a deletion: there is nothing to restore'
         )
-    target, extra = _target(records, record)
+    target, extra = _choose_target(records, record)
 
     def change(present: Record | None) -> dict[str, Any]:
         if present is not None and index_terms.deletion_time(present) is None:
             raise errors.RecordInvalid(
-                f'{target.replace("/", " ", 1)} is there, and not deleted: '
-                f'nothing is restored over it; delete it first, or discard '
-                f'this'
+                f'{target.replace("/", " ", 1)} already exists and would be '
+                'overwritten: delete it first, or discard the quarantine '
+                'entry'
             )
-        # Fields that only another site may write are left out: no site would
-        # accept them from this one.
+        # Omit the fields that only another site may write: peers would reject
+        # them from this site.
         return {
             name: data
             for name, data in values.items()
@@ -160,15 +169,17 @@ def restore(records: RecordStore, id: str) -> Record:
         }
 
     kind, _, name = target.partition('/')
-    made = records.create(kind, name, change, extra)
-    records.pass_over(one)
-    return made
+    restored = records.create(kind, name, change, extra)
+    records.pass_over(entry)
+    return restored
 
 
-def _target(
+def _choose_target(
     records: RecordStore, record: Record
 ) -> tuple[str, dict[str, Any]]:
-    """Return under which key a record is restored, and with what entries."""
+    """Return the key under which to restore a record, and its ``extra``
+    entries.
+    """
     if record.kind not in deletion_markers.KINDS_WITH_UNIQUE_IDS:
         return record.key, {}
     present = records.get(record.kind, record.id)
@@ -181,51 +192,58 @@ def _target(
     if record.kind != 'image':
         return target, {}
     # Nodes keep the data under the id for which the locations were issued.
-    bits = read_image_info(record)
-    issued_for = (each.image for each in (*bits.locations, *bits.files))
+    image_info = read_image_info(record)
+    issued_for = (
+        location.image
+        for location in (*image_info.locations, *image_info.files)
+    )
     earlier = record.extra.get(collisions.MOVED_FROM, record.id)
     return target, {collisions.MOVED_FROM: min(issued_for, default=earlier)}
 
 
 def discard(records: RecordStore, id: str) -> QuarantineEntry:
-    """Forget what was set aside, and the row of what can't be read.
+    """Delete a quarantine entry, or an unreadable local record, and return it.
 
-    What a peer sent is passed over from then on, should it come again.
+    If a peer sends the same record again, it is ignored.
 
-    :raises ReviewMissing: nothing is kept under the id
+    :raises QuarantineEntryNotFound: there is no such entry
     """
     one = find(records, id)
     if one.kind != UNREADABLE:
         records.pass_over(one)
         return one
-    entry = records.engine.get(one.key)
-    if entry is not None and entry.values[0] == one.value:
-        records.purge(one.key, entry.token)
+    stored = records.engine.get(one.key)
+    if stored is not None and stored.values[0] == one.value:
+        records.purge(one.key, stored.token)
         records.unreadable.pop(one.key, None)
     return one
 
 
-def begin_anew(records: RecordStore) -> None:
-    """Empty a site, but for what was kept for review."""
-    kept = list(found(records))
+def reset_metadata(records: RecordStore) -> None:
+    """Erase this site's metadata, keeping only the quarantine entries.
+
+    The site gets a new incarnation (writer ID). Unreadable records are moved
+    to the quarantine.
+    """
+    entries = list(list_entries(records))
     records.engine.reset()
     records.renew_incarnation()
-    for one in kept:
+    for entry in entries:
         records.add_to_quarantine(
-            DAMAGED if one.kind == UNREADABLE else one.kind,
-            one.key,
-            one.reason,
-            one.value or b'',
-            one.peer,
+            DAMAGED if entry.kind == UNREADABLE else entry.kind,
+            entry.key,
+            entry.reason,
+            entry.value or b'',
+            entry.peer,
         )
 
 
-def advice(one: QuarantineEntry) -> str:
-    """Say in a few words what can be done."""
-    if one.kind == UNREADABLE:
+def suggest_action(entry: QuarantineEntry) -> str:
+    """Return a short hint on what an operator can do with a quarantine entry."""
+    if entry.kind == UNREADABLE:
         return 'audit, or discard'
-    if one.kind == REFUSED:
-        return 'discard, to pass it over'
-    if one.kind == TAKEN_OUT:
-        return 'show, set again what is wanted, discard'
-    return 'restore, or discard' if values_of(one) else 'discard'
+    if entry.kind == REFUSED:
+        return 'discard, to ignore it from now on'
+    if entry.kind == TAKEN_OUT:
+        return 'show, set the needed values again, then discard'
+    return 'restore, or discard' if values_of(entry) else 'discard'

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Files of records: what ``metadata export`` writes.
+"""Reads and writes the file format of ``glance-geo metadata export``.
 
-One zstd stream of frames, as between agents (``doc/source/formats.rst``): a
-map with the format's name, version and the number of records, then encoded
-records; the last frame is empty and says that the file is whole.
+The file is one zstd stream of frames, as used between agents (see
+``doc/source/formats.rst``). The first frame has the format's name, its version
+and the number of records. The encoded records follow, and an empty frame marks
+the file as complete.
 """
 
 import os
@@ -18,23 +19,24 @@ from glance_geo.replication.rpc import framing
 
 _FORMAT = 'glance-geo-metadata'
 _VERSION = 1
-_PIECE = 256 * 1024
+_BLOCK_BYTES = 256 * 1024
 
 
 def write(
     path: str,
     records: Iterable[Record],
     count: int,
-    lacks: Collection[str] = (),
+    unreadable: Collection[str] = (),
 ) -> str:
-    """Write records to a file; it has its name only when it is whole, and
-    durable.
+    """Write records to a metadata export file, atomically and durably.
 
-    :param lacks: keys of what can't be read of them, known when they have
-        been; a file that is there is then not replaced
-    :returns: the name that it has
-    :raises ConfigurationInvalid: it can't be written
-    :raises DiskFull: it would take room that the site needs
+    :param count: number of records, for the file's header
+    :param unreadable: keys of the records that could not be read, checked
+        after ``records`` is exhausted. If there are any, an existing file is
+        kept and ``<path>.incomplete`` is written instead.
+    :returns: the path that was written
+    :raises ConfigurationInvalid: the file cannot be written
+    :raises DiskFull: the file would use disk space that the site needs
     """
 
     def frames() -> Iterator[bytes]:
@@ -48,14 +50,15 @@ def write(
 
     part = Path(f'{path}.part')
     try:
-        # Nobody else may read the file: it holds all projects' images.
+        # Only the owner may read the file: it lists the images of all
+        # projects.
         with open(
             part, 'wb', opener=ownership.opener_with_mode(0o600)
         ) as file:
             free_space.write(framing.frames(frames(), b''), file, path)
             file.flush()
             os.fsync(file.fileno())
-        if lacks and os.path.exists(path):
+        if unreadable and os.path.exists(path):
             path += '.incomplete'
         part.replace(path)
         sync_directory(part.absolute().parent)
@@ -71,11 +74,13 @@ def write(
 
 
 def read(path: str) -> tuple[int, Iterator[Record], dict[str, str]]:
-    """Return the number of records in a file, the records, and those that
-    can't be read: place -> why, filled while the records are read.
+    """Open a metadata export file for reading.
 
-    :raises ConfigurationInvalid: it is no such file, or cut short, or
-        damaged so that what follows can't be found
+    :returns: the number of records, an iterator over them, and a dictionary of
+        position -> error for unreadable records, which is filled during
+        iteration
+    :raises ConfigurationInvalid: the file is not an export, is truncated, or
+        is too damaged to continue; may also be raised during iteration
     """
     try:
         file = open(path, 'rb')
@@ -85,11 +90,12 @@ def read(path: str) -> tuple[int, Iterator[Record], dict[str, str]]:
         ) from error
     frames = iter(
         framing.FrameReader(
-            iter(lambda: file.read(_PIECE), b''), framing.RECORD_MAXIMUM
+            iter(lambda: file.read(_BLOCK_BYTES), b''), framing.RECORD_MAXIMUM
         )
     )
-    cut = errors.ConfigurationInvalid(
-        f'{path} is cut short; what came before it is taken in'
+    truncated = errors.ConfigurationInvalid(
+        f'{path} is truncated; only the records before that point were '
+        'imported'
     )
     try:
         head = framing.unpack(next(frames))
@@ -97,7 +103,7 @@ def read(path: str) -> tuple[int, Iterator[Record], dict[str, str]]:
             raise ValueError
         version = head['version']
     except errors.Unreachable as error:
-        raise cut from error
+        raise truncated from error
     except (
         errors.GeoError,
         KeyError,
@@ -106,34 +112,35 @@ def read(path: str) -> tuple[int, Iterator[Record], dict[str, str]]:
         StopIteration,
     ) as error:
         raise errors.ConfigurationInvalid(
-            f'{path} is no file of "glance-geo metadata export"; databases '
-            f'are read by "glance-geo metadata migrate --from URL"'
+            f'{path} was not written by "glance-geo metadata export"; to '
+            'read a database, use "glance-geo metadata migrate --from URL"'
         ) from error
     if version != _VERSION:
         raise errors.ConfigurationInvalid(
-            f'{path} has version {version!r} of the format, which another '
-            f'release wrote; this one reads {_VERSION}'
+            f'{path} has format version {version!r}, but this release reads '
+            f'only version {_VERSION}: use the release that wrote the file'
         )
     unreadable: dict[str, str] = {}
 
-    def found() -> Iterator[Record]:
+    def iter_records() -> Iterator[Record]:
         with file:
             try:
-                for place, frame in enumerate(frames, 1):
+                for position, frame in enumerate(frames, 1):
                     try:
                         record = codec.decode(frame)
                     except (
                         errors.RecordCorrupt,
                         errors.RecordTooNew,
                     ) as error:
-                        unreadable[f'record {place}'] = str(error)
+                        unreadable[f'record {position}'] = str(error)
                     else:
                         yield record
             except errors.Unreachable as error:
-                raise cut from error
+                raise truncated from error
             except errors.PeerMisbehaved as error:
                 raise errors.ConfigurationInvalid(
-                    f'{path} is damaged: {error}; what came before is taken in'
+                    f'{path} is damaged: {error}; only the records before '
+                    'the damage were imported'
                 ) from error
 
-    return head['records'], found(), unreadable
+    return head['records'], iter_records(), unreadable

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a site has, in a file that a person carries to another one.
+"""Inventory files, which list the chunks that a site has.
 
-For ``bundle create``: what is in the file is left out. It is no promise, and
-nobody signs it: who takes a wrong one gets less, and the rest by a link.
+An operator takes the file to another site, where ``bundle create`` omits the
+listed chunks. The file is not signed: a wrong inventory only makes the bundle
+incomplete, and the site downloads the rest over the network.
 """
 
 from __future__ import annotations
@@ -30,10 +31,10 @@ _FORMAT = 'glance_geo holdings 1'
 
 
 @dataclasses.dataclass(frozen=True)
-class SiteChunks:
-    """What a site had when it wrote the file.
+class SiteInventory:
+    """An inventory file: the chunks and metadata that a site had at one time.
 
-    :ivar vector: of its records
+    :ivar vector: version vector of the site's metadata
     """
 
     site: str
@@ -41,15 +42,16 @@ class SiteChunks:
     path: Path
 
     def chunks(self) -> Iterator[tuple[str, list[bytes]]]:
-        """Yield chunks' names, each time with the project that has them; ''
-        for what all share.
+        """Yield the inventory in batches of (project ID, chunk names).
+
+        The project ID is '' for chunks that all projects share.
 
         :raises BundleInvalid: the file is damaged
         """
-        for found in _frames(self.path, 1):
+        for frame in _frames(self.path, 1):
             project, names = (
-                found
-                if isinstance(found, list) and len(found) == 2
+                frame
+                if isinstance(frame, list) and len(frame) == 2
                 else (None, None)
             )
             if not (isinstance(project, str) and isinstance(names, bytes)):
@@ -57,8 +59,8 @@ class SiteChunks:
             yield (
                 project,
                 [
-                    names[at : at + NAME_BYTES]
-                    for at in range(0, len(names), NAME_BYTES)
+                    names[offset : offset + NAME_BYTES]
+                    for offset in range(0, len(names), NAME_BYTES)
                 ],
             )
 
@@ -70,16 +72,19 @@ def write(
     store: ChunkStore,
     progress: ProgressReporter = ignore_progress,
 ) -> tuple[int, int]:
-    """Write what this site has; return how many images, and chunks.
+    """Write an inventory file that lists the chunks in this node's store.
 
-    :raises SiteBehind: its records are an older copy
-    :raises DiskFull: there is no room for the file
+    :returns: the number of images and the number of chunks listed
+    :raises SiteStale: the site's metadata is stale
+    :raises DiskFull: there is not enough free space for the file
     """
     if records.stale_reason:
         raise errors.SiteStale(
-            f'the metadata of site {site} is an older copy ({records.stale_reason})'
+            f'cannot write an inventory: the metadata of site {site} is '
+            f'stale ({records.stale_reason})'
         )
-    # Before the bits are looked at: what comes meanwhile comes again.
+    # Read the vector before the chunks, so that concurrent changes are sent
+    # again.
     head = {'format': _FORMAT, 'site': site, 'vector': records.vector()}
     domains = {
         (ref.manifest, ref.domain): ref.image for ref in store.refs.all()
@@ -100,15 +105,15 @@ def write(
                 yield framing.pack([project, b''.join(present)])
 
     with disk_errors(str(path)):
-        bundle_files.put(path, framing.frames(frames(), b''))
+        bundle_files.write_atomically(path, framing.frames(frames(), b''))
     return len({image for image in domains.values()}), count
 
 
-def read(path: Path, site: str) -> SiteChunks:
-    """Return what a file says that a site has.
+def read(path: Path, site: str) -> SiteInventory:
+    """Open an inventory file that ``glance-geo bundle inventory`` wrote.
 
-    :param site: of which it has to be
-    :raises BundleInvalid: it is no such file
+    :param site: the site that the inventory must describe
+    :raises BundleInvalid: the file is not a valid inventory of that site
     """
     head = next(_frames(path, 0), None)
     if (
@@ -117,15 +122,16 @@ def read(path: Path, site: str) -> SiteChunks:
         or not fields.is_name(head.get('site'))
     ):
         raise errors.BundleInvalid(
-            f'{path} is no file of "glance-geo bundle inventory" of this '
-            f'release'
+            f'{path} was not written by "glance-geo bundle inventory" of '
+            'this release'
         )
     if head['site'] != site:
         raise errors.BundleInvalid(
-            f'{path} says what site {head["site"]} has, and not {site}'
+            f'{path} is the inventory of site {head["site"]}, not of site '
+            f'{site}'
         )
     try:
-        return SiteChunks(
+        return SiteInventory(
             site, validation.parse_vector(head.get('vector')), path
         )
     except errors.PeerMisbehaved as error:
@@ -133,15 +139,15 @@ def read(path: Path, site: str) -> SiteChunks:
 
 
 def _frames(path: Path, first: int) -> Iterator[object]:
-    """Yield what a file has from a frame on."""
-    with bundle_files.opened(path) as file:
+    """Yield the decoded frames of a file, starting at index ``first``."""
+    with bundle_files.open_file(path) as file:
         try:
-            for place, frame in enumerate(
+            for index, frame in enumerate(
                 framing.FrameReader(
-                    bundle_files.pieces(file), framing.REQUEST_MAXIMUM
+                    bundle_files.read_blocks(file), framing.REQUEST_MAXIMUM
                 )
             ):
-                if place >= first:
+                if index >= first:
                     yield framing.unpack(frame)
         except (errors.Unreachable, errors.PeerMisbehaved) as error:
             raise errors.BundleInvalid(

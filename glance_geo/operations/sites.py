@@ -270,7 +270,7 @@ def begin_anew(
             )
         if unseen:
             record_files.write(export, unseen, len(unseen))
-        quarantine.begin_anew(records)
+        quarantine.reset_metadata(records)
 
     found = bootstrap.run(
         records,

@@ -53,7 +53,7 @@ def test_a_medium_gets_the_images_that_fit(sites, tmp_path, monkeypatch):
     assert not chunk_files(tmp_path / 'usb')
     create(paris, OTHER, data_of(300_000)[::-1], geo_policy='everywhere')
     done = make(paris, rennes, tmp_path / 'usb')
-    assert (done.images, done.left_out) == (1, [IMAGE])
+    assert (done.images, done.omitted) == (1, [IMAGE])
     assert 300_000 < done.chunk_bytes < 310_000
     assert take(rennes, tmp_path / 'usb', 'paris').images == [OTHER]
     # On another medium, with what the site has by then.
@@ -61,7 +61,7 @@ def test_a_medium_gets_the_images_that_fit(sites, tmp_path, monkeypatch):
     has = tmp_path / 'has.geo'
     site_inventory.write(has, 'rennes', rennes.records, rennes.store)
     done = make(paris, rennes, tmp_path / 'next', holdings=has)
-    assert 900_000 < done.chunk_bytes < 910_000 and not done.left_out
+    assert 900_000 < done.chunk_bytes < 910_000 and not done.omitted
     assert IMAGE in take(rennes, tmp_path / 'next', 'paris').images
 
 
@@ -86,7 +86,7 @@ def test_p9_what_is_damaged_where_a_bundle_is_made_is_named(
     create(paris, OTHER, b'x', geo_policy='everywhere')
     flip_data(paris.store.directory.packs, data, 200_000)
     done = make(paris, rennes, tmp_path / 'usb')
-    assert (done.images, done.not_here) == (2, [IMAGE])
+    assert (done.images, done.unavailable) == (2, [IMAGE])
     assert take(rennes, tmp_path / 'usb', 'paris').incomplete == [IMAGE]
 
 
@@ -99,7 +99,7 @@ def test_p1_a_part_of_a_medium_that_can_not_be_read_holds_up_no_other(
     monkeypatch.setattr(bundle_files, 'CHUNKS_MAXIMUM', 9)
     make(paris, rennes, tmp_path / 'usb')
     worn = chunk_files(tmp_path / 'usb')[0]
-    real = bundle_files.opened
+    real = bundle_files.open_file
 
     def read(most):
         raise OSError(errno.EIO, os.strerror(errno.EIO))
@@ -110,7 +110,7 @@ def test_p1_a_part_of_a_medium_that_can_not_be_read_holds_up_no_other(
             return file
         return SimpleNamespace(name=file.name, read=read, close=file.close)
 
-    monkeypatch.setattr(bundle_files, 'opened', opened)
+    monkeypatch.setattr(bundle_files, 'open_file', opened)
     done = take(rennes, tmp_path / 'usb', 'paris')
     assert done.damaged == [f'{worn}: Input/output error']
     assert done.incomplete and done.stored_bytes > 300_000
@@ -148,7 +148,7 @@ def test_a_bundle_goes_on_where_its_medium_was_full(
     assert len(there) == 2
     left[0] = 99
     done = make(paris, rennes, tmp_path / 'usb')
-    assert 700_000 < done.kept_bytes < done.chunk_bytes
+    assert 700_000 < done.reused_bytes < done.chunk_bytes
     now = {p.name: p.stat().st_ino for p in chunk_files(tmp_path / 'usb')}
     assert there.items() < now.items()
     take(rennes, tmp_path / 'usb', 'paris')

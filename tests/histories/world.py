@@ -354,7 +354,7 @@ class World:
                     _encoded, bootstrap.unseen(site.records, seen)
                 )
             )
-            quarantine.begin_anew(site.records)
+            quarantine.reset_metadata(site.records)
             # All that the source had was sent before.
             self.model.restored(name, self.model.copy_of(source))
             self.began_anew = True

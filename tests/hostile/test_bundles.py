@@ -83,7 +83,7 @@ def test_who_may_not_read_a_bundle_is_not_told_that_there_is_none(
     def refuse(path, flags):
         raise PermissionError(errno.EACCES, 'Permission denied', path)
 
-    monkeypatch.setattr(bundle_files, '_not_linked', refuse)
+    monkeypatch.setattr(bundle_files, '_open_nofollow', refuse)
     with pytest.raises(errors.BundleInvalid) as found:
         opened(sites[1], tmp_path / 'usb', 'paris')
     assert str(found.value).endswith('bundle.geo: Permission denied')

@@ -102,7 +102,7 @@ def test_p1_nothing_goes_before_what_takes_its_place_is_here(
 
     def begin(seen):
         begun.append([one.id for one in bootstrap.unseen(nantes, seen)])
-        quarantine.begin_anew(nantes)
+        quarantine.reset_metadata(nantes)
 
     mend = fault(paris)
     with pytest.raises(errors.GeoError):
@@ -137,7 +137,7 @@ def test_p1_a_link_that_is_cut_after_that_leaves_all_of_it(sites):
     run = (
         nantes,
         client(sites, 'nantes', 'paris'),
-        lambda seen: quarantine.begin_anew(nantes),
+        lambda seen: quarantine.reset_metadata(nantes),
     )
     with pytest.raises(errors.Unreachable, match='Repeat'):
         bootstrap.run(*run)
@@ -206,7 +206,7 @@ def test_p1_the_command_keeps_what_it_can_not_put_aside(sites, tmp_path):
     made = nantes.open()
     assert resolved_values(made.get('image', 'i'))['name'] == 'x'
     assert made.get('image', 'alone') is None
-    assert [one.key for one in quarantine.found(made)] == ['image/z']
+    assert [one.key for one in quarantine.list_entries(made)] == ['image/z']
     (kept,) = record_files.read(str(there))[1]
     assert kept.id == 'alone'
     made.engine.close()

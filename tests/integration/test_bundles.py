@@ -6,7 +6,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.operations import bundle_files, bundle_import, site_inventory
-from glance_geo.operations.bundles import Maker
+from glance_geo.operations.bundles import BundleBuilder
 from glance_geo.replication.replicas import replica_status
 from tests.support import bundles, deletions
 from tests.support.agents import IMAGE, Site, data_of, wait, whole
@@ -41,7 +41,7 @@ def test_p5_no_image_byte_crosses_when_the_link_heals(sites, tmp_path):
     manifest = paris.create(data, geo_policy='everywhere')
     create(paris, OTHER, b'stays at home')
     done = make(paris, rennes, tmp_path / 'usb')
-    assert (done.images, done.not_here) == (1, [])
+    assert (done.images, done.unavailable) == (1, [])
     assert 3_000_000 < done.chunk_bytes < 3_100_000
     taken = take(rennes, tmp_path / 'usb', 'paris')
     assert (taken.maker, taken.images, taken.refused) == ('paris', [IMAGE], {})
@@ -165,11 +165,11 @@ def test_any_site_carries_what_it_can_fetch(sites, tmp_path, authority):
     wait(lambda: rennes.records.get('image', OTHER))
     making = maker(rennes, 'nantes')
     found = making.plan('nantes')
-    assert IMAGE in found.not_here
+    assert IMAGE in found.unavailable
     failed = making.fetch(found, rennes.agent.storage)
     assert list(failed) == [IMAGE] and 'geo_policy=sites' in failed[IMAGE]
     done = make(rennes, nantes, tmp_path / 'usb')
-    assert (done.images, done.not_here) == (1, [IMAGE])
+    assert (done.images, done.unavailable) == (1, [IMAGE])
     nantes.connect([])
     assert take(nantes, tmp_path / 'usb', 'rennes').images == [OTHER]
     assert read(nantes, OTHER) == b'x' * 9000
@@ -277,7 +277,7 @@ def test_p4_an_old_bundle_revives_nothing_that_all_forgot(
     create_one(met.api('paris'))
     met.meet()
     paris = Site('paris', tmp_path, authority)
-    making = Maker('paris', met['paris'], paris.store)
+    making = BundleBuilder('paris', met['paris'], paris.store)
     making.make(
         tmp_path / 'usb',
         'rennes',
@@ -288,9 +288,9 @@ def test_p4_an_old_bundle_revives_nothing_that_all_forgot(
     met.meet()
     met.forget()
     assert not met.live(kind)
-    node = bundle_import.Node('rennes', met['rennes'], paris.store)
-    bundle_import.take(
-        bundle_import.opened(
+    node = bundle_import.ImportTarget('rennes', met['rennes'], paris.store)
+    bundle_import.import_bundle(
+        bundle_import.open_bundle(
             tmp_path / 'usb', node, paris.credentials.signer, print
         ),
         node,

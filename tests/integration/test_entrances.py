@@ -161,7 +161,7 @@ def metadata_import(world, offer):
     world.forge(offer)
     path = str(world.folder / 'export')
     metadata.export(world.other.records, path)
-    metadata.take_in(world.site.records, path)
+    metadata.import_file(world.site.records, path)
 
 
 def backup_restore(world, offer):

@@ -178,7 +178,7 @@ def test_p4_a_retired_site_blocks_nothing_and_is_not_heard(sites):
     def begin(seen):
         aside = bootstrap.unseen(nantes, seen)
         assert [record.id for record in aside] == ['alone']
-        quarantine.begin_anew(nantes)
+        quarantine.reset_metadata(nantes)
 
     bootstrap.run(
         nantes,

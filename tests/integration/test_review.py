@@ -43,7 +43,7 @@ def dropped(store, kind='image'):
         ).dropped
         == 1
     )
-    (one,) = quarantine.found(store)
+    (one,) = quarantine.list_entries(store)
     return one
 
 
@@ -60,7 +60,7 @@ def test_p4_what_was_dropped_is_restored_as_a_new_write(store):
     there.advance(seen)
     pull(there, Peer(store))
     assert there.get('namespace', 'i') == made
-    assert not list(quarantine.found(store))
+    assert not list(quarantine.list_entries(store))
 
 
 @pytest.mark.parametrize('how', ('marked', 'tombstone'))
@@ -99,7 +99,7 @@ def test_what_a_peer_sent_is_restored_only_if_it_can_be_meant(store):
     )
     origin = RecordStore(MemoryBackend(), 'rennes')
     pull(store, Peer(origin, lambda found: [codec.encode(bad), b'\1x']))
-    listed = sorted(quarantine.found(store), key=lambda one: one.key)
+    listed = sorted(quarantine.list_entries(store), key=lambda one: one.key)
     assert [(one.kind, one.peer, one.key) for one in listed] == [
         ('refused', 'rennes', 'image/bad'),
         ('refused', 'rennes', 'not known'),
@@ -108,7 +108,7 @@ def test_what_a_peer_sent_is_restored_only_if_it_can_be_meant(store):
         with pytest.raises(errors.RecordInvalid):
             quarantine.restore(store, one.id)
         quarantine.discard(store, one.id)
-    assert not list(quarantine.found(store))
+    assert not list(quarantine.list_entries(store))
 
 
 def configured(tmp_path):
@@ -167,10 +167,10 @@ def test_what_is_kept_for_review_outlives_a_bootstrap(store):
     store.create('namespace', 'n', lambda present: {'name': 'n'})
     dropped(store)
     store.add_to_quarantine('damaged', 'namespace/n', 'a test', b'\1x')
-    kept = list(quarantine.found(store))
-    quarantine.begin_anew(store)
+    kept = list(quarantine.list_entries(store))
+    quarantine.reset_metadata(store)
     assert store.get('namespace', 'n') is None
     assert {
         (one.id, one.kind, one.key, one.value)
-        for one in quarantine.found(store)
+        for one in quarantine.list_entries(store)
     } == {(one.id, one.kind, one.key, one.value) for one in kept}

@@ -18,7 +18,7 @@ authority = agents.authority  # a fixture
 
 
 def maker(site, *known):
-    return bundles.Maker(site.name, site.records, site.store, known)
+    return bundles.BundleBuilder(site.name, site.records, site.store, known)
 
 
 def make(site, target, folder, others=(), holdings=None):
@@ -35,7 +35,7 @@ def make(site, target, folder, others=(), holdings=None):
 
 
 def node(site):
-    return bundle_import.Node(site.name, site.records, site.store)
+    return bundle_import.ImportTarget(site.name, site.records, site.store)
 
 
 def opened(site, folder, *named):
@@ -44,7 +44,7 @@ def opened(site, folder, *named):
     :param named: sites in its ``peers``
     """
     check = Admission(site.records, site.name, named).check
-    return bundle_import.opened(
+    return bundle_import.open_bundle(
         folder, node(site), site.credentials.signer, check
     )
 
@@ -53,7 +53,9 @@ def take(site, folder, *named, tell=True):
     """Have a site take a bundle in, beside its agent."""
     found = opened(site, folder, *named)
     agent = SimpleNamespace(call=site.agent.local_server._answer)
-    return bundle_import.take(found, node(site), agent if tell else None)
+    return bundle_import.import_bundle(
+        found, node(site), agent if tell else None
+    )
 
 
 @pytest.fixture
