@@ -39,7 +39,7 @@ class CAInit(output.ShowOne):
 
     def take_action(self, parsed_args):
         old_ca_dir = parsed_args.replaces
-        created = certificates.create_authority(
+        created = certificates.create_ca(
             Path(parsed_args.dir), old_ca_dir and Path(old_ca_dir)
         )
         self.report(

@@ -95,9 +95,9 @@ class ConflictsShow(_RecordCommand, output.Lister):
 def _parse_choice(parsed_args):
     """Return the value that the arguments choose for the field."""
     if parsed_args.value is None:
-        return conflicts.Choice(parsed_args.keep)
+        return conflicts.KeepValue(parsed_args.keep)
     try:
-        return conflicts.Other(json.loads(parsed_args.value))
+        return conflicts.SetValue(json.loads(parsed_args.value))
     except ValueError as error:
         raise errors.ConfigurationInvalid(
             f'--value {parsed_args.value} is not valid JSON ({error}). Put a '

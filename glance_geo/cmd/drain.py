@@ -58,7 +58,7 @@ class SiteDrain(output.ShowOne):
         conf = self.app.configuration()
         agent, site = local.local_agent(conf), conf[options.GROUP].site_name
         if parsed_args.cancel:
-            drain.stay(agent)
+            drain.cancel(agent)
             return ('Site', 'State'), (site, 'active')
         status = drain.drain(
             agent,
@@ -82,7 +82,7 @@ def _format_unfinished(site, status):
     text = f'Do not switch site {site} off yet: {status.obstacle}.'
     if status.seconds_left:
         text += (
-            f' Handed off {cells.size(status.bytes_handed_on, status.bytes)}. '
+            f' Handed off {cells.size(status.bytes_handed_off, status.bytes)}. '
             f'The rest will take about {cells.duration(status.seconds_left)} '
             f'at {cells.rate(status.bytes_per_second)}.'
         )

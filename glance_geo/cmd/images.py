@@ -163,10 +163,10 @@ def _make_rows(make_row, status):
 
 def _format_warnings(status):
     """Yield the reasons why the output may be incomplete or out of date."""
-    if status.unread:
+    if status.unknown_parts:
         yield (
             f'Image {status.image} has fields that this release cannot read: '
-            f'{", ".join(status.unread)}'
+            f'{", ".join(status.unknown_parts)}'
         )
     if status.silent:
         yield f'{status.silent}. Showing the last report of each site.'
@@ -258,7 +258,9 @@ class ImageShow(output.Lister):
 
         def poll():
             nonlocal name_or_id
-            status = operations.where(records, agent, name_or_id, site, known)
+            status = operations.find_status(
+                records, agent, name_or_id, site, known
+            )
             # The image may be renamed while it is watched, so keep its ID.
             name_or_id = status.image
             return status
@@ -344,13 +346,13 @@ class ImageList(output.Lister):
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
-        selection = operations.Selection(
+        selection = operations.ImageFilter(
             parsed_args.missing,
             parsed_args.site,
             parsed_args.policy,
             parsed_args.at_risk,
         )
-        summaries = operations.summaries(
+        summaries = operations.list_summaries(
             metadata.records(conf), local.known_sites(conf), selection
         )
         return _IMAGE_COLUMNS, [

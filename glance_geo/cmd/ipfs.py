@@ -120,7 +120,7 @@ def _make_settings(parsed_args):
         return Path(text) if text else None
 
     announce = parsed_args.announce
-    return ipfs_setup.Wanted(
+    return ipfs_setup.KuboSettings(
         Path(parsed_args.repo).absolute(),
         parsed_args.ipfs,
         to_path(parsed_args.swarm_key),
@@ -149,7 +149,7 @@ class IPFSShow(output.Lister):
         stores = ipfs.stores(self.app.configuration())
         return (
             ('Store', 'Image', 'CID', 'Reason', 'Pinned', 'Unpin Requested'),
-            map(dataclasses.astuple, operations.kept(stores)),
+            map(dataclasses.astuple, operations.list_pins(stores)),
         )
 
 
@@ -175,5 +175,5 @@ class IPFSGC(output.Lister):
                 'Blocks Removed',
                 Column('Freed', 'freed_bytes', cells.size),
             ),
-            map(dataclasses.astuple, operations.collect(stores)),
+            map(dataclasses.astuple, operations.collect_garbage(stores)),
         )

@@ -55,7 +55,7 @@ class KeysList(output.Lister):
         return parser
 
     def take_action(self, parsed_args):
-        issued = certificates.given(Path(parsed_args.ca_dir))
+        issued = certificates.list_certificates(Path(parsed_args.ca_dir))
         return _COLUMNS, map(dataclasses.astuple, issued)
 
 
@@ -111,7 +111,7 @@ class KeysRenew(output.Lister):
 
     def take_action(self, parsed_args):
         ca_dir = Path(parsed_args.ca_dir)
-        selected = certificates.choose(
+        selected = certificates.select_for_renewal(
             ca_dir,
             parsed_args.site,
             [Path(path) for path in parsed_args.certificate],
@@ -174,5 +174,7 @@ class CAFinish(output.ShowOne):
         return parser
 
     def take_action(self, parsed_args):
-        path = certificates.finish(Path(parsed_args.ca_dir), parsed_args.force)
+        path = certificates.finish_ca_rotation(
+            Path(parsed_args.ca_dir), parsed_args.force
+        )
         return ('File',), (str(path),)

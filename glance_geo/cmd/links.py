@@ -31,9 +31,11 @@ class LinkList(output.Lister):
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
-        peer_links = links.links(local.local_agent(conf))
-        counts, sizes = links.pending(
-            images.summaries(metadata.records(conf), local.known_sites(conf))
+        peer_links = links.list_links(local.local_agent(conf))
+        counts, sizes = links.count_pending(
+            images.list_summaries(
+                metadata.records(conf), local.known_sites(conf)
+            )
         )
         return _COLUMNS, [
             (

@@ -59,4 +59,4 @@ class KeysRotate(output.ShowOne):
                 'directory of the CA, and then copy that file to the sites'
             )
         agent = local.local_agent(self.app.configuration(with_glance=False))
-        return _SITE_COLUMNS, dataclasses.astuple(keys.standing(agent))
+        return _SITE_COLUMNS, dataclasses.astuple(keys.get_status(agent))

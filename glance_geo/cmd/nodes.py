@@ -23,7 +23,7 @@ class NodeList(output.Lister):
         agent = local.local_agent(self.app.configuration(with_glance=False))
         return (
             ('Node', 'State', 'Address'),
-            map(dataclasses.astuple, nodes.standings(agent)),
+            map(dataclasses.astuple, nodes.list_nodes(agent)),
         )
 
 

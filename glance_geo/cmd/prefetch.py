@@ -180,7 +180,7 @@ class _PrefetchCommand(output.Lister):
         ids = None if images is None else {image.id for image in images}
 
         def poll():
-            prefetches, self._agent_error = prefetch_status.look(
+            prefetches, self._agent_error = prefetch_status.get_status(
                 self._records, self._agent, ids, sites
             )
             return prefetches
@@ -252,7 +252,7 @@ class Prefetch(_PrefetchCommand):
         deadline = parsed_args.by
         start = time.time_ns() // 1000 if deadline is None else deadline
         kept_until = start + parsed_args.keep * _DAY_SECONDS * _MICROSECONDS
-        skipped = prefetch.stage(
+        skipped = prefetch.request_images(
             self._records, images, sites, PrefetchRequest(kept_until, deadline)
         )
         if skipped:
@@ -265,7 +265,7 @@ class Prefetch(_PrefetchCommand):
         prefetches = prefetch_status.wait(
             poll, ProgressBars(in_bytes=True), self.report_waiting
         )
-        complete_count = sum(status.is_there for status in prefetches)
+        complete_count = sum(status.is_complete for status in prefetches)
         if complete_count != len(images) * len(sites):
             self.exit_code = 1
         return self._make_result(parsed_args, prefetches)
@@ -402,7 +402,7 @@ def _format_notes(prefetches):
     """Yield the problems of incomplete prefetches, at most 20 of them."""
     notes = []
     for status in prefetches:
-        if status.is_there:
+        if status.is_complete:
             continue
         image, site = _format_image_name(status), status.site
         if status.away:

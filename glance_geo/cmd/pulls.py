@@ -49,7 +49,7 @@ class PullList(output.Lister):
 
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))
-        unfinished = list(pulls.under_way(agent, parsed_args.failed))
+        unfinished = list(pulls.list_pulls(agent, parsed_args.failed))
         self.notes = [
             f'{pull.image}: {pull.error}' for pull in unfinished if pull.error
         ]

@@ -315,7 +315,7 @@ class SiteRevert(_SiteWritesCommand):
         writes = site_writes.find(records, site, since, keys, ProgressBars())
         if not parsed_args.dry_run:
             self._confirm(parsed_args, writes)
-            writes = site_writes.drop(
+            writes = site_writes.revert_writes(
                 records, site, writes, since, ProgressBars()
             )
         return self._make_result(records, writes)

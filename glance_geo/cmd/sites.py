@@ -46,7 +46,7 @@ class SiteList(output.Lister):
     examples = ('site list',)
 
     def take_action(self, parsed_args):
-        states = sites.standings(local.local_agent(self.app.configuration()))
+        states = sites.list_sites(local.local_agent(self.app.configuration()))
         if parsed_args.formatter == 'table':
             return _COLUMNS, map(_make_table_row, states)
         return _COLUMNS, map(dataclasses.astuple, states)
@@ -110,7 +110,7 @@ class SiteRetire(output.ShowOne):
                 f'retire it too.'
                 for name in adopted_sites
             ),
-            sites.way_back(records, site),
+            sites.describe_rejoin(records, site),
         )
         lost_images = [replica.image for replica in lost_replicas]
         return ('Site', 'State', 'Lost Images'), (site, 'retired', lost_images)
@@ -157,8 +157,8 @@ class SiteAdmit(output.ShowOne):
             [name for name, _, _ in agent_options.peers(conf)],
             parsed_args.new,
         )
-        if result.way_back is not None:
-            self.report(result.way_back)
+        if result.rejoin_instructions is not None:
+            self.report(result.rejoin_instructions)
         return ('Site', 'State'), (site, result.state)
 
 
@@ -223,7 +223,7 @@ class SiteBootstrap(output.ShowOne):
         conf, source = self.app.configuration(), parsed_args.source
         local.refuse_running_agent(conf)
         records, peer = metadata.records(conf), agent.peer(conf, source)
-        result = sites.begin_anew(
+        result = sites.bootstrap_from(
             records, peer, parsed_args.export, ProgressBars()
         )
         self.report(*_format_omissions(result, source, parsed_args.export))

@@ -37,7 +37,7 @@ class TransferList(output.Lister):
 
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))
-        entries, waiting = transfers.moving(agent)
+        entries, waiting = transfers.list_transfers(agent)
         self.notes = [
             f'Transfers waiting for bandwidth to {direction}: '
             + ', '.join(

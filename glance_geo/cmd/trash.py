@@ -41,9 +41,9 @@ class TrashList(output.Lister):
                 image.name,
                 image.owner,
                 image.size,
-                units.moment(int(image.goes_at * 1_000_000)),
+                units.moment(int(image.expires_at * 1_000_000)),
             )
-            for image in trash.trashed(
+            for image in trash.list_images(
                 metadata.records(conf), conf[options.GROUP].geo_trash_days
             )
         ]
@@ -60,7 +60,7 @@ def _resolve_trashed_id(records, name_or_id, days):
         return name_or_id
     ids = sorted(
         image.id
-        for image in trash.trashed(records, days)
+        for image in trash.list_images(records, days)
         if image.name == name_or_id
     )
     if len(ids) > 1:

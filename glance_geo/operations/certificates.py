@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keys and certificates: an authority's, and those that it gives to sites."""
+"""Creates the certificate authority (CA), and manages site certificates."""
 
 import dataclasses
 import time
@@ -15,108 +15,122 @@ from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.issued import IssuedCertificate
 
 DAYS = identity.DAYS
-"""Days for which a certificate counts by default."""
+"""Default validity period of a certificate, in days."""
 
 
 @dataclasses.dataclass(frozen=True)
-class KeyFolder:
-    """A folder with keys.
+class KeyDirectory:
+    """A directory that contains private keys and certificates.
 
-    :ivar files: the names of what is in it
+    :ivar files: sorted names of the files in the directory
     """
 
     path: Path
     files: Sequence[str]
 
 
-def _content(folder: Path) -> KeyFolder:
-    return KeyFolder(folder, sorted(path.name for path in folder.iterdir()))
+def _list_directory(directory: Path) -> KeyDirectory:
+    return KeyDirectory(
+        directory, sorted(path.name for path in directory.iterdir())
+    )
 
 
-def create_authority(folder: Path, replaces: Path | None = None) -> KeyFolder:
-    """Make the authority that signs the sites' certificates.
+def create_ca(directory: Path, replaces: Path | None = None) -> KeyDirectory:
+    """Create the certificate authority (CA) that signs the sites'
+    certificates.
 
-    :param replaces: the folder of the one that gives way to it
-    :raises ConfigurationInvalid: one is there already
+    :param replaces: directory of the previous CA, when rotating the CA
+    :raises ConfigurationInvalid: the directory already contains a CA
     """
-    identity.create_authority(folder, replaces)
-    return _content(folder)
+    identity.create_authority(directory, replaces)
+    return _list_directory(directory)
 
 
 def create_node(
-    authority: Path,
-    folder: Path,
+    ca_dir: Path,
+    directory: Path,
     site: str,
     node: str | None,
     addresses: Sequence[str],
     overwrite: bool,
     days: int,
-) -> KeyFolder:
-    """Make a node's key and certificate, signed by the authority.
+) -> KeyDirectory:
+    """Create a node's private key and a certificate signed by the CA.
 
-    :param node: None: the only one, which has the name of the site
-    :param addresses: host names or IP addresses at which others reach it
-    :param overwrite: replace keys that are there
-    :param days: for which the certificate counts
-    :raises ConfigurationInvalid: a name is malformed, or keys are there
+    :param ca_dir: directory of the certificate authority (CA)
+    :param directory: output directory
+    :param node: node name; None for a single-node site, which uses the site
+        name
+    :param addresses: host names or IP addresses at which peers reach the node
+    :param overwrite: replace existing keys
+    :param days: validity period of the certificate
+    :raises ConfigurationInvalid: a name is malformed, or keys already exist
     """
     for name in (site, node):
         if name is not None and not options.is_name(name):
             raise errors.ConfigurationInvalid(
-                f'{name!r}: use lower-case letters, digits and hyphens'
+                f'invalid site or node name {name!r}: use lower-case '
+                'letters, digits and hyphens'
             )
     identity.create_node(
-        authority, folder, site, node or site, addresses, overwrite, days
+        ca_dir, directory, site, node or site, addresses, overwrite, days
     )
-    return _content(folder)
+    return _list_directory(directory)
 
 
-def choose(
-    authority: Path,
+def select_for_renewal(
+    ca_dir: Path,
     sites: Collection[str],
     files: Sequence[Path] = (),
-    ending_within: int | None = None,
+    expiring_within: int | None = None,
     everything: bool = False,
 ) -> list[IssuedCertificate]:
-    """Return the certificates that are to be renewed.
+    """Select the certificates to renew, from those that a CA has issued.
 
-    :param sites: of these sites
-    :param files: these, which the authority has no record of
-    :param ending_within: days: all that end by then
-    :raises ConfigurationInvalid: none is meant, or one is not known
+    :param ca_dir: directory of the certificate authority (CA)
+    :param sites: select the certificates of these sites
+    :param files: also select these certificate files, of which the CA has no
+        record
+    :param expiring_within: select certificates that expire within this many
+        days
+    :param everything: select all certificates
+    :raises ConfigurationInvalid: no criterion is given, or a site is unknown
     """
-    known = issued.list_issued(authority)
-    missing = set(sites) - {its.certificate.site for its in known}
+    issued_certificates = issued.list_issued(ca_dir)
+    missing = set(sites) - {
+        entry.certificate.site for entry in issued_certificates
+    }
     if missing:
         raise errors.ConfigurationInvalid(
-            f'{authority} has issued nothing to '
+            f'the CA in {ca_dir} has issued no certificate to '
             f'{", ".join(sorted(missing))}: check the name, or pass the '
-            f'site.crt of the site with --certificate'
+            'site.crt of the site with --certificate'
         )
-    if not (sites or files or ending_within is not None or everything):
+    if not (sites or files or expiring_within is not None or everything):
         raise errors.ConfigurationInvalid(
-            'name sites, or say --expiring-within DAYS, or --all'
+            'no certificates selected: specify site names, '
+            '--expiring-within DAYS or --all'
         )
     now_us = time.time_ns() // 1000
     return [issued.read(path) for path in files] + [
-        its
-        for its in known
+        entry
+        for entry in issued_certificates
         if everything
-        or its.certificate.site in sites
+        or entry.certificate.site in sites
         or (
-            ending_within is not None
-            and its.certificate.days_left(now_us) < ending_within
+            expiring_within is not None
+            and entry.certificate.days_left(now_us) < expiring_within
         )
     ]
 
 
 @dataclasses.dataclass(frozen=True)
-class Given:
-    """A certificate that an authority gave to a node.
+class CertificateSummary:
+    """A summary of a certificate that the CA has issued to a node.
 
-    :ivar ends: when, as a person reads it
-    :ivar signed_by: the authority's name
-    :ivar addresses: host names or IP addresses at which others reach the node
+    :ivar expires_at: expiry date, formatted for display
+    :ivar signed_by: name of the certificate authority (CA)
+    :ivar addresses: host names or IP addresses at which peers reach the node
     """
 
     site: str
@@ -127,61 +141,68 @@ class Given:
     addresses: Sequence[str]
 
 
-def _given(its: IssuedCertificate) -> Given:
-    own = its.certificate
-    return Given(
-        own.site,
-        own.node,
-        own.days_left(time.time_ns() // 1000),
-        certificates.date(own.ends),
-        own.authority,
-        list(its.addresses),
+def _summarize(entry: IssuedCertificate) -> CertificateSummary:
+    certificate = entry.certificate
+    return CertificateSummary(
+        certificate.site,
+        certificate.node,
+        certificate.days_left(time.time_ns() // 1000),
+        certificates.date(certificate.ends),
+        certificate.authority,
+        list(entry.addresses),
     )
 
 
-def given(authority: Path) -> list[Given]:
-    """Return the last certificate of each node, the first to end first.
+def list_certificates(ca_dir: Path) -> list[CertificateSummary]:
+    """Return the latest certificate of each node, earliest expiry first.
 
-    :raises ConfigurationInvalid: the folder holds no authority
+    :raises ConfigurationInvalid: the directory contains no certificate
+        authority
     """
-    return list(map(_given, issued.list_issued(authority)))
+    return list(map(_summarize, issued.list_issued(ca_dir)))
 
 
 def renew(
-    authority: Path,
-    chosen: Sequence[IssuedCertificate],
-    folder: Path,
+    ca_dir: Path,
+    selected: Sequence[IssuedCertificate],
+    directory: Path,
     days: int,
-) -> list[tuple[Given, Path]]:
-    """Make new keys and certificates for the same names and addresses.
+) -> list[tuple[CertificateSummary, Path]]:
+    """Issue new keys and certificates with the same names and addresses.
 
-    :returns: each new certificate, and the folder that it is in
+    :param directory: output directory, which gets one subdirectory per node
+    :param days: validity period of the new certificates
+    :returns: each new certificate, and the directory that contains it
     """
-    done = []
-    for its in chosen:
-        place = folder / its.label
-        identity.renew_node(authority, place, its, days)
-        done.append((_given(issued.read(place / 'site.crt')), place))
-    return done
+    renewed = []
+    for entry in selected:
+        node_dir = directory / entry.label
+        identity.renew_node(ca_dir, node_dir, entry, days)
+        renewed.append(
+            (_summarize(issued.read(node_dir / 'site.crt')), node_dir)
+        )
+    return renewed
 
 
 def revoke(records: SiteRecords, current: Certificate) -> str:
-    """Make every site refuse the keys that a site had before its present
-    ones. May be repeated.
+    """Revoke all certificates of a site that are older than its current one.
 
-    :param current: what the site shows now
-    :returns: from when on its keys count, as a person reads it
+    The revocation replicates to every site. Safe to run again.
+
+    :param current: the certificate that the site uses now
+    :returns: the issue date of that certificate, formatted for display
     """
     membership.revoke(records, current)
     return certificates.date(current.issued)
 
 
-def finish(authority: Path, force: bool) -> Path:
-    """End the change from one authority to another.
+def finish_ca_rotation(ca_dir: Path, force: bool) -> Path:
+    """Complete a CA rotation by removing the old CA from the trust bundle.
 
-    :param force: also if sites have certificates of the one that was replaced
-    :returns: the file that is to be copied to the sites
-    :raises ConfigurationInvalid: some have, or none was replaced
+    :param force: proceed even if sites still have certificates from the old CA
+    :returns: path of the new ``ca.crt``, which must be copied to all sites
+    :raises ConfigurationInvalid: sites still have certificates from the old
+        CA, or no rotation is in progress
     """
-    identity.remove_replaced_ca(authority, force)
-    return authority / 'ca.crt'
+    identity.remove_replaced_ca(ca_dir, force)
+    return ca_dir / 'ca.crt'

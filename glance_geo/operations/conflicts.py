@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Conflicts: fields that several sites changed at the same time."""
+"""Lists and resolves conflicts: fields that sites changed concurrently."""
 
 import dataclasses
 from collections.abc import Iterator, Mapping
@@ -20,13 +20,16 @@ KINDS = collisions.USER_KEYED_KINDS
 
 
 @dataclasses.dataclass(frozen=True)
-class Value:
-    """One of the values that a field has.
+class ConflictValue:
+    """One of the concurrently written values of a field that is in conflict.
 
-    :ivar field: as users know it
-    :ivar site: that wrote it
-    :ivar written: when, in ms since 1970
-    :ivar state: ``current``, ``alternative``, or ``displaced`` of a whole record
+    :ivar kind: record kind, such as ``image``
+    :ivar field: field name as users see it
+    :ivar site: the site that wrote the value
+    :ivar written: time of the write, in milliseconds since 1970
+    :ivar state: ``current`` for the value that Glance returns, ``alternative``
+        for the others, or ``displaced`` if the record got a new ID after an ID
+        collision
     """
 
     kind: str
@@ -38,12 +41,13 @@ class Value:
     state: str
 
 
-def values_of(record: Record) -> Iterator[Value]:
-    """Yield the values of a record's conflicts, the shown one of each field
-    first."""
+def values_of(record: Record) -> Iterator[ConflictValue]:
+    """Yield the conflicting values of a record; each field's current value
+    first.
+    """
     if image_fields.is_displaced(record):
         assert record.creation is not None
-        yield Value(
+        yield ConflictValue(
             record.kind,
             record.id,
             'id',
@@ -54,7 +58,7 @@ def values_of(record: Record) -> Iterator[Value]:
         )
     for field, values in conflicts(record).items():
         for value in values:
-            yield Value(
+            yield ConflictValue(
                 record.kind,
                 record.id,
                 PROPERTIES.name(field),
@@ -65,8 +69,8 @@ def values_of(record: Record) -> Iterator[Value]:
             )
 
 
-def open_conflicts(records: RecordReader) -> Iterator[Value]:
-    """Yield the values of all conflicts of this site's records."""
+def open_conflicts(records: RecordReader) -> Iterator[ConflictValue]:
+    """Yield the conflicting values of all records that are not deleted."""
     for kind in KINDS:
         for record in records.list(kind):
             if index_terms.deletion_time(record) is None:
@@ -74,82 +78,102 @@ def open_conflicts(records: RecordReader) -> Iterator[Value]:
 
 
 def find(records: RecordReader, kind: str, id: str) -> Record:
-    """Return a record that is not deleted.
+    """Return the record with the given kind (such as ``image``) and ID.
 
-    :raises ConfigurationInvalid: there is none
+    :raises ConfigurationInvalid: the record does not exist or is deleted
     """
     record = records.get(kind, id)
     if record is None or index_terms.deletion_time(record) is not None:
-        raise errors.ConfigurationInvalid(f'no {kind} {id}')
+        raise errors.ConfigurationInvalid(
+            f'no {kind} {id} exists at this site'
+        )
     return record
 
 
 @dataclasses.dataclass(frozen=True)
-class Choice:
-    """One of the values in conflict, to be kept.
+class KeepValue:
+    """A conflict resolution that keeps one of the conflicting values.
 
-    :ivar site: the one written there; None: the one that is shown
+    :ivar site: keep the value that this site wrote; None keeps the current
+        value
     """
 
     site: str | None = None
 
 
 @dataclasses.dataclass(frozen=True)
-class Other:
-    """Another value than those in conflict; None takes a property away."""
+class SetValue:
+    """A conflict resolution that sets a new value; None removes a property."""
 
     value: Any
 
 
 def resolve(
-    records: RecordWriter, kind: str, id: str, field: str, by: Choice | Other
+    records: RecordWriter,
+    kind: str,
+    id: str,
+    field: str,
+    resolution: KeepValue | SetValue,
 ) -> None:
-    """End a conflict, at every site. Repeating it says that there is none.
+    """Resolve a conflict with a write that replicates to every site.
 
-    :param field: as ``Value`` names it
-    :raises ConfigurationInvalid: there is no such record, conflict or value
+    :param field: field name as users see it
+    :param resolution: the value to keep or to set
+    :raises ConfigurationInvalid: the record, the conflict or the chosen value
+        does not exist (also if the conflict is already resolved), or the new
+        value is invalid
     """
     record = find(records, kind, id)
     change: Mapping[str, Any]
     if field == 'id' and image_fields.is_displaced(record):
-        change = {'accepted': True}  # it stays under its new id
+        change = {'accepted': True}  # the record keeps its new ID
     else:
-        change = _change(
-            record, field, by, decisions.member_zones(records.list('site'))
+        change = _make_change(
+            record,
+            field,
+            resolution,
+            decisions.member_zones(records.list('site')),
         )
     records.update(kind, id, lambda present: change)
 
 
-def _change(
-    record: Record, name: str, by: Choice | Other, zones: Mapping[str, str]
+def _make_change(
+    record: Record,
+    name: str,
+    resolution: KeepValue | SetValue,
+    zones: Mapping[str, str],
 ) -> Mapping[str, Any]:
-    found = {
+    conflicts_by_name = {
         PROPERTIES.name(field): (field, values)
         for field, values in conflicts(record).items()
     }
-    if name not in found:
+    if name not in conflicts_by_name:
         raise errors.ConfigurationInvalid(
-            f'{record.kind} {record.id} has no conflict on {name!r}; it has: '
-            + (', '.join(sorted(found)) or 'none')
+            f'{record.kind} {record.id} has no conflict on {name!r}; fields '
+            'in conflict: ' + (', '.join(sorted(conflicts_by_name)) or 'none')
         )
-    field, values = found[name]
-    if isinstance(by, Other):
-        return {field: _checked(record, name, field, by.value, zones)}
-    if by.site is None:
+    field, values = conflicts_by_name[name]
+    if isinstance(resolution, SetValue):
+        return {
+            field: _validate_value(
+                record, name, field, resolution.value, zones
+            )
+        }
+    if resolution.site is None:
         return {field: values[0]['value']}
     written = {
         incarnation_site(value['incarnation']): value['value']
         for value in reversed(values)
     }
-    if by.site not in written:
+    if resolution.site not in written:
         raise errors.ConfigurationInvalid(
-            f'no value of {name} was written at site {by.site}; sites: '
+            f'no value of {name} was written at site {resolution.site}; sites: '
             + ', '.join(sorted(written))
         )
-    return {field: written[by.site]}
+    return {field: written[resolution.site]}
 
 
-def _checked(
+def _validate_value(
     record: Record, name: str, field: str, value: Any, zones: Mapping[str, str]
 ) -> Any:
     """Return the stored form of a value that an operator has typed.
@@ -160,20 +184,22 @@ def _checked(
     :param zones: site -> zone for all member sites
     :raises ConfigurationInvalid: the field cannot have the value
     """
-    why = None
+    reason = None
     if PROPERTIES.has(field):
         text = None if value is None else str(value)
-        why = policy.validate_properties({name: text} if text else {}, zones)
+        reason = policy.validate_properties(
+            {name: text} if text else {}, zones
+        )
         stored = {'value': text, 'removed': text is None}
     else:
         stored = value
         if record.kind == 'image':
-            why = _violates_schema(name, value)
-    if why is None and not fields.is_value(record.kind, field, stored):
-        why = 'give one of the same type as those in conflict'
-    if why is not None:
+            reason = _violates_schema(name, value)
+    if reason is None and not fields.is_value(record.kind, field, stored):
+        reason = 'the value must have the same type as the conflicting values'
+    if reason is not None:
         raise errors.ConfigurationInvalid(
-            f'{name} can not have the value {value!r}: {why}'
+            f'{name} cannot have the value {value!r}: {reason}'
         )
     return stored
 
@@ -185,7 +211,7 @@ def _violates_schema(name: str, value: Any) -> str | None:
     from glance.schema import Schema
 
     if name not in image_fields.PLAIN:
-        return 'keep one of the values in conflict'
+        return 'this field only accepts one of the conflicting values'
     try:
         Schema('image', images.get_base_properties()).validate({name: value})
     except exception.InvalidObject:

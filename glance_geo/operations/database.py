@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Glance's own database, where that is a CockroachDB: its schema, and where in
-the cluster it is."""
+"""Manages the schema and data placement of Glance's database on CockroachDB."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -12,24 +11,30 @@ from glance_geo.db.cockroachdb.locality import Step
 from glance_geo.db.cockroachdb.schema import Finding, Revisions
 
 
-def upgrade(engine: Any, say: Callable[[str], None]) -> Sequence[str]:
-    """Bring up or upgrade the schema. May be repeated after it was cut off.
+def upgrade(engine: Any, report: Callable[[str], None]) -> Sequence[str]:
+    """Create or upgrade Glance's database schema. Safe to run again if
+    interrupted.
 
-    :param engine: of SQLAlchemy
-    :param say: told what is done now
-    :returns: the revisions that the schema has
+    :param engine: SQLAlchemy engine
+    :param report: called with a description of each step
+    :returns: the Alembic revisions of the schema afterwards
     """
-    schema.sync(engine, say)
+    schema.sync(engine, report)
     return schema.revisions().present
 
 
 def revisions() -> Revisions:
-    """Return which revisions the schema has, and which Glance wants."""
+    """Return the schema's current Alembic revisions, and those Glance
+    requires.
+    """
     return schema.revisions()
 
 
 def check(engine: Any) -> list[Finding]:
-    """Check the server, its schema and its settings."""
+    """Check the CockroachDB server, its settings and Glance's schema.
+
+    :param engine: SQLAlchemy engine
+    """
     return list(schema.check(engine))
 
 
@@ -39,13 +44,15 @@ def plan(
     near: bool,
     regions: Sequence[str] | None = None,
 ) -> list[Step]:
-    """Return the steps that place a database over regions.
+    """Return the SQL steps that distribute a CockroachDB database over
+    regions.
 
-    :param engine: of SQLAlchemy
-    :param primary: the region that decides writes; None: the first
-    :param near: a replica to read in every region
-    :param regions: None: the cluster is asked for its own
-    :raises ConfigurationInvalid: there are none, or not the primary one
+    :param engine: SQLAlchemy engine
+    :param primary: region that coordinates writes; None for the first region
+    :param near: keep a replica for local reads in every region
+    :param regions: region names; None to query the cluster
+    :raises ConfigurationInvalid: there are no regions, or ``primary`` is not
+        one of them
     """
     if regions is None:
         with engine.connect() as connection:
@@ -56,8 +63,10 @@ def plan(
 
 
 def apply(engine: Any, steps: Sequence[Step]) -> list[Step]:
-    """Take the steps that need no licence, and return them. May be
-    repeated."""
+    """Execute the steps that need no CockroachDB licence, and return them.
+
+    Safe to run again.
+    """
     free = [step for step in steps if not step.licensed]
     for step in free:
         with engine.connect() as connection:

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Leaving the other sites, with nothing lost."""
+"""Drains a site, so that it can be shut down or removed without data loss.
+
+The agent hands off the site's image data and metadata to other sites. This
+module starts the drain and polls its progress.
+"""
 
 import dataclasses
 import time
@@ -9,32 +13,33 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.progress import ProgressReporter
 
-_LOOK_SECONDS = 0.5
-# Other sites may have to hear first of what was handed on just now.
-_TRIES, _PAUSE_SECONDS = 10, 2.0
+_POLL_SECONDS = 0.5
+# Other sites may not have learned of the latest handoffs yet.
+_MAX_ATTEMPTS, _RETRY_SECONDS = 10, 2.0
 
 
 @dataclasses.dataclass(frozen=True)
-class Drained:
-    """How far a site is with handing on what it has.
+class DrainStatus:
+    """The progress of copying a site's images elsewhere before its shutdown.
 
-    :ivar images: that it had something of
-    :ivar handed_on: how many of them other sites keep
-    :ivar bytes: of all these images
-    :ivar bytes_handed_on: how many of them are at other sites
-    :ivar bytes_per_second: that came there of late; None: none, or not known
-    :ivar seconds_left: until all are there, if it goes on so; None: not known
-    :ivar obstacle: in one line, why the site may not be switched off; None: it
-        may
-    :ivar waits: image -> what it waits for; the first hundred
-    :ivar stuck: image -> why an operator has to see to it; likewise
-    :ivar safe: whether the site may be switched off
+    :ivar images: number of images of which the site had data
+    :ivar handed_off: number of those images that other sites now keep
+    :ivar bytes: total size of the images
+    :ivar bytes_handed_off: bytes that are already at other sites
+    :ivar bytes_per_second: recent transfer rate; None if zero or unknown
+    :ivar seconds_left: estimated time to completion; None if unknown
+    :ivar blocked_reason: why the site must not be switched off yet; None if it
+        can
+    :ivar pending: image ID -> what its handoff waits for; at most 100 entries
+    :ivar stuck: image ID -> why an operator must intervene; at most 100
+        entries
+    :ivar safe: whether the site can be switched off
     """
 
     images: int
-    handed_on: int
+    handed_off: int
     bytes: int
-    bytes_handed_on: int
+    bytes_handed_off: int
     bytes_per_second: int | None
     seconds_left: int | None
     obstacle: str | None
@@ -46,16 +51,19 @@ class Drained:
 def drain(
     agent: AgentCalls,
     progress: ProgressReporter,
-    waits: bool,
+    wait: bool,
     report: Callable[[str], None] = lambda reason: None,
-) -> Drained:
-    """Have a site hand on what it has. The agent does, also if whoever asked
-    does not wait. May be repeated.
+) -> DrainStatus:
+    """Start handing off this site's data to other sites, and return the
+    progress.
 
-    :param waits: until it may be switched off, or an operator has to see to
-        all that is left
+    The agent continues the drain even if the caller does not wait. Safe to run
+    again.
+
+    :param wait: block until the site can be switched off, or until all
+        remaining images need an operator
     :param report: called with the reason for waiting whenever that changes
-    :raises SiteRetired: it has left
+    :raises SiteRetired: the site was already retired
     :raises GeoError: the drain failed, or another command cancelled it
     """
     agent.call('/drain', {})
@@ -67,33 +75,33 @@ def drain(
                 'the drain was cancelled with "glance-geo site drain '
                 '--cancel": do not switch the site off'
             )
-        found = state['drain']
-        if found is not None:
-            if found['error']:
-                raise errors.GeoError(found['error'])
-            progress('Handing on', found['bytes_done'], found['bytes'])
-            is_over = found['scanned'] and not found['waiting']
-            if not waits or found['safe'] or (is_over and found['stuck']):
-                return Drained(
-                    found['images'],
-                    found['done'],
-                    found['bytes'],
-                    found['bytes_done'],
-                    found['bytes_per_second'],
-                    found['seconds_left'],
-                    found['blocked_reason'],
-                    found['pending'],
-                    found['stuck'],
-                    found['safe'],
+        status = state['drain']
+        if status is not None:
+            if status['error']:
+                raise errors.GeoError(status['error'])
+            progress('Handing off', status['bytes_done'], status['bytes'])
+            is_finished = status['scanned'] and not status['waiting']
+            if not wait or status['safe'] or (is_finished and status['stuck']):
+                return DrainStatus(
+                    status['images'],
+                    status['done'],
+                    status['bytes'],
+                    status['bytes_done'],
+                    status['bytes_per_second'],
+                    status['seconds_left'],
+                    status['blocked_reason'],
+                    status['pending'],
+                    status['stuck'],
+                    status['safe'],
                 )
-            if found['scanned'] and found['blocked_reason'] != reported:
-                reported = found['blocked_reason']
+            if status['scanned'] and status['blocked_reason'] != reported:
+                reported = status['blocked_reason']
                 report(reported)
-        time.sleep(_LOOK_SECONDS)
+        time.sleep(_POLL_SECONDS)
 
 
-def stay(agent: AgentCalls) -> None:
-    """Take back that a site is to leave. May be repeated."""
+def cancel(agent: AgentCalls) -> None:
+    """Cancel the drain of this site, so that it stays in service. Idempotent."""
     agent.call('/stay', {})
 
 
@@ -101,23 +109,24 @@ def leave(
     agent: AgentCalls,
     progress: ProgressReporter,
     report: Callable[[str], None] = lambda reason: None,
-) -> tuple[Drained, str | None]:
-    """Have a site hand on what it has, and another one release it.
+) -> tuple[DrainStatus, str | None]:
+    """Drain this site, and then ask another site to retire it permanently.
 
-    May be repeated.
+    Safe to run again.
 
-    :param report: see ``drain``
-    :returns: how far it is, and who released it; None: it is not safe yet
-    :raises PeerRefused: no other site does; the text says why
+    :param report: called with the reason for waiting whenever that changes
+    :returns: the drain status, and the name of the site that retired this one;
+        None instead of the name if the drain is not complete
+    :raises PeerRefused: no other site agreed to retire this site
     """
-    drained = drain(agent, progress, True, report)
-    if not drained.safe:
-        return drained, None
-    for left in reversed(range(_TRIES)):
+    status = drain(agent, progress, True, report)
+    if not status.safe:
+        return status, None
+    for attempts_left in reversed(range(_MAX_ATTEMPTS)):
         try:
-            return drained, agent.call('/leave', {})['released_by']
+            return status, agent.call('/leave', {})['released_by']
         except errors.PeerRefused:
-            if not left:
+            if not attempts_left:
                 raise
-            time.sleep(_PAUSE_SECONDS)
+            time.sleep(_RETRY_SECONDS)
     raise AssertionError

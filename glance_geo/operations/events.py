@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The latest changes that this node has noticed."""
+"""Reads the log of recent changes that this node's agent has observed."""
 
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.replication.monitoring.events import Event
@@ -8,12 +8,18 @@ from glance_geo.replication.monitoring.events import Event
 def latest(
     agent: AgentCalls, after: int, limit: int, image: str | None = None
 ) -> tuple[list[Event], bool]:
-    """Return events, the oldest first, and whether the agent still has all
-    that came after that time. May be repeated.
+    """Return the agent's recent change events, oldest first.
 
-    :param after: in microseconds since 1970
-    :param image: only those of the image with this id
-    :raises AgentAbsent: no agent answers
+    :param after: only return later events, in microseconds since 1970
+    :param limit: maximum number of events
+    :param image: only return events of the image with this ID
+    :returns: the events, and whether the agent's log still reaches back to
+        ``after``
+    :raises AgentAbsent: the agent is not running
     """
-    said = agent.call('/events', {'after': after, 'limit': limit, 'of': image})
-    return [Event(**each) for each in said['events']], said['complete']
+    response = agent.call(
+        '/events', {'after': after, 'limit': limit, 'of': image}
+    )
+    return [Event(**event) for event in response['events']], response[
+        'complete'
+    ]

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Places of images (P9)."""
+"""Reports which sites store an image, and how far its replication is.
+
+The status combines the replicated reports of all sites with live data from
+this node's agent.
+"""
 
 import dataclasses
 from collections.abc import (
@@ -31,13 +35,14 @@ from glance_geo.replication.replicas.replica_status import Place
 
 @dataclasses.dataclass(frozen=True)
 class ImageSummary:
-    """An image that has bits, in a line.
+    """The replication status of one image, as a row of an image list.
 
-    :ivar size: in bytes
-    :ivar complete_at: the sites that have all of it
-    :ivar missing_at: those that want it and have not
-    :ivar policy: None: whoever asks may not read it
-    :ivar at_risk: it has fewer than two copies, or than ``geo_replicas``
+    :ivar size: image size in bytes
+    :ivar complete_at: sites that have a complete replica
+    :ivar missing_at: sites that require a replica and do not have one
+    :ivar policy: placement policy; None if the caller may not read it
+    :ivar at_risk: the image has fewer than two replicas, or fewer than its
+        ``geo_replicas`` property requires
     """
 
     id: str
@@ -50,171 +55,196 @@ class ImageSummary:
     at_risk: bool
 
 
-def find(records: RecordReader, wanted: str, site: str) -> Record:
-    """Return the image that has an id, or alone has a name.
+def find(records: RecordReader, id_or_name: str, site: str) -> Record:
+    """Return the record of the image with the given ID or unique name.
 
-    :raises ConfigurationInvalid: none has, or several
+    :param site: name of this site, for the error message
+    :raises ConfigurationInvalid: no image matches, or several have that name
     """
-    record = records.get('image', wanted)
+    record = records.get('image', id_or_name)
     if record is not None and not read_image_info(record).deleted:
         return record
-    named = [
-        each
-        for each in records.list('image')
-        if not read_image_info(each).deleted
-        and read_image_info(each).name == wanted
+    matches = [
+        image
+        for image in records.list('image')
+        if not read_image_info(image).deleted
+        and read_image_info(image).name == id_or_name
     ]
-    if len(named) == 1:
-        return named[0]
-    if named:
+    if len(matches) == 1:
+        return matches[0]
+    if matches:
         raise errors.ConfigurationInvalid(
-            f'{len(named)} images have the name {wanted}; say which: '
-            + ', '.join(sorted(each.id for each in named))
+            f'{len(matches)} images have the name {id_or_name}; specify one by its '
+            'ID: ' + ', '.join(sorted(image.id for image in matches))
         )
-    raise errors.ConfigurationInvalid(f'no image {wanted} at site {site}')
+    raise errors.ConfigurationInvalid(
+        f'no image {id_or_name} at site {site}: check the name or ID with '
+        '"glance-geo image list"'
+    )
 
 
-def places_of(
+def list_replicas(
     records: RecordReader,
     image: Record,
-    known: Iterable[str],
+    configured_sites: Iterable[str],
     live: Iterable[Mapping[str, object]] = (),
 ) -> list[Place]:
-    """Return at which sites an image is, how far, and why.
+    """Return an image's placement and download progress at each member site.
 
-    :param known: sites that may have no record yet
-    :param live: holdings as they are at this moment, if somebody told
+    :param configured_sites: sites that count as members even without a record
+    :param live: current replica reports from the agent, if available
     """
-    bits = read_image_info(image)
+    image_info = read_image_info(image)
     nodes = replica_status.members(
-        records, {*known, *filter(None, [bits.home])}
+        records, {*configured_sites, *filter(None, [image_info.home])}
     )
-    return list(replica_status.of_image(records, bits, nodes, map(dict, live)))
+    return list(
+        replica_status.of_image(records, image_info, nodes, map(dict, live))
+    )
 
 
 @dataclasses.dataclass(frozen=True)
-class Whereabouts:
-    """Places of an image, as its sites reported them and as this node's agent
-    knows them now.
+class ImageReplicationStatus:
+    """The replication status of one image at all sites.
 
-    :ivar image: its id
-    :ivar away: the sites that can't be reached: what they told is old
-    :ivar unread: parts of its record that a later release wrote
-    :ivar silent: why the agent tells nothing, if so
-    :ivar missing: which copies it lacks; None: none, or the agent does not
-        tell
+    :ivar image: image ID
+    :ivar replicas: placement and download progress at each site
+    :ivar unreachable_sites: sites whose reported status may be out of date
+    :ivar unknown_parts: parts of the image's record that a newer release wrote
+    :ivar agent_error: why this node's agent supplied no live data; None if it
+        did
+    :ivar missing: description of the missing replicas; None if there are none,
+        or if the agent did not answer
     """
 
     image: str
     places: Sequence[Place]
     away: Set[str]
-    unread: Sequence[str]
+    unknown_parts: Sequence[str]
     silent: str | None
     missing: str | None = None
 
 
-def where(
+def find_status(
     records: RecordReader,
     agent: AgentCalls,
-    wanted: str,
+    id_or_name: str,
     site: str,
-    known: Iterable[str],
-) -> Whereabouts:
-    """Return where an image is.
+    configured_sites: Iterable[str],
+) -> ImageReplicationStatus:
+    """Look up an image by ID or name, and return its replication status.
 
-    :param wanted: its id, or its name where one image has it
-    :param site: this one
-    :param known: sites that may have no record yet
-    :raises ConfigurationInvalid: no image is meant, or several are
+    :param site: name of this site
+    :param configured_sites: sites that count as members even without a record
+    :raises ConfigurationInvalid: no image matches, or several have that name
     """
-    return whereabouts(records, agent, find(records, wanted, site), known)
+    return get_status(
+        records, agent, find(records, id_or_name, site), configured_sites
+    )
 
 
-def whereabouts(
+def get_status(
     records: RecordReader,
     agent: AgentCalls,
     record: Record,
-    known: Iterable[str],
-) -> Whereabouts:
-    """Return where the image of a record is; see ``where``."""
-    live, away, silent, missing = [], set(), None, None
+    configured_sites: Iterable[str],
+) -> ImageReplicationStatus:
+    """Return the replication status at all sites of the image in a record.
+
+    If the agent is unreachable, the result is based on the stored replica
+    reports.
+
+    :param configured_sites: sites that count as members even without a record
+    """
+    live, unreachable_sites, agent_error, missing = [], set(), None, None
     try:
-        said = agent.call('/holdings', {'image': record.id})
-        live, away = said['holdings'], {*said.get('away', ())}
-        missing = said.get('missing')
+        response = agent.call('/holdings', {'image': record.id})
+        live, unreachable_sites = (
+            response['holdings'],
+            {*response.get('away', ())},
+        )
+        missing = response.get('missing')
     except errors.Unreachable as error:
-        silent = str(error)
-    return Whereabouts(
+        agent_error = str(error)
+    return ImageReplicationStatus(
         record.id,
-        places_of(records, record, known, live),
-        away,
+        list_replicas(records, record, configured_sites, live),
+        unreachable_sites,
         codec.unknown_parts(record),
-        silent,
+        agent_error,
         missing,
     )
 
 
 def watch(
-    look: Callable[[], Whereabouts], wait: Callable[[], object]
-) -> Iterator[tuple[Whereabouts, Sequence[Place]]]:
-    """Yield where an image is, again and again, and the places where something
-    changed that is worth a line: the state, a whole hundredth, or why it
-    fails.
+    poll: Callable[[], ImageReplicationStatus], wait: Callable[[], object]
+) -> Iterator[tuple[ImageReplicationStatus, Sequence[Place]]]:
+    """Poll an image's replication status until it has converged.
 
-    Ends when the image is whole wherever placement wants it, and nobody reads
-    what is not there.
+    Each iteration yields the status, and the replicas whose state, integer
+    percentage or error changed. Polling ends when all required replicas are
+    complete and no transfer is active.
 
-    :param look: returns where it is now
-    :param wait: called between two looks
+    :param poll: returns the current status
+    :param wait: called between two polls
     """
-    told: dict[object, object] = {}
+    previous: dict[object, object] = {}
     while True:
-        found = look()
-        now = {
-            (each.name, each.store): _worth_a_line(each.progress)
-            for each in found.places
+        status = poll()
+        current = {
+            (replica.name, replica.store): _make_change_key(replica.progress)
+            for replica in status.places
         }
         yield (
-            found,
+            status,
             [
-                each
-                for each in found.places
-                if told.get((each.name, each.store))
-                != now[each.name, each.store]
+                replica
+                for replica in status.places
+                if previous.get((replica.name, replica.store))
+                != current[replica.name, replica.store]
             ],
         )
-        if is_settled(found.places):
+        if is_converged(status.places):
             return
-        told = dict(now)
+        previous = dict(current)
         wait()
 
 
-def _worth_a_line(found: Progress) -> tuple[object, ...]:
-    """Return what of a progress is news where it is not as before."""
-    if found.state is State.PULLING or (
-        found.state is State.PARTIAL and found.is_transferring
+def _make_change_key(progress: Progress) -> tuple[object, ...]:
+    """Return the parts of a replica's progress whose change should be
+    displayed.
+    """
+    if progress.state is State.PULLING or (
+        progress.state is State.PARTIAL and progress.is_transferring
     ):
-        return found.state, int(found.percent)
-    # Sites are asked in any order.
-    return found.state, *sorted((found.error or '').split('; '))
+        return progress.state, int(progress.percent)
+    # Sites are contacted in any order, so the order of errors is irrelevant.
+    return progress.state, *sorted((progress.error or '').split('; '))
 
 
-def is_settled(found: Sequence[Place]) -> bool:
-    """Say whether an image is wherever it is wanted, and nothing moves."""
+def is_converged(statuses: Sequence[Place]) -> bool:
+    """Return True if an image has a replica and no download is pending or
+    active.
+    """
     return any(
-        each.progress.state in (State.COMPLETE, State.SHARD) for each in found
+        replica.progress.state in (State.COMPLETE, State.SHARD)
+        for replica in statuses
     ) and not any(
-        each.progress.state in PULL_STATES or each.progress.is_transferring
-        for each in found
+        replica.progress.state in PULL_STATES
+        or replica.progress.is_transferring
+        for replica in statuses
     )
 
 
 @dataclasses.dataclass(frozen=True)
-class Selection:
-    """Which images a list is to have: those that meet all conditions.
+class ImageFilter:
+    """A filter for an image list; an image must meet all conditions.
 
-    :ivar missing: a site wants them, and lacks them
-    :ivar site: they are whole there; with ``missing``, they are missing there
+    :ivar missing: only images that are missing at a site that requires them
+    :ivar site: only images that are complete at this site; with ``missing``,
+        only images that are missing there
+    :ivar policy: only images with this placement policy
+    :ivar at_risk: only images with too few replicas
     """
 
     missing: bool = False
@@ -223,6 +253,7 @@ class Selection:
     at_risk: bool = False
 
     def has(self, image: ImageSummary) -> bool:
+        """Return True if an image meets all conditions of the filter."""
         sites = image.missing_at if self.missing else image.complete_at
         return (
             (bool(sites) or not self.missing)
@@ -232,107 +263,142 @@ class Selection:
         )
 
 
-class Summarizer:
-    """Sums up images, by the sites that take part when it is made.
+class ImageSummarizer:
+    """Builds replication summaries of images.
 
-    :param known: sites that may have no record yet
-    :ivar sites: those that take part -> their nodes
+    The list of member sites is read once, when the object is created.
+
+    :param configured_sites: sites that count as members even without a record
+    :ivar sites: member site -> its nodes
     """
 
-    def __init__(self, records: RecordReader, known: Iterable[str]):
+    def __init__(self, records: RecordReader, configured_sites: Iterable[str]):
         self._records = records
-        self.sites = replica_status.members(records, known)
-        self._gone = membership.retired_sites(records.list('site'))
+        self.sites = replica_status.members(records, configured_sites)
+        self._retired = membership.retired_sites(records.list('site'))
 
     def one(self, image: Record) -> ImageSummary | None:
-        """Return one image, and read no other; None: it has no bits."""
-        bits = read_image_info(image)
-        if not _has_bits(bits):
+        """Return one image's replication summary without reading other images.
+
+        :returns: None if the image is deleted or has no data
+        """
+        image_info = read_image_info(image)
+        if not _has_data(image_info):
             return None
         return self._summary(
-            bits, self._holders(bits, is_complete_replica), True
+            image_info,
+            self._find_replica_sites(image_info, is_complete_replica),
+            True,
         )
 
     def all(self) -> Iterator[ImageSummary]:
-        """Yield the images that have bits."""
-        whole = replica_status.complete_at(self._records)
-        # Few have any, and each would be one more read.
-        staged = {
+        """Yield the replication summary of every image that has data."""
+        complete_at = replica_status.complete_at(self._records)
+        # Few images have prefetch requests, so one listing saves a read per
+        # image.
+        prefetched = {
             record.id
             for record in self._records.list('placement')
             if decisions.prefetch_requests(record)
         }
-        for bits in map(read_image_info, self._records.list('image')):
-            if _has_bits(bits):
-                here = whole.get(bits.image, frozenset[str]()) - self._gone
-                yield self._summary(bits, here, bits.image in staged)
+        for image_info in map(read_image_info, self._records.list('image')):
+            if _has_data(image_info):
+                sites = (
+                    complete_at.get(image_info.image, frozenset[str]())
+                    - self._retired
+                )
+                yield self._summary(
+                    image_info, sites, image_info.image in prefetched
+                )
 
-    def _holders(
-        self, bits: ImageInfo, counts: Callable[[ReplicaReport], bool]
+    def _find_replica_sites(
+        self, image_info: ImageInfo, predicate: Callable[[ReplicaReport], bool]
     ) -> set[str]:
-        nodes = [node for its in self.sites.values() for node in its]
+        nodes = [
+            node for site_nodes in self.sites.values() for node in site_nodes
+        ]
         return {
-            told.report['site']
-            for told in replicas.read_reports(self._records, bits, nodes)
-            if counts(told.report)
+            stored.report['site']
+            for stored in replicas.read_reports(
+                self._records, image_info, nodes
+            )
+            if predicate(stored.report)
         }
 
     def _summary(
-        self, bits: ImageInfo, here: Set[str], staged: bool
+        self, image_info: ImageInfo, sites: Set[str], is_prefetched: bool
     ) -> ImageSummary:
-        whole = {*here, *(each.site for each in bits.site_local)} - self._gone
-        count, name = len(whole), bits.properties.get('geo_policy')
-        placement = decisions.Placement(self._records, bits, staged)
+        complete_at = {
+            *sites,
+            *(location.site for location in image_info.site_local),
+        } - self._retired
+        count, name = len(complete_at), image_info.properties.get('geo_policy')
+        placement = decisions.Placement(
+            self._records, image_info, is_prefetched
+        )
         if name == policy.SPREAD and (spread := placement.spread):
-            good = self._holders(bits, is_healthy)
+            healthy = self._find_replica_sites(image_info, is_healthy)
             count = max(
-                count, spread.chunk_replicas - len({*spread.sites} - good)
+                count, spread.chunk_replicas - len({*spread.sites} - healthy)
             )
-            here = here | {site for site in good if placement.at(site).shard}
+            sites = sites | {
+                site for site in healthy if placement.at(site).shard
+            }
         return ImageSummary(
-            bits.image,
-            bits.name,
-            bits.size,
-            bits.home,
+            image_info.image,
+            image_info.name,
+            image_info.size,
+            image_info.home,
             name or policy.DEFAULT_POLICY,
-            tuple(sorted(whole)),
+            tuple(sorted(complete_at)),
             tuple(
                 replica_status.missing_at(
-                    self._records, bits, here, self.sites, staged
+                    self._records, image_info, sites, self.sites, is_prefetched
                 )
             ),
-            bits.ready and count < _safe_copies(bits),
+            image_info.ready and count < _min_safe_replicas(image_info),
         )
 
 
-def _has_bits(bits: ImageInfo) -> bool:
-    return not bits.deleted and bool(
-        bits.manifests or bits.files or bits.site_local
+def _has_data(image_info: ImageInfo) -> bool:
+    return not image_info.deleted and bool(
+        image_info.manifests or image_info.files or image_info.site_local
     )
 
 
-def _safe_copies(bits: ImageInfo) -> int:
-    asked = (
-        bits.properties.get('geo_replicas') if bits.needs_replica_set else None
+def _min_safe_replicas(image_info: ImageInfo) -> int:
+    requested = (
+        image_info.properties.get('geo_replicas')
+        if image_info.needs_replica_set
+        else None
     )
-    return max(policy.DEFAULT_REPLICAS, policy.parse_replica_count(asked) or 0)
+    return max(
+        policy.DEFAULT_REPLICAS, policy.parse_replica_count(requested) or 0
+    )
 
 
-_ALL = Selection()
+_ALL = ImageFilter()
 
 
-def summaries(
-    records: RecordReader, known: Iterable[str], wanted: Selection = _ALL
+def list_summaries(
+    records: RecordReader,
+    configured_sites: Iterable[str],
+    image_filter: ImageFilter = _ALL,
 ) -> Iterator[ImageSummary]:
-    """Return the images that have bits.
+    """Return the replication summaries of the images that match a filter.
 
-    :param known: sites that may have no record yet
-    :raises ConfigurationInvalid: the selection's site does not take part
+    Deleted images and images without data are omitted.
+
+    :param configured_sites: sites that count as members even without a record
+    :raises ConfigurationInvalid: the filter names a site that is not a member
     """
-    summarizer = Summarizer(records, known)
-    if wanted.site is not None and wanted.site not in summarizer.sites:
+    summarizer = ImageSummarizer(records, configured_sites)
+    if (
+        image_filter.site is not None
+        and image_filter.site not in summarizer.sites
+    ):
         raise errors.ConfigurationInvalid(
-            f'no site {wanted.site} takes part; there are '
+            f'site {image_filter.site} is not a member; the members are: '
             f'{", ".join(sorted(summarizer.sites))}'
         )
-    return filter(wanted.has, summarizer.all())
+    return filter(image_filter.has, summarizer.all())

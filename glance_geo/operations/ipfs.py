@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Files that this site keeps at its node of IPFS, and freeing space there."""
+"""Lists the files that this site pins in IPFS, and frees space on the node."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 
 @dataclasses.dataclass(frozen=True)
 class StoreNode:
-    """A store of this site that uses IPFS, and its node.
+    """A Glance store of this site that uses IPFS, and its IPFS node.
 
-    :ivar publishes: it is a geo store, whose chunks are published there
+    :ivar publishes: True for a geo store that publishes its chunks to IPFS
     """
 
     store: str
@@ -28,12 +28,12 @@ class StoreNode:
 
 
 @dataclasses.dataclass(frozen=True, order=True)
-class Kept:
-    """A file that a node keeps for an image.
+class PinnedFile:
+    """A file that an IPFS node keeps for an image.
 
-    :ivar why: ``published``, ``replica`` or ``uploaded here``
-    :ivar pinned: all of it is there
-    :ivar asked: its deletion was asked for
+    :ivar reason: ``published``, ``replica`` or ``uploaded here``
+    :ivar pinned: the IPFS node has pinned the complete file
+    :ivar unpin_requested: deletion of the file has been requested
     """
 
     store: str
@@ -44,35 +44,37 @@ class Kept:
     asked: bool
 
 
-def kept(stores: Iterable[StoreNode]) -> list[Kept]:
-    """Return the files that the nodes of some stores keep.
+def list_pins(stores: Iterable[StoreNode]) -> list[PinnedFile]:
+    """Return the files that the stores' IPFS nodes keep for images, sorted.
 
-    :raises StoreUnusable: a node does not answer
+    :raises StoreUnusable: an IPFS node does not respond
     """
-    return sorted(each for its in stores for each in _kept(its))
+    return sorted(
+        pin for store_node in stores for pin in _list_store_pins(store_node)
+    )
 
 
-def _kept(its: StoreNode) -> Iterator[Kept]:
+def _list_store_pins(store_node: StoreNode) -> Iterator[PinnedFile]:
     from glance_geo.store.ipfs.pins import PinReferences
 
-    refs = PinReferences(its.node, its.store)
-    pinned, asked = its.node.pins(), set(refs.unpin_requests())
+    refs = PinReferences(store_node.node, store_node.store)
+    pinned, unpin_requests = store_node.node.pins(), set(refs.unpin_requests())
     for ref in refs.all():
-        why = 'replica' if ref.nonce == COPY else 'uploaded here'
-        yield Kept(
-            its.store,
+        reason = 'replica' if ref.nonce == COPY else 'uploaded here'
+        yield PinnedFile(
+            store_node.store,
             ref.image,
             ref.cid,
-            'published' if its.publishes else why,
+            'published' if store_node.publishes else reason,
             ref.cid in pinned,
-            ref in asked,
+            ref in unpin_requests,
         )
 
 
 def unpin(agent: AgentCalls) -> str | None:
-    """Make an agent unpin what no image refers to any more.
+    """Make the agent unpin the IPFS files that no image refers to.
 
-    :returns: why it did not, if so
+    :returns: the error message if the agent is unreachable; otherwise None
     """
     try:
         agent.call('/pins', {})
@@ -82,10 +84,12 @@ def unpin(agent: AgentCalls) -> str | None:
 
 
 @dataclasses.dataclass(frozen=True)
-class Freed:
-    """Blocks that a node removed.
+class IPFSGCResult:
+    """The result of garbage collection on one IPFS node.
 
-    :ivar node: its address
+    :ivar node: API address of the node
+    :ivar blocks: number of blocks removed
+    :ivar bytes: disk space freed
     """
 
     node: str
@@ -93,16 +97,17 @@ class Freed:
     bytes: int
 
 
-def collect(stores: Iterable[StoreNode]) -> list[Freed]:
-    """Let the nodes of some stores remove what is not pinned.
+def collect_garbage(stores: Iterable[StoreNode]) -> list[IPFSGCResult]:
+    """Run garbage collection on the stores' IPFS nodes to remove unpinned
+    blocks.
 
-    :raises StoreUnusable: a node does not answer
+    :raises StoreUnusable: an IPFS node does not respond
     """
-    nodes = {its.node.address: its.node for its in stores}
-    return [_collect(node) for node in nodes.values()]
+    nodes = {store_node.node.address: store_node.node for store_node in stores}
+    return [_collect_node_garbage(node) for node in nodes.values()]
 
 
-def _collect(node: IPFSNode) -> Freed:
+def _collect_node_garbage(node: IPFSNode) -> IPFSGCResult:
     before, _ = node.space()
     blocks = node.collect()
-    return Freed(node.address, blocks, before - node.space()[0])
+    return IPFSGCResult(node.address, blocks, before - node.space()[0])

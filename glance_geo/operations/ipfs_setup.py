@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Making a node of IPFS that talks to this operator's sites only."""
+"""Configures a Kubo (IPFS) node for a private network of the operator's sites."""
 
 import dataclasses
 import json
@@ -13,25 +13,26 @@ from glance_geo.core import errors
 from glance_geo.disk import ownership
 from glance_geo.store.ipfs import kubo_config
 
-_KEY_BEGINS = '/key/swarm/psk/1.0.0/'
+_KEY_PREFIX = '/key/swarm/psk/1.0.0/'
 
 
 @dataclasses.dataclass(frozen=True)
-class Wanted:
-    """Settings of a private Kubo. None leaves a setting as it is, or at its
-    default.
+class KuboSettings:
+    """Settings for a Kubo (IPFS) node in a private network.
 
-    :ivar repo: its folder
-    :ivar program: path or name of Kubo's program
-    :ivar swarm_key: file with the key of the private network
-    :ivar new_swarm_key: make that key
-    :ivar api: multiaddr of the RPC
-    :ivar listen: multiaddrs at which other nodes reach this one
-    :ivar announce: multiaddrs that they are told instead; empty: none
-    :ivar peers: the other sites' nodes, as ``…/p2p/<id>``; those that are
-        configured already stay
-    :ivar auth_file: with the secret that the RPC wants; made if need be
-    :ivar storage_max: such as ``500GB``
+    None leaves a setting unchanged, or at its default for a new node.
+
+    :ivar repo: directory of the Kubo repository
+    :ivar program: path or name of the Kubo executable
+    :ivar swarm_key: file that contains the private network's key
+    :ivar new_swarm_key: generate a new network key
+    :ivar api: multiaddr of the RPC API
+    :ivar listen: multiaddrs on which the node accepts peers
+    :ivar announce: multiaddrs to advertise instead of ``listen``; may be empty
+    :ivar peers: other sites' nodes to add, as multiaddrs that end in
+        ``/p2p/<id>``
+    :ivar auth_file: file with the RPC API's secret; created if it is missing
+    :ivar storage_max: repository size limit, such as ``500GB``
     """
 
     repo: Path
@@ -48,14 +49,14 @@ class Wanted:
 
 @dataclasses.dataclass(frozen=True)
 class PrivateNode:
-    """A node of a private network, as it is configured.
+    """The resulting configuration of a Kubo (IPFS) node in a private network.
 
-    :ivar peers: the ids of the others
-    :ivar listen: its multiaddrs, to be passed to the others
-    :ivar swarm_key: the file with the network's key
-    :ivar ipfs_api: the address of its RPC, for the option of this name
-    :ivar start: the command that starts it
-    :ivar is_new: it was not there before
+    :ivar peers: peer IDs of the other nodes
+    :ivar listen: the node's multiaddrs, to be configured at the other nodes
+    :ivar swarm_key: file that contains the private network's key
+    :ivar ipfs_api: RPC address, as a value for the ``ipfs_api`` option
+    :ivar start: shell command that starts the node
+    :ivar is_new: the repository was created by this call
     """
 
     peer_id: str
@@ -68,75 +69,80 @@ class PrivateNode:
     is_new: bool
 
 
-def make_private(wanted: Wanted) -> PrivateNode:
-    """Make, or change, a Kubo that talks to this operator's sites only. May be
-    repeated.
+def make_private(settings: KuboSettings) -> PrivateNode:
+    """Create or reconfigure a Kubo (IPFS) repository for a private network.
 
-    :raises ConfigurationInvalid: saying what is wrong or missing
+    Safe to run again, except with ``new_swarm_key``.
+
+    :raises ConfigurationInvalid: Kubo is not installed, the network key is
+        missing, or a setting is invalid
     """
-    peers = dict(kubo_config.parse_peer(text) for text in wanted.peers)
-    program = _program(wanted.program)
-    config = wanted.repo / 'config'
-    key = _swarm_key(wanted)
+    peers = dict(kubo_config.parse_peer(text) for text in settings.peers)
+    program = _find_program(settings.program)
+    config = settings.repo / 'config'
+    key = _install_swarm_key(settings)
     is_new = not config.exists()
     if is_new:
-        _init(program, wanted.repo)
-    made = kubo_config.make_private(
+        _init(program, settings.repo)
+    new_config = kubo_config.make_private(
         json.loads(config.read_text()),
-        wanted.api,
-        wanted.listen,
-        wanted.announce,
+        settings.api,
+        settings.listen,
+        settings.announce,
         peers,
-        _secret(wanted.auth_file),
-        wanted.storage_max,
+        _ensure_secret(settings.auth_file),
+        settings.storage_max,
     )
-    _write(config, json.dumps(made, indent=2))
-    name = made['Identity']['PeerID']
+    _write(config, json.dumps(new_config, indent=2))
+    name = new_config['Identity']['PeerID']
     return PrivateNode(
         name,
-        [its['ID'] for its in made['Peering']['Peers']],
-        [f'{address}/p2p/{name}' for address in made['Addresses']['Swarm']],
-        wanted.repo,
+        [peer['ID'] for peer in new_config['Peering']['Peers']],
+        [
+            f'{address}/p2p/{name}'
+            for address in new_config['Addresses']['Swarm']
+        ],
+        settings.repo,
         key,
-        _with_http(made['Addresses']['API']),
-        f'IPFS_PATH={wanted.repo} LIBP2P_FORCE_PNET=1 IPFS_TELEMETRY=off '
+        _with_http(new_config['Addresses']['API']),
+        f'IPFS_PATH={settings.repo} LIBP2P_FORCE_PNET=1 IPFS_TELEMETRY=off '
         f'{program} daemon',
         is_new,
     )
 
 
-def _program(name: str | None) -> str:
-    found = shutil.which(name or 'ipfs')
-    if found is None:
+def _find_program(name: str | None) -> str:
+    path = shutil.which(name or 'ipfs')
+    if path is None:
         raise errors.ConfigurationInvalid(
-            f'{name or "ipfs"} is not there: install Kubo, or name the '
-            f'program with --ipfs'
+            f'cannot find the program {name or "ipfs"}: install Kubo, or '
+            'specify its path with --ipfs'
         )
-    return found
+    return path
 
 
 def _init(program: str, repo: Path) -> None:
-    done = subprocess.run(
+    process = subprocess.run(
         [program, 'init', '--empty-repo'],
         capture_output=True,
         text=True,
         env={**os.environ, 'IPFS_PATH': str(repo)},
         **ownership.run_as_owner(repo),
     )
-    if done.returncode:
+    if process.returncode:
         raise errors.ConfigurationInvalid(
-            f'{program} init: {done.stderr.strip()}'
+            f'"{program} init" failed: {process.stderr.strip()}'
         )
 
 
 def _with_http(api: str | list[str]) -> str:
-    """Return an address of the RPC as ``ipfs_api`` takes it."""
+    """Return an RPC address in the form that the ``ipfs_api`` option expects."""
     first = api if isinstance(api, str) else api[0]
     return first if first.startswith('/unix/') else f'{first}/http'
 
 
 def _write(path: Path, text: str, mode: int = 0o600) -> None:
-    """Write a file that others may not read, whole or not at all."""
+    """Write a file atomically, with restricted permissions."""
     new = path.with_name(f'{path.name}.new')
     with open(new, 'w', opener=ownership.opener_with_mode(mode)) as file:
         file.write(text)
@@ -145,24 +151,28 @@ def _write(path: Path, text: str, mode: int = 0o600) -> None:
     new.replace(path)
 
 
-def _swarm_key(wanted: Wanted) -> Path:
-    """Put the network's key into a node's folder, and return its file."""
-    target = wanted.repo / 'swarm.key'
-    ownership.make_directory(wanted.repo, 0o700)
-    if wanted.swarm_key is not None:
-        text = _read_key(wanted.swarm_key)
-        if not (target.exists() and target.samefile(wanted.swarm_key)):
+def _install_swarm_key(settings: KuboSettings) -> Path:
+    """Install the private network's key in the repository, and return its
+    path.
+    """
+    target = settings.repo / 'swarm.key'
+    ownership.make_directory(settings.repo, 0o700)
+    if settings.swarm_key is not None:
+        text = _read_key(settings.swarm_key)
+        if not (target.exists() and target.samefile(settings.swarm_key)):
             _write(target, text)
-    elif wanted.new_swarm_key:
+    elif settings.new_swarm_key:
         if target.exists():
             raise errors.ConfigurationInvalid(
-                f'{target} is there already: leave --new-swarm-key out'
+                f'{target} already exists: omit --new-swarm-key to keep '
+                'using it'
             )
         _write(target, kubo_config.generate_swarm_key())
     elif not target.exists():
         raise errors.ConfigurationInvalid(
-            'a private network needs a key: at the first site '
-            '--new-swarm-key, at the others --swarm-key with a copy of that'
+            'a private IPFS network needs a key: use --new-swarm-key at the '
+            'first site, and --swarm-key with a copy of that key at the '
+            'other sites'
         )
     return target
 
@@ -172,20 +182,21 @@ def _read_key(path: Path) -> str:
         text = path.read_text()
     except OSError as error:
         raise errors.ConfigurationInvalid(
-            f'--swarm-key {path}: {error.strerror}'
+            f'cannot read --swarm-key {path}: {error.strerror}'
         ) from error
-    if not text.startswith(_KEY_BEGINS):
+    if not text.startswith(_KEY_PREFIX):
         raise errors.ConfigurationInvalid(
-            f'--swarm-key {path}: not a swarm key'
+            f'--swarm-key {path} is not a swarm key: use a copy of swarm.key '
+            'from the first site'
         )
     return text
 
 
-def _secret(path: Path | None) -> str:
-    """Return the secret that the RPC wants, made if need be."""
+def _ensure_secret(path: Path | None) -> str:
+    """Return the RPC API's secret, creating the file if it is missing."""
     if path is None:
         return ''
     if not path.exists():
-        # Its group may read the file, since Glance has to.
+        # The file is group-readable because glance-api needs the secret.
         _write(path, kubo_config.generate_bearer_secret() + '\n', 0o640)
     return path.read_text().strip()

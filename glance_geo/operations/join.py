@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Inviting a site to those that run, and joining them with what it was
-given."""
+"""Adds a site to the cluster with a single-use invitation token.
+
+A member site issues the token, and keeps the new site's keys in encrypted
+form. The new site presents the token to download them.
+"""
 
 import dataclasses
 import tempfile
@@ -21,16 +24,18 @@ from glance_geo.replication.pki.tokens import Token
 from glance_geo.replication.rpc.peer_client import PeerClient
 
 HOURS = 1.0
-"""Hours for which an invitation counts by default."""
+"""Default validity period of an invitation, in hours."""
 _TIMEOUT = 30.0
 
 
 @dataclasses.dataclass(frozen=True)
 class Invitation:
-    """A token for a new site.
+    """An invitation for a new site to join the cluster.
 
-    :ivar address: where the new site reaches the one that invites it
-    :ivar ends: when the token does, as a person reads it
+    :ivar site: name of the new site
+    :ivar address: address at which the new site contacts the inviting site
+    :ivar expires_at: expiry time of the token, formatted for display
+    :ivar token: secret to pass to ``glance-geo site join``
     """
 
     site: str
@@ -42,54 +47,64 @@ class Invitation:
 def invite(
     agent: AgentCalls,
     records: SiteRecords,
-    by: str,
-    authority: Path,
+    local_site: str,
+    ca_dir: Path,
     site: str,
     addresses: Sequence[str],
     hours: float,
     days: int,
 ) -> Invitation:
-    """Invite a site: its keys wait here, sealed. A later invitation takes the
-    place of an earlier one.
+    """Issue keys for a new site, and return the token with which it fetches
+    them.
 
-    :param by: this site
-    :param authority: the folder of the authority that signs
-    :param addresses: host names or IP addresses at which others will reach it
-    :param hours: for which the token counts
-    :param days: for which the site's certificate counts
-    :raises ConfigurationInvalid: a name is malformed, this site tells no
-        address, or it does not trust the authority
-    :raises PeerRefused: there is a site of that name
-    :raises AgentAbsent: it does not run here
+    This site's agent stores the keys in encrypted form until then. A new
+    invitation replaces an earlier one for the same site.
+
+    :param local_site: name of this site
+    :param ca_dir: directory of the certificate authority (CA)
+    :param site: name of the new site
+    :param addresses: host names or IP addresses at which peers will reach it
+    :param hours: validity period of the token
+    :param days: validity period of the new site's certificate
+    :raises ConfigurationInvalid: the name is malformed, or this site
+        advertises no address or does not trust the CA
+    :raises PeerRefused: a site with that name already exists
+    :raises AgentAbsent: the agent is not running
     """
     if not options.is_name(site):
         raise errors.ConfigurationInvalid(
-            f'{site!r}: use lower-case letters, digits and hyphens'
+            f'invalid site name {site!r}: use lower-case letters, digits and '
+            'hyphens'
         )
     invitations.check_new(records, site)
-    own = records.get('site', by)
-    address = None if own is None else admission.address_of(own)
+    site_record = records.get('site', local_site)
+    address = (
+        None if site_record is None else admission.address_of(site_record)
+    )
     if address is None:
         raise errors.ConfigurationInvalid(
-            f'site {by} does not tell where it is reached: set [glance_geo] '
-            f'advertise_address, and restart its agent'
+            f'site {local_site} does not advertise an address: set [glance_geo] '
+            'advertise_address, and restart its agent'
         )
     trusted = agent.call('/status', {})['certificate']['trusted_cas']
-    name = identity.authority_name(authority)
+    name = identity.authority_name(ca_dir)
     if name not in trusted:
         raise errors.ConfigurationInvalid(
-            f'{authority} holds "{name}", and site {by} trusts '
-            f'{", ".join(trusted)}: name the folder of that authority'
+            f'{ca_dir} contains the CA "{name}", but site {local_site} trusts '
+            f'only {", ".join(trusted)}: specify the directory of a trusted '
+            'CA'
         )
-    entry, lasting = identity.invite(authority, site, addresses, hours, days)
-    token = Token(by, address, entry)
+    token_keys, site_keys = identity.invite(
+        ca_dir, site, addresses, hours, days
+    )
+    token = Token(local_site, address, token_keys)
     agent.call(
         '/invite',
         {
             'site': site,
             'issued': token.certificate.issued,
             'ends': token.certificate.ends,
-            'sealed': tokens.seal(entry, lasting),
+            'sealed': tokens.seal(token_keys, site_keys),
         },
     )
     return Invitation(
@@ -101,52 +116,58 @@ def invite(
 
 
 def accept(text: str, site: str, paths: Sequence[str]) -> Token:
-    """Get the keys of this site for the token that it was given.
+    """Redeem an invitation token: download this site's keys and install them.
 
-    May be repeated once they are here: a token is used once.
+    A token can be used only once, but the call is safe to repeat after the
+    keys are installed.
 
-    :param site: this one
-    :param paths: of the site's files, as ``NodeKeys`` has them
-    :returns: the token, which says who invited
-    :raises ConfigurationInvalid: it is no token, of another site, or has
-        ended; or another site's keys are here
-    :raises PeerRefused: whoever invited does not expect it, or not any more
-    :raises Unreachable: whoever invited does not answer
+    :param text: the encoded token
+    :param site: name of this site
+    :param paths: destination files, in the order of the fields of ``NodeKeys``
+    :returns: the decoded token, which names the inviting site
+    :raises ConfigurationInvalid: the token is malformed, expired or for
+        another site, or another site's keys are installed
+    :raises PeerRefused: the inviting site does not accept the token
+    :raises Unreachable: the inviting site does not respond
     """
     token = tokens.decode(text)
-    its = token.certificate
-    if its.site != site:
+    token_certificate = token.certificate
+    if token_certificate.site != site:
         raise errors.ConfigurationInvalid(
-            f'the token invites site {its.site}, and [glance_geo] site_name '
-            f'is {site}'
+            f'the token invites site {token_certificate.site}, but [glance_geo] site_name '
+            f'is {site}: correct the option, or use the token for this site'
         )
-    if _has_keys(site, paths, its):
+    if _has_keys(site, paths, token_certificate):
         return token
-    if its.ends <= time.time_ns() // 1000:
+    if token_certificate.ends <= time.time_ns() // 1000:
         raise errors.ConfigurationInvalid(
-            f'the token ended {certificates.date(its.ends)}, and the clock '
-            f'here says {certificates.date(time.time_ns() // 1000)}; if that '
-            f'is right, "glance-geo site invite {site}", at site {token.by}, '
-            f'makes another'
+            f'the token expired {certificates.date(token_certificate.ends)}, and the local '
+            f'time is {certificates.date(time.time_ns() // 1000)}; if the '
+            f'clock is correct, run "glance-geo site invite {site}" at site '
+            f'{token.by} to get a new token'
         )
     identity.write_keys(_fetch(token, site), *paths)
     return token
 
 
-def _has_keys(site: str, paths: Sequence[str], its: Certificate) -> bool:
-    """Say whether a site's keys are here that came for a token.
+def _has_keys(
+    site: str, paths: Sequence[str], token_certificate: Certificate
+) -> bool:
+    """Return True if the installed certificate is newer than the token's.
 
-    :param its: the certificate of the token
-    :raises ConfigurationInvalid: those of another site are
+    :raises ConfigurationInvalid: the installed keys belong to another site
     """
     if not Path(paths[2]).exists():
         return False
-    return Credentials(site, *paths[:3]).certificate.issued > its.issued
+    return (
+        Credentials(site, *paths[:3]).certificate.issued
+        > token_certificate.issued
+    )
 
 
 def _fetch(token: Token, site: str) -> NodeKeys:
-    with tempfile.TemporaryDirectory() as folder:
-        paths = [f'{folder}/{name}' for name in NodeKeys._fields]
+    with tempfile.TemporaryDirectory() as directory:
+        paths = [f'{directory}/{name}' for name in NodeKeys._fields]
         identity.write_keys(token.keys, *paths)
         peer = PeerClient(
             token.by,

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How far other sites are: in time, in writes, and in images.
+"""Reports the latency and the replication backlog between sites.
 
-Nothing here calls another site, and all of it may be repeated.
+The functions are read-only, and do not contact other sites.
 """
 
 import collections
@@ -17,13 +17,16 @@ from glance_geo.replication.cluster import distances, membership
 
 
 @dataclasses.dataclass(frozen=True)
-class Link:
-    """The way from this node to another site; None: not known.
+class SiteLink:
+    """The state of the connection from this node to another site.
+
+    A value of None means unknown.
 
     :ivar state: ``alive``, ``suspect``, ``down`` or ``unknown``
-    :ivar writes_to_send: of metadata, that are here and that the site is not
-        known to have
-    :ivar writes_to_receive: that it said it has, and that are not here
+    :ivar writes_to_send: local metadata writes that the site is not known to
+        have
+    :ivar writes_to_receive: writes that the site has reported and this site is
+        missing
     """
 
     site: str
@@ -37,14 +40,15 @@ class Link:
     error: str | None
 
 
-def links(agent: AgentCalls, backlog: bool = True) -> list[Link]:
-    """Return this node's links, as its agent found them last.
+def list_links(agent: AgentCalls, backlog: bool = True) -> list[SiteLink]:
+    """Return the last known state of the link to each site that is not
+    retired.
 
-    :param backlog: whether writes are counted, too
-    :raises AgentAbsent: no agent answers
+    :param backlog: also count the metadata writes that remain to be replicated
+    :raises AgentAbsent: the agent is not running
     """
     return [
-        Link(
+        SiteLink(
             peer['site'],
             peer['state'] or 'unknown',
             str(peer['address']),
@@ -60,11 +64,13 @@ def links(agent: AgentCalls, backlog: bool = True) -> list[Link]:
     ]
 
 
-def pending(
+def count_pending(
     images: Iterable[ImageSummary],
 ) -> tuple[collections.Counter[str], collections.Counter[str]]:
-    """Return site -> how many images it wants and lacks; and site -> the sum
-    of their sizes, in bytes."""
+    """Count the required replicas that each site is still missing.
+
+    :returns: site -> number of images, and site -> their total size in bytes
+    """
     counts, sizes = collections.Counter[str](), collections.Counter[str]()
     for image in images:
         counts.update(image.missing_at)
@@ -74,11 +80,13 @@ def pending(
 
 @dataclasses.dataclass(frozen=True)
 class SiteSummary:
-    """What every user may know of a site.
+    """The information about a site that is visible to all users.
 
-    :ivar local: it is this one
-    :ivar state: as a link's, or ``leaving``, or ``retired``
-    :ivar measured: ``rtt_ms`` is no estimate
+    :ivar local: True for this site
+    :ivar state: ``alive``, ``suspect``, ``down``, ``unknown``, ``leaving`` or
+        ``retired``
+    :ivar rtt_ms: round-trip time to the site; None if unknown
+    :ivar measured: ``rtt_ms`` was measured, not estimated
     """
 
     name: str
@@ -89,57 +97,77 @@ class SiteSummary:
     measured: bool
 
 
-def sites(
+def list_sites(
     records: RecordReader,
-    reached: Iterable[Link],
+    peer_links: Iterable[SiteLink],
     site: str,
-    known: Iterable[str],
+    configured_sites: Iterable[str],
     origin: str,
 ) -> list[SiteSummary]:
-    """Return all sites, by name.
+    """Return a summary of every site, sorted by name.
 
-    :param site: this one
-    :param known: sites that may have no record yet
-    :param origin: the site from which round trips count
+    :param peer_links: this node's links to other sites
+    :param site: name of this site
+    :param configured_sites: sites to include even if they have no record yet
+    :param origin: the site from which round-trip times are given
     """
-    found = {record.id: record for record in records.list('site')}
-    by_site = {link.site: link for link in reached}
+    site_records = {record.id: record for record in records.list('site')}
+    by_site = {link.site: link for link in peer_links}
     states = {name: link.state for name, link in by_site.items()}
     states[site] = 'alive'
 
     def summary(name: str) -> SiteSummary:
-        record, rtt = found.get(name), _measured(by_site, site, {origin, name})
+        record, rtt = (
+            site_records.get(name),
+            _measured_rtt(by_site, site, {origin, name}),
+        )
         return SiteSummary(
             name,
             decisions.zone_of(record) or None,
             name == site,
             _state(record, states.get(name, 'unknown')),
-            _estimated(found.get(origin), record) if rtt is None else rtt,
+            _estimate_rtt(site_records.get(origin), record)
+            if rtt is None
+            else rtt,
             rtt is not None,
         )
 
-    return [summary(name) for name in sorted({*found, *states, *known})]
+    return [
+        summary(name)
+        for name in sorted({*site_records, *states, *configured_sites})
+    ]
 
 
-def _state(record: Record | None, reached: str) -> str:
+def _state(record: Record | None, link_state: str) -> str:
     if membership.retired(record):
         return 'retired'
-    leaves = reached == 'alive' and membership.leaving(record)
-    return 'leaving' if leaves else reached
+    is_leaving = link_state == 'alive' and membership.leaving(record)
+    return 'leaving' if is_leaving else link_state
 
 
-def _measured(
-    reached: Mapping[str, Link], site: str, ends: set[str]
+def _measured_rtt(
+    links_by_site: Mapping[str, SiteLink], site: str, endpoints: set[str]
 ) -> float | None:
-    """Return the milliseconds between two sites, if this one is either."""
-    if len(ends) == 1:
+    """Return the measured RTT in ms between two sites, if one is this site."""
+    if len(endpoints) == 1:
         return 0.0
-    link = reached.get(min(ends - {site})) if site in ends else None
+    link = (
+        links_by_site.get(min(endpoints - {site}))
+        if site in endpoints
+        else None
+    )
     return None if link is None else link.rtt_ms
 
 
-def _estimated(one: Record | None, other: Record | None) -> float | None:
-    here, there = distances.position(one), distances.position(other)
-    if here is None or there is None:
+def _estimate_rtt(
+    origin: Record | None, target: Record | None
+) -> float | None:
+    origin_position, target_position = (
+        distances.position(origin),
+        distances.position(target),
+    )
+    if origin_position is None or target_position is None:
         return None
-    return round(coordinates.distance(here, there) * 1000, 1)
+    return round(
+        coordinates.distance(origin_position, target_position) * 1000, 1
+    )

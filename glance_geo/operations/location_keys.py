@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Changing the keys that sign image locations, without a moment at which some
-site can't check one."""
+"""Rotates the keys that sign image locations, without downtime.
+
+The key file contains both the old and the new key until every site has it, so
+all sites can verify locations throughout the rotation.
+"""
 
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
@@ -12,73 +15,77 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import AgentCalls
 
 FILE = 'location.keys'
-"""The name of the file in an authority's folder, and at each site."""
+"""Name of the key file, in the CA directory and at each site."""
 
 
 @dataclasses.dataclass(frozen=True)
-class SiteKeys:
-    """The keys that a site has, and how far a change of them is.
+class LocationKeyStatus:
+    """A site's keys for signing image locations, and the state of their
+    rotation.
 
-    :ivar signs: the id of the key that signs; None: the site has none
-    :ivar accepted: id -> fingerprint of all keys, the one that signs first
-    :ivar differ: site -> what is other there
-    :ivar next: what is to be done next
+    :ivar signs: ID of the signing key; None if the site has no key
+    :ivar accepted: key ID -> fingerprint of all accepted keys, signing key
+        first
+    :ivar mismatches: site -> how its keys differ from this site's
+    :ivar next: instructions for the operator's next step
     """
 
     signs: str | None
     accepted: Mapping[str, str]
-    differ: Mapping[str, Any]
+    mismatches: Mapping[str, Any]
     next: str
 
 
-def standing(agent: AgentCalls) -> SiteKeys:
-    """Return which keys a site has, and which other sites have others."""
-    found = agent.call('/status', {})['location_keys']
-    return SiteKeys(
-        next(iter(found['accepted']), None),
-        found['accepted'],
-        found['mismatches'],
-        _next_step(found),
+def get_status(agent: AgentCalls) -> LocationKeyStatus:
+    """Return this site's location signing keys, and the sites whose keys
+    differ.
+    """
+    status = agent.call('/status', {})['location_keys']
+    return LocationKeyStatus(
+        next(iter(status['accepted']), None),
+        status['accepted'],
+        status['mismatches'],
+        _next_step(status),
     )
 
 
-def _next_step(standing: Mapping[str, Any]) -> str:
-    """Return the next step of a change of keys.
+def _next_step(status: Mapping[str, Any]) -> str:
+    """Return instructions for the next step of a key rotation.
 
-    :param standing: ``location_keys`` of its status
+    :param status: the ``location_keys`` section of the agent's status
     """
-    if standing['error']:
-        return f'Mend the file: {standing["error"]}.'
-    differ = standing['mismatches'].values()
-    if any('unreported' in how for how in differ):
+    if status['error']:
+        return f'Fix the key file: {status["error"]}.'
+    mismatches = status['mismatches'].values()
+    if any('unreported' in mismatch for mismatch in mismatches):
         return (
             'Check the sites that are "unreported" first: they have not reported '
             'their location keys. Run "glance-geo check" there.'
         )
-    if differ:
+    if mismatches:
         return (
-            f"Copy {FILE} from the authority's folder to each of the "
-            f'sites that differ, or to this one, if it is the one behind.'
+            f'Copy {FILE} from the CA directory to each of the sites that '
+            'differ, or to this site if its file is out of date.'
         )
-    _, *old = standing['accepted']
+    _, *old = status['accepted']
     if old:
         return (
-            f'Every site has the new key. Take out the old: "glance-geo '
-            f'keys rotate --ca-dir DIR --remove {old[0]}".'
+            'Every site has the new key. Remove the old key with '
+            f'"glance-geo keys rotate --ca-dir DIR --remove {old[0]}".'
         )
     return (
-        'Nothing: every site has this key alone. To change it: '
-        '"glance-geo keys rotate --ca-dir DIR", where the authority is.'
+        'Nothing to do: every site has only this key. To rotate it, run '
+        '"glance-geo keys rotate --ca-dir DIR" on the host that has the CA.'
     )
 
 
 @dataclasses.dataclass(frozen=True)
 class KeyFile:
-    """An authority's file of keys, once it was changed.
+    """The file of location signing keys after a rotation step.
 
-    :ivar signs: the id of the key that signs
-    :ivar accepted: the ids of all keys, the one that signs first
-    :ivar next: what is to be done next
+    :ivar signs: ID of the signing key
+    :ivar accepted: IDs of all accepted keys, signing key first
+    :ivar next: instructions for the operator's next step
     """
 
     file: str
@@ -88,10 +95,12 @@ class KeyFile:
 
 
 def rotate(path: Path) -> KeyFile:
-    """Put a new key that signs into a file which has one; may be repeated:
-    while there are two, nothing is changed.
+    """Add a new signing key to a location key file, keeping the old key.
 
-    :raises ConfigurationInvalid: the file can't be read or written
+    Does nothing if the file already has more than one key, so it is safe to
+    run again.
+
+    :raises ConfigurationInvalid: the file cannot be read or written
     """
 
     def with_new(text: str, keys: Mapping[str, bytes]) -> str:
@@ -103,21 +112,21 @@ def rotate(path: Path) -> KeyFile:
 
 
 def remove(path: Path, key: str) -> KeyFile:
-    """Take a key out of a file.
+    """Remove the key with the given ID from a location key file.
 
-    :raises ConfigurationInvalid: it has no such key, or no other; or can't be
-        read or written
+    :raises ConfigurationInvalid: the key does not exist or is the only one, or
+        the file cannot be read or written
     """
 
     def without(text: str, keys: Mapping[str, bytes]) -> str:
         if key not in keys:
             raise errors.ConfigurationInvalid(
-                f'{path} has no key {key}: {", ".join(keys)}'
+                f'{path} has no key {key}; its keys are: {", ".join(keys)}'
             )
         if len(keys) == 1:
             raise errors.ConfigurationInvalid(
-                f'{key} is the only key in {path}: make another one first, '
-                f'with the same command without --remove'
+                f'{key} is the only key in {path}: add a new key first, by '
+                'running the same command without --remove'
             )
         return location_keys.remove_key(text, key)
 
@@ -127,9 +136,10 @@ def remove(path: Path, key: str) -> KeyFile:
 def _change(
     path: Path, change: Callable[[str, Mapping[str, bytes]], str]
 ) -> KeyFile:
-    """Change a file of keys.
+    """Modify a key file.
 
-    :param change: given its text and its keys, returns the new text
+    :param change: receives the file's text and its keys, and returns the new
+        text
     """
     try:
         text = path.read_text()
@@ -147,8 +157,8 @@ def _change(
     )
     if old:
         step += (
-            f' Then take {old[0]} out with --remove {old[0]}, and copy the '
-            f'file again; or take it out before you copy, if somebody else '
-            f'may have it.'
+            f' Then remove the old key {old[0]} with --remove {old[0]}, and '
+            'copy the file again. If the old key may be compromised, remove '
+            'it before you copy the file.'
         )
     return KeyFile(str(path), signs, [signs, *old], step)

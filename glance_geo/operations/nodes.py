@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The nodes of a site."""
+"""Lists the nodes of this site, and removes nodes that are permanently gone."""
 
 import dataclasses
 from collections.abc import Sequence
@@ -17,11 +17,11 @@ from glance_geo.replication.cluster.retirement import SoleReplica
 
 
 @dataclasses.dataclass(frozen=True)
-class NodeStanding:
-    """A node of this site.
+class NodeStatus:
+    """The status of one node of this site.
 
     :ivar state: ``leader``, ``running``, ``down`` or ``unknown``
-    :ivar address: where it is reached; None: it does not say
+    :ivar address: the node's advertised address; None if it has none
     """
 
     node: str
@@ -29,60 +29,72 @@ class NodeStanding:
     address: str | None
 
 
-def standings(agent: AgentCalls) -> list[NodeStanding]:
-    """Return the nodes that an agent knows of its site."""
+def list_nodes(agent: AgentCalls) -> list[NodeStatus]:
+    """Return the status of each node of this site, as known to the local
+    agent.
+    """
     return [
-        NodeStanding(name, **its)
-        for name, its in agent.call('/status', {})['nodes'].items()
+        NodeStatus(name, **status)
+        for name, status in agent.call('/status', {})['nodes'].items()
     ]
 
 
 def remove(
     records: RecordStore, agent: AgentCalls, node: str, force: bool
 ) -> Sequence[SoleReplica]:
-    """Strike out a node that will not return: nothing is there any more.
+    """Permanently remove a node from this site, and withdraw its replica
+    reports.
 
-    May be repeated.
+    Safe to run again.
 
-    :param force: also if it alone has the bits of images
-    :returns: those images
-    :raises PeerRefused: there is no such node, it runs, or it has such images
+    :param force: proceed even if the node may have the only replica of an
+        image
+    :returns: the images whose only replica may have been on the node
+    :raises PeerRefused: the node is unknown or running, or it may have the
+        only replica of an image and ``force`` is false
     """
-    known = {its.node: its for its in standings(agent)}
-    if node not in known:
+    nodes = {status.node: status for status in list_nodes(agent)}
+    if node not in nodes:
         raise errors.PeerRefused(
-            f'this site has no node {node}: it has {", ".join(known)}'
+            f'this site has no node {node}; its nodes are: {", ".join(nodes)}'
         )
-    if known[node].state in ('leader', 'running'):
-        raise errors.PeerRefused(f'node {node} runs: stop its agent first')
-    lost = _only_there(records, node, force)
+    if nodes[node].state in ('leader', 'running'):
+        raise errors.PeerRefused(
+            f'node {node} is running: stop its agent first'
+        )
+    lost = _find_sole_replicas(records, node, force)
     if lost and not force:
         raise errors.PeerRefused(
-            f'node {node} may have the only replica of some images'
-            f'{retirement.describe_sole_replicas(lost)}. Start it until other nodes have '
-            f'them, or give them up with --force'
+            f'node {node} may have the only replica of some '
+            f'images{retirement.also_holds(lost)}. Start the node until '
+            'other nodes have replicas, or use --force to accept the loss '
+            'of these images'
         )
     node_registry.remove_node(records.local_state, node)
     records.update(
-        'site', records.site, lambda present: _without(present, node)
+        'site',
+        records.site,
+        lambda present: _remove_from_record(present, node),
     )
     retirement.remove_replica_reports(records, 'node', node)
     return lost
 
 
-def _without(present: Any, node: str) -> dict[str, Any] | None:
-    said = (resolved_values(present).get('site') if present else None) or {}
-    if node not in said.get('nodes', {}):
+def _remove_from_record(present: Any, node: str) -> dict[str, Any] | None:
+    site_info = (
+        resolved_values(present).get('site') if present else None
+    ) or {}
+    if node not in site_info.get('nodes', {}):
         return None
-    left = {
+    remaining = {
         name: address
-        for name, address in said['nodes'].items()
+        for name, address in site_info['nodes'].items()
         if name != node
     }
-    return {'site': {**said, 'nodes': left}}
+    return {'site': {**site_info, 'nodes': remaining}}
 
 
-def _only_there(
+def _find_sole_replicas(
     records: RecordStore, node: str, skip_unreadable: bool
 ) -> list[SoleReplica]:
     """Return the images whose only replica may be on a node.
@@ -98,14 +110,21 @@ def _only_there(
         site for site in read('site') if not membership.retired(site)
     )
     at_risk = []
-    for bits in map(read_image_info, read('image')):
-        if not bits.ready or not (bits.locations or bits.files):
+    for image_info in map(read_image_info, read('image')):
+        if not image_info.ready or not (
+            image_info.locations or image_info.files
+        ):
             continue
-        reports = [told.report for told in read_reports(records, bits, nodes)]
+        reports = [
+            stored.report
+            for stored in read_reports(records, image_info, nodes)
+        ]
         others = [report for report in reports if report['node'] != node]
-        may_be_there = bits.home == records.site or any(
+        may_be_there = image_info.home == records.site or any(
             report['node'] == node and report['total'] for report in reports
         )
-        if may_be_there and not is_complete(records, bits, others):
-            at_risk.append(SoleReplica(bits.image, bits.name, bits.size))
+        if may_be_there and not is_complete(records, image_info, others):
+            at_risk.append(
+                SoleReplica(image_info.image, image_info.name, image_info.size)
+            )
     return sorted(at_risk, key=lambda copy: copy.image)

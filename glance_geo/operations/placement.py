@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where an image should be, and why. Glance's own API changes that."""
+"""Explains which sites must store an image, and why.
+
+Placement is changed through image properties in Glance's own API.
+"""
 
 from collections.abc import Iterable
 
@@ -12,13 +15,15 @@ from glance_geo.replication.replicas import replica_status
 
 
 def explain(
-    records: RecordReader, image: Record, known: Iterable[str]
+    records: RecordReader, image: Record, configured_sites: Iterable[str]
 ) -> dict[str, Decision]:
-    """Return site -> what placement says of an image there, for all sites that
-    take part. May be repeated.
+    """Return the placement decision for an image at each member site.
 
-    :param known: sites that may have no record yet
+    Each decision states whether a replica is required or allowed there, and
+    why.
+
+    :param configured_sites: sites that count as members even without a record
     """
-    sites = replica_status.members(records, known)
+    sites = replica_status.members(records, configured_sites)
     placement = Placement(records, read_image_info(image))
     return {site: placement.at(site, sites) for site in sorted(sites)}

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Having images brought to sites before somebody asks for them there."""
+"""Creates and cancels prefetch requests.
+
+A prefetch request makes a site download an image before users need it there.
+Requests are stored in the image's placement record, which replicates to all
+sites.
+"""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Set
 from typing import Any, NamedTuple
@@ -14,11 +19,11 @@ from glance_geo.core.records.families import PREFETCHES
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.operations.images import find
 
-# An error names so many of many things.
-_NAMED = 5
+# Maximum number of reasons that an error message lists.
+_MAX_REASONS = 5
 
 
-# -- what is meant --------------------------------------------------------
+# -- selecting images and sites -------------------------------------------
 def find_images(
     records: RecordReader,
     site: str,
@@ -26,140 +31,152 @@ def find_images(
     project: str | None = None,
     properties: Mapping[str, str] | None = None,
 ) -> list[Record]:
-    """Return the images that have an id, or alone a name; and those of a
-    project, or with some properties, or both.
+    """Return the records of the named images, and of those that match a
+    filter.
 
-    :param site: this one
-    :raises ConfigurationInvalid: there is none of a name, or none at all
+    :param site: name of this site, for error messages
+    :param named: image IDs or unique names
+    :param project: filter by the owning project
+    :param properties: filter by these property values; combined with
+        ``project``
+    :raises ConfigurationInvalid: a name is unknown or ambiguous, or no image
+        matches the filter
     """
-    found = {
+    by_name = {
         record.id: record
-        for record in (find(records, each, site) for each in named)
+        for record in (find(records, id_or_name, site) for id_or_name in named)
     }
     if project is None and not properties:
-        return list(found.values())
-    wanted = (properties or {}).items()
-    some = {
+        return list(by_name.values())
+    required_properties = (properties or {}).items()
+    by_filter = {
         record.id: record
         for record in records.list('image')
-        if _is_among(read_image_info(record), project, wanted)
+        if _matches(read_image_info(record), project, required_properties)
     }
-    if not some:
-        said = [
+    if not by_filter:
+        criteria = [
             *([f'project {project}'] if project is not None else []),
-            *(f'{name}={value}' for name, value in wanted),
+            *(f'{name}={value}' for name, value in required_properties),
         ]
         raise errors.ConfigurationInvalid(
-            f'no image has {" and ".join(said)} at site {site}'
+            f'no image has {" and ".join(criteria)} at site {site}'
         )
-    return list({**found, **some}.values())
+    return list({**by_name, **by_filter}.values())
 
 
-def _is_among(
-    bits: ImageInfo, project: str | None, wanted: Set[tuple[str, str]]
+def _matches(
+    image_info: ImageInfo,
+    project: str | None,
+    required_properties: Set[tuple[str, str]],
 ) -> bool:
     return (
-        not bits.deleted
-        and project in (None, bits.owner)
-        and wanted <= bits.properties.items()
+        not image_info.deleted
+        and project in (None, image_info.owner)
+        and required_properties <= image_info.properties.items()
     )
 
 
 def find_sites(
     records: RecordReader, site: str, named: Iterable[str]
 ) -> list[str]:
-    """Return the sites that have a name, or that a pattern fits: their own
-    name, or that of their zone.
+    """Expand site names and patterns into a sorted list of member sites.
 
-    :param site: this one
-    :raises ConfigurationInvalid: there is none, or this one was retired
+    A pattern matches a site's name or the name of its zone.
+
+    :param site: name of this site
+    :raises ConfigurationInvalid: a name matches no site, or this site was
+        retired
     """
     zones = decisions.member_zones(records.list('site'))
     if site not in zones and records.get('site', site) is not None:
         raise errors.ConfigurationInvalid(
-            f'site {site} was retired: ask at one that takes part'
+            f'site {site} was retired: run the command at an active site'
         )
     zones.setdefault(site, '')
-    found = set()
+    selected = set()
     for name in named:
-        its = (
+        matches = (
             {name}
             if name in zones
             else {
-                each
-                for each, zone in zones.items()
-                if policy.is_in_zones([name], each, zone)
+                member
+                for member, zone in zones.items()
+                if policy.is_in_zones([name], member, zone)
             }
         )
-        if not its:
+        if not matches:
             raise errors.ConfigurationInvalid(
-                f'no site {name} takes part; there are '
+                f'no member site matches {name}; the members are: '
                 f'{", ".join(sorted(zones))}'
             )
-        found |= its
-    return sorted(found)
+        selected |= matches
+    return sorted(selected)
 
 
-# -- asking ---------------------------------------------------------------
-class Skipped(NamedTuple):
-    """An image that cannot be requested at a site."""
+# -- requests -------------------------------------------------------------
+class SkippedPrefetch(NamedTuple):
+    """An image that could not be prefetched to a site, and the reason."""
 
     image: str
     site: str
     reason: str
 
 
-def stage(
+def request_images(
     records: RecordWriter,
     images: Iterable[Record],
     sites: Collection[str],
     request: PrefetchRequest,
-) -> list[Skipped]:
-    """Request images at sites. Safe to run again, also to change the time.
+) -> list[SkippedPrefetch]:
+    """Request that sites download images before users need them there.
 
-    An image that may not be at a site is skipped for that site alone.
+    Safe to run again, also to change the deadline. An image that is not
+    allowed at a site is skipped for that site only.
 
     :returns: the skipped pairs of image and site
     :raises ConfigurationInvalid: every pair was skipped
     """
-    skipped: list[Skipped] = []
+    skipped: list[SkippedPrefetch] = []
     requested_any = False
-    for bits in map(read_image_info, images):
-        refused = list(_forbidden(records, bits, sites))
-        skipped += refused
-        allowed = {*sites} - {each.site for each in refused}
+    for image_info in map(read_image_info, images):
+        excluded = list(_find_excluded(records, image_info, sites))
+        skipped += excluded
+        allowed = {*sites} - {skip.site for skip in excluded}
         if allowed:
-            _ask(records, bits.image, sorted(allowed), request)
+            _write_request(records, image_info.image, sorted(allowed), request)
             requested_any = True
     if skipped and not requested_any:
-        reasons = list(dict.fromkeys(each.reason for each in skipped))
-        more = len(reasons) - _NAMED
+        reasons = list(dict.fromkeys(skip.reason for skip in skipped))
+        more = len(reasons) - _MAX_REASONS
         raise errors.ConfigurationInvalid(
-            '; '.join(reasons[:_NAMED])
+            '; '.join(reasons[:_MAX_REASONS])
             + (f'; and {more} more' if more > 0 else '')
         )
     return skipped
 
 
-def _forbidden(
-    records: RecordReader, bits: ImageInfo, sites: Iterable[str]
-) -> Iterator[Skipped]:
-    placement = Placement(records, bits)
+def _find_excluded(
+    records: RecordReader, image_info: ImageInfo, sites: Iterable[str]
+) -> Iterator[SkippedPrefetch]:
+    placement = Placement(records, image_info)
     for site in sites:
         decision = placement.at(site)
-        if bits.ready and not (bits.locations or bits.files):
+        if image_info.ready and not (image_info.locations or image_info.files):
             reason = (
-                'is in no store that other sites can read: copy it into one '
-                '(copy-image)'
+                'is not in a store that other sites can read: copy it into '
+                'such a store with the copy-image import method'
             )
         elif not decision.allowed:
-            reason = f'may not be at site {site}: {decision.reason}'
+            reason = f'is not allowed at site {site}: {decision.reason}'
         else:
             continue
-        yield Skipped(bits.image, site, f'image {bits.image} {reason}')
+        yield SkippedPrefetch(
+            image_info.image, site, f'image {image_info.image} {reason}'
+        )
 
 
-def _ask(
+def _write_request(
     records: RecordWriter,
     image: str,
     sites: Iterable[str],
@@ -181,43 +198,49 @@ def cancel(
     images: Iterable[str] | None = None,
     sites: Collection[str] | None = None,
 ) -> list[tuple[str, str]]:
-    """End requests. What came stays until its room is needed. May be repeated.
+    """Cancel prefetch requests. Safe to run again.
 
-    :param images: of which; None: of all
-    :param sites: at which; None: at all
-    :returns: (image, site) of each that was there
+    Data that was already downloaded stays cached until its space is needed.
+
+    :param images: image IDs; None for all images
+    :param sites: site names; None for all sites
+    :returns: (image ID, site) of each cancelled request
     """
-    ended: list[tuple[str, str]] = []
+    cancelled: list[tuple[str, str]] = []
 
     def change(present: Record | None) -> dict[str, Any] | None:
-        its = [
+        matching_sites = [
             site
             for site in decisions.prefetch_requests(present)
             if sites is None or site in sites
         ]
-        return {PREFETCHES.field(site): REMOVED for site in its} or None
+        return {
+            PREFETCHES.field(site): REMOVED for site in matching_sites
+        } or None
 
-    for image, requests in list(requested(records, images)):
-        its = [site for site in requests if sites is None or site in sites]
-        if its:
+    for image, requests in list(list_requests(records, images)):
+        matching_sites = [
+            site for site in requests if sites is None or site in sites
+        ]
+        if matching_sites:
             records.update('placement', image, change)
-            ended += ((image, site) for site in sorted(its))
-    return ended
+            cancelled += ((image, site) for site in sorted(matching_sites))
+    return cancelled
 
 
-def requested(
+def list_requests(
     records: RecordReader, images: Iterable[str] | None
 ) -> Iterator[tuple[str, Mapping[str, PrefetchRequest]]]:
-    """Yield the images for which something is asked, and what.
+    """Yield (image ID, site -> request) for each image with prefetch requests.
 
-    :param images: only of these; None: of all
+    :param images: image IDs to consider; None for all images
     """
-    found = (
+    placement_records = (
         records.list('placement')
         if images is None
         else records.states([f'placement/{image}' for image in images])
     )
-    for record in found:
+    for record in placement_records:
         if isinstance(record, Record):
             requests = decisions.prefetch_requests(record)
             if requests:

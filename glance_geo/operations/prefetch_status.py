@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How far images are that sites are to have before somebody asks for them."""
+"""Reports the progress of prefetch requests, and estimates their completion."""
 
 import dataclasses
 import math
@@ -25,13 +25,13 @@ from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import prefetch
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.records.record import Record
-from glance_geo.operations.prefetch import requested
+from glance_geo.operations.prefetch import list_requests
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.replica_status import Place
 
-# Of so many images it is asked what comes of them at this moment.
-_ASKED = 8
-_LOOK_SECONDS = 1.0
+# Maximum number of images for which live progress is requested from the agent.
+_MAX_LIVE_QUERIES = 8
+_POLL_SECONDS = 1.0
 
 
 def _now() -> int:
@@ -39,17 +39,17 @@ def _now() -> int:
 
 
 @dataclasses.dataclass(frozen=True)
-class Staged:
-    """An image that a site is to have before somebody asks for it there.
+class PrefetchStatus:
+    """The progress of a request to download an image to a site in advance.
 
-    Times are in microseconds since 1970.
-
-    :ivar image: its id
-    :ivar progress: how far it is, at the node that has most of it
-    :ivar refused: why it may not come any more; None: it may
-    :ivar expected: when it is there, if what the site fetches goes on as it
-        does now; None: nobody can tell
-    :ivar away: the site can't be reached: what it told is old
+    :ivar image: image ID
+    :ivar progress: progress at the site's node that has most of the image
+    :ivar excluded_reason: why the image is no longer allowed at the site; None
+        if it is allowed
+    :ivar expected: estimated completion time at the current transfer rate, in
+        microseconds since 1970; None if unknown
+    :ivar is_unreachable: the site is unreachable, so the progress may be out
+        of date
     """
 
     image: str
@@ -62,211 +62,230 @@ class Staged:
     away: bool = False
 
     @property
-    def is_there(self) -> bool:
+    def is_complete(self) -> bool:
+        """Whether the site has a complete replica of the image."""
         return self.progress.state is State.COMPLETE
 
     @property
     def is_late(self) -> bool | None:
-        """Whether it is there too late, as far as can be told now; None:
-        nobody said by when it should be there."""
+        """Whether the download has missed, or is expected to miss, its
+        deadline.
+
+        None if the request has no deadline.
+        """
         if self.request.by is None:
             return None
-        return not self.is_there and self.request.by < max(
+        return not self.is_complete and self.request.by < max(
             _now(), self.expected or 0
         )
 
 
-def look(
+def get_status(
     records: RecordReader,
     agent: AgentCalls,
     images: Collection[str] | None = None,
     sites: Collection[str] | None = None,
-) -> tuple[list[Staged], str | None]:
-    """Return what is asked for, those first that should be there first.
+) -> tuple[list[PrefetchStatus], str | None]:
+    """Return the progress of prefetch requests, earliest deadline first.
 
-    What the sites fetch for others of these images is reckoned with, too.
+    Completion estimates also account for the requests that the filters omit.
 
-    :param images: of which to tell; None: of all
-    :param sites: at which; None: at all
-    :returns: also why this node's agent tells nothing, if so: what is
-        returned is then what all sites told last
+    :param images: image IDs to report; None for all images
+    :param sites: sites to report; None for all sites
+    :returns: the requests, and an error message if this node's agent is
+        unreachable (otherwise None). In that case the progress comes from the
+        sites' latest stored reports.
     """
     nodes = replica_status.members(records, ())
-    asked = {
-        image: ({site: its[site] for site in its if site in nodes}, bits)
-        for image, its in requested(records, None)
-        if (bits := _bits(records, image)) is not None
+    requests_by_image = {
+        image: (
+            {site: entries[site] for site in entries if site in nodes},
+            image_info,
+        )
+        for image, entries in list_requests(records, None)
+        if (image_info := _get_image_info(records, image)) is not None
     }
-    found = {
-        image: list(_of_image(records, bits, its, nodes))
-        for image, (its, bits) in asked.items()
+    statuses = {
+        image: list(_get_image_status(records, image_info, entries, nodes))
+        for image, (entries, image_info) in requests_by_image.items()
     }
-    # What is on its way first: the others come after it.
+    # Query active downloads first: the other requests are queued behind them.
     order = sorted(
-        filter(found.get, found),
+        filter(statuses.get, statuses),
         key=lambda image: (
-            State.PULLING not in {its.progress.state for its in found[image]},
+            State.PULLING
+            not in {entries.progress.state for entries in statuses[image]},
             images is not None and image not in images,
         ),
     )
-    silent, away = None, set[str]()
-    for image in order[:_ASKED]:
+    agent_error, unreachable = None, set[str]()
+    for image in order[:_MAX_LIVE_QUERIES]:
         try:
-            said = agent.call('/holdings', {'image': image})
+            response = agent.call('/holdings', {'image': image})
         except errors.Unreachable as error:
-            silent = str(error)
+            agent_error = str(error)
             break
-        away.update(said.get('away', ()))
-        its, bits = asked[image]
-        found[image] = list(
-            _of_image(records, bits, its, nodes, said['holdings'])
+        unreachable.update(response.get('away', ()))
+        entries, image_info = requests_by_image[image]
+        statuses[image] = list(
+            _get_image_status(
+                records, image_info, entries, nodes, response['holdings']
+            )
         )
-    rows = _expected(each for some in found.values() for each in some)
+    rows = _add_estimates(
+        row for image_rows in statuses.values() for row in image_rows
+    )
     return [
-        dataclasses.replace(each, away=each.site in away)
-        for each in rows
-        if (images is None or each.image in images)
-        and (sites is None or each.site in sites)
-    ], silent
+        dataclasses.replace(row, away=row.site in unreachable)
+        for row in rows
+        if (images is None or row.image in images)
+        and (sites is None or row.site in sites)
+    ], agent_error
 
 
-def _bits(records: RecordReader, image: str) -> ImageInfo | None:
-    """Return an image as it is here; None: it is deleted, or not known."""
+def _get_image_info(records: RecordReader, image: str) -> ImageInfo | None:
+    """Return an image's local information; None if it is deleted or unknown."""
     for record in records.states([f'image/{image}']):
         if isinstance(record, Record) and not record.is_marker:
-            bits = read_image_info(record)
-            return None if bits.deleted else bits
+            image_info = read_image_info(record)
+            return None if image_info.deleted else image_info
     return None
 
 
-def _of_image(
+def _get_image_status(
     records: RecordReader,
-    bits: ImageInfo,
+    image_info: ImageInfo,
     requests: Mapping[str, PrefetchRequest],
     nodes: Mapping[str, Collection[Any]],
     live: Iterable[Mapping[str, Any]] = (),
-) -> Iterator[Staged]:
-    """Yield how far an image is at each site that is to have it.
+) -> Iterator[PrefetchStatus]:
+    """Yield an image's progress at each site that has a prefetch request.
 
-    :param live: holdings as they are at this moment, if somebody told
+    :param live: current replica reports from the agent, if available
     """
     by_site: dict[str, list[Place]] = defaultdict(list)
-    for place in replica_status.of_image(
+    for replica in replica_status.of_image(
         records,
-        bits,
+        image_info,
         {site: nodes[site] for site in requests},
-        [its for its in live if its['site'] in requests],
+        [entries for entries in live if entries['site'] in requests],
     ):
-        if place.placement != 'site-local':
-            by_site[place.site].append(place)
-    for site, its in by_site.items():
-        best = max(its, key=_standing)
-        refused = best.why if best.placement == 'excluded' else None
+        if replica.placement != 'site-local':
+            by_site[replica.site].append(replica)
+    for site, entries in by_site.items():
+        best = max(entries, key=_rank_replica)
+        excluded_reason = best.why if best.placement == 'excluded' else None
         progress = best.progress
-        if refused is None and progress.state in (State.NONE, State.PARTIAL):
-            # It is yet to be uploaded.
+        if excluded_reason is None and progress.state in (
+            State.NONE,
+            State.PARTIAL,
+        ):
+            # The image has not been uploaded yet.
             progress = dataclasses.replace(progress, state=State.WAITING)
-        yield Staged(
-            bits.image, bits.name, site, requests[site], progress, refused
+        yield PrefetchStatus(
+            image_info.image,
+            image_info.name,
+            site,
+            requests[site],
+            progress,
+            excluded_reason,
         )
 
 
-def _standing(place: Place) -> tuple[bool, bool, int]:
-    its = place.progress
+def _rank_replica(replica: Place) -> tuple[bool, bool, int]:
+    progress = replica.progress
     return (
-        its.state is State.COMPLETE,
-        its.state is State.PULLING,
-        its.present_bytes,
+        progress.state is State.COMPLETE,
+        progress.state is State.PULLING,
+        progress.present_bytes,
     )
 
 
-def _expected(found: Iterable[Staged]) -> list[Staged]:
-    """Return them in the order in which they come, and when they are there.
+def _add_estimates(statuses: Iterable[PrefetchStatus]) -> list[PrefetchStatus]:
+    """Sort requests into download order, and add estimated completion times.
 
-    A site fetches what should be there first before the rest, as fast as it
-    fetches now.
+    The estimate assumes that each site downloads in deadline order at its
+    current rate.
     """
     rows = sorted(
-        found,
-        key=lambda each: (
-            math.inf if each.request.by is None else each.request.by,
-            each.name or '',
-            each.image,
-            each.site,
+        statuses,
+        key=lambda row: (
+            math.inf if row.request.by is None else row.request.by,
+            row.name or '',
+            row.image,
+            row.site,
         ),
     )
-    by_site: dict[str, list[Staged]] = defaultdict(list)
-    for each in rows:
-        if not each.is_there and each.refused is None:
-            by_site[each.site].append(each)
+    by_site: dict[str, list[PrefetchStatus]] = defaultdict(list)
+    for row in rows:
+        if not row.is_complete and row.refused is None:
+            by_site[row.site].append(row)
     expected: dict[tuple[str, str], int | None] = {}
-    for site, its in by_site.items():
+    for site, site_rows in by_site.items():
         speed = sum(
-            each.progress.stats.speed for each in its if each.progress.stats
+            row.progress.stats.speed for row in site_rows if row.progress.stats
         )
         missing = [
-            (each.progress.total_bytes or 0) - each.progress.present_bytes
-            for each in its
+            (row.progress.total_bytes or 0) - row.progress.present_bytes
+            for row in site_rows
         ]
-        for each, at in zip(
-            its,
+        for row, completion_time in zip(
+            site_rows,
             prefetch.estimate_completion_times(missing, speed, _now()),
             strict=True,
         ):
-            expected[each.image, site] = at
+            expected[row.image, site] = completion_time
     return [
-        dataclasses.replace(
-            each, expected=expected.get((each.image, each.site))
-        )
-        for each in rows
+        dataclasses.replace(row, expected=expected.get((row.image, row.site)))
+        for row in rows
     ]
 
 
 def wait(
-    look: Callable[[], Sequence[Staged]],
+    poll: Callable[[], Sequence[PrefetchStatus]],
     progress: ProgressReporter,
     report: Callable[[str], None] = lambda reason: None,
-) -> Sequence[Staged]:
-    """Return once all that is asked for is there, may not come any more, or
-    should have been there by now.
+) -> Sequence[PrefetchStatus]:
+    """Block until each prefetch request is complete, disallowed or overdue.
 
-    :param look: returns how far it is
-    :param progress: gets the bytes that are at each site, and that are to be
+    :param poll: returns the current status of the requests
+    :param progress: receives the downloaded and the total bytes of each site
     :param report: called with the reason for waiting whenever that changes
+    :returns: the final status of the requests
     """
-    told: dict[str, tuple[int, int]] = {}
+    previous: dict[str, tuple[int, int]] = {}
     reported = None
     while True:
-        began = time.monotonic()
-        found = look()
+        started = time.monotonic()
+        statuses = poll()
         sums: dict[str, tuple[int, int]] = {}
-        for each in found:
-            held, wanted = sums.get(each.site, (0, 0))
-            its = each.progress
-            sums[each.site] = (
-                held + its.present_bytes,
-                wanted + (its.total_bytes or 0),
+        for row in statuses:
+            present, total = sums.get(row.site, (0, 0))
+            row_progress = row.progress
+            sums[row.site] = (
+                present + row_progress.present_bytes,
+                total + (row_progress.total_bytes or 0),
             )
-        for site, both in sums.items():
-            if told.get(site) != both:
-                progress(site, both[0], both[1] or None)
-        told = sums
+        for site, byte_counts in sums.items():
+            if previous.get(site) != byte_counts:
+                progress(site, byte_counts[0], byte_counts[1] or None)
+        previous = sums
         pending = [
-            each
-            for each in found
-            if not each.is_there
-            and each.refused is None
-            and (each.request.by is None or each.request.by > _now())
+            row
+            for row in statuses
+            if not row.is_complete
+            and row.refused is None
+            and (row.request.by is None or row.request.by > _now())
         ]
         if not pending:
-            return found
-        if (reason := _waiting_for(pending)) != reported:
+            return statuses
+        if (reason := _describe_pending(pending)) != reported:
             report(reported := reason)
-        # With thousands of images, a look takes seconds.
-        time.sleep(max(_LOOK_SECONDS, time.monotonic() - began))
+        # With thousands of images, one poll takes seconds.
+        time.sleep(max(_POLL_SECONDS, time.monotonic() - started))
 
 
-def _waiting_for(pending: Sequence[Staged]) -> str:
+def _describe_pending(pending: Sequence[PrefetchStatus]) -> str:
     """Describe the first of the requests that are not complete yet."""
     first = pending[0]
     state = (

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Copies at this node: those that are on their way, and giving one up.
+"""Lists and retries this node's image downloads (pulls), and evicts replicas.
 
-Each function may be repeated, and raises ``AgentAbsent`` if no agent answers.
+Each function is safe to call again, and raises ``AgentAbsent`` if the agent is
+not running.
 """
 
 import dataclasses
@@ -14,10 +15,11 @@ _PAGE = 200
 
 @dataclasses.dataclass(frozen=True)
 class Pull:
-    """An image that this node has tried to fetch, and does not have yet.
+    """An unfinished download of an image from other sites to this node.
 
-    :ivar since: when its state began, in ISO 8601, like ``next_attempt``
-    :ivar error: why it failed last; for operators only
+    :ivar since: when the current state began, in ISO 8601 format
+    :ivar next_attempt: time of the next retry, in ISO 8601 format
+    :ivar error: reason for the latest failure; shown only to operators
     """
 
     image: str
@@ -31,37 +33,41 @@ class Pull:
     error: str | None
 
 
-def under_way(
+def list_pulls(
     agent: AgentCalls, failed: bool = False, after: str = ''
 ) -> Iterator[Pull]:
-    """Yield this node's pulls, in the order of their images' ids.
+    """Yield this node's unfinished image downloads, ordered by image ID.
 
-    :param failed: only those that failed, or do not fit
-    :param after: only those of images with a greater id
+    :param failed: only downloads that failed or do not fit on the disk
+    :param after: only images whose ID sorts after this value, for pagination
     """
     names = [field.name for field in dataclasses.fields(Pull)]
     while True:
-        found = agent.call(
+        page = agent.call(
             '/pulls', {'failed': failed, 'after': after, 'limit': _PAGE}
         )['pulls']
-        yield from (Pull(*map(each.get, names)) for each in found)
-        if len(found) < _PAGE:
+        yield from (Pull(*map(pull.get, names)) for pull in page)
+        if len(page) < _PAGE:
             return
-        after = found[-1]['image']
+        after = page[-1]['image']
 
 
 def retry(agent: AgentCalls, image: str | None = None) -> int:
-    """Try failed pulls again now; return how many they are.
+    """Retry this node's failed image downloads now, and return their number.
 
-    :param image: only that of the image with this id
+    :param image: only retry the image with this ID
     """
     return int(agent.call('/retry', {'of': image})['retried'])
 
 
 def evict(agent: AgentCalls, image: str) -> int:
-    """Give up this node's copy of an image, under keep-leases (P8).
+    """Evict this node's replica of an image.
 
-    :returns: the stored bytes that it took; 0: there was none
-    :raises CopyNeeded: the copy stays, and the text says why
+    The agent first obtains leases, by which other nodes commit to keeping
+    their replicas, so that the last replica is never evicted.
+
+    :returns: stored size of the replica in bytes; 0 if there was no replica
+    :raises ReplicaRequired: the replica must stay; the message gives the
+        reason
     """
     return int(agent.call('/evict', {'of': image})['stored'])

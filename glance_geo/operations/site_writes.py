@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finding and taking out a site's writes, once it is not to be trusted."""
+"""Lists and reverts the metadata writes of a site that is no longer trusted."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -26,13 +26,16 @@ def find(
     keys: Sequence[str] = (),
     progress: ProgressReporter = ignore_progress,
 ) -> list[SiteWrite]:
-    """Return the values of a site that are still there.
+    """Return the values written by a site that are still present in the
+    records.
 
-    :param since_ms: only from then on, as its clock said, since 1970
-    :param keys: in these records; none: in all
-    :raises ConfigurationInvalid: it wrote nothing in one that is named
+    :param since_ms: only writes from this time on, in milliseconds since 1970
+        by that site's clock
+    :param keys: record keys to search; empty for all records
+    :raises ConfigurationInvalid: a record in ``keys`` has no value from the
+        site
     """
-    found = [
+    writes = [
         row
         for record in with_progress(
             records.get_keys(keys) if keys else records.everything(),
@@ -40,69 +43,77 @@ def find(
             len(keys) or None,
             progress,
         )
-        for row in in_record(record, site, since_ms)
+        for row in find_in_record(record, site, since_ms)
     ]
-    without = sorted(set(keys) - {row.key for row in found})
+    without = sorted(set(keys) - {row.key for row in writes})
     if without:
         raise errors.ConfigurationInvalid(
-            f'site {site} wrote nothing that is there still in '
-            f'{", ".join(without)}'
+            f'site {site} has no remaining writes in {", ".join(without)}'
         )
-    return found
+    return writes
 
 
-def drop(
+def revert_writes(
     records: RecordStore,
     site: str,
-    found: Sequence[SiteWrite],
+    writes: Sequence[SiteWrite],
     since_ms: int = 0,
     progress: ProgressReporter = ignore_progress,
 ) -> list[SiteWrite]:
-    """Take what a site wrote out of the records where something was found, at
-    every site. It can't be undone; may be repeated.
+    """Revert a site's writes in the records that ``find`` returned.
 
-    :returns: what went, and what took its place
+    The change replicates to every site and cannot be undone. Safe to run
+    again.
+
+    :param since_ms: only writes from this time on, in milliseconds since 1970
+    :returns: the removed values and their replacements
     """
-    keys = list(dict.fromkeys(row.key for row in found))
+    keys = list(dict.fromkeys(row.key for row in writes))
     return [
         row
         for key in with_progress(keys, 'drop', len(keys), progress)
-        for row in drop_from(records, key, site, since_ms)
+        for row in revert_in_record(records, key, site, since_ms)
     ]
 
 
-def check_site(records: RecordStore, site: str, ends: bool) -> None:
-    """Return if a site is known, whose writes somebody asks for.
+def check_site(records: RecordStore, site: str, must_be_retired: bool) -> None:
+    """Check that a site is known, before its writes are listed or reverted.
 
-    :param ends: it must take part no more
-    :raises ConfigurationInvalid: naming those that are known, or what to do
+    :param must_be_retired: also require that the site has been retired
+    :raises ConfigurationInvalid: the site is unknown, or is not retired as
+        required
     """
     present = {record.id: record for record in records.sites()}
-    known = {
+    known_sites = {
         *present,
         *(incarnation_site(name) for name in records.vector()),
     } - {''}
-    if site not in known:
+    if site not in known_sites:
         raise errors.ConfigurationInvalid(
-            f'no site {site} is known at site {records.site}; there are: '
-            f'{", ".join(sorted(known))}'
+            f'no site {site} is known at site {records.site}; the known '
+            f'sites are: {", ".join(sorted(known_sites))}'
         )
-    if ends and not (
+    if must_be_retired and not (
         site in present and resolved_values(present[site]).get('retired')
     ):
         raise errors.ConfigurationInvalid(
-            f'site {site} takes part, and would write on: retire it first '
-            f'("glance-geo site retire {site}"). If it is to stay, since '
-            f'somebody had a copy of its keys and they are revoked, say '
-            f'--force, and with --since from when on'
+            f'site {site} is still a member and could keep writing: retire '
+            f'it first ("glance-geo site retire {site}"). If the site should '
+            'stay because its keys were stolen and are now revoked, use '
+            '--force, and give the time of the compromise with --since'
         )
 
 
-def in_record(record: Record, site: str, since_ms: int = 0) -> list[SiteWrite]:
-    """Return a site's values in a record, each with its fate once the site's
-    writes are dropped."""
+def find_in_record(
+    record: Record, site: str, since_ms: int = 0
+) -> list[SiteWrite]:
+    """Return a site's values in one record, and how a revert would change
+    each.
+
+    :param since_ms: only writes from this time on, in milliseconds since 1970
+    """
     if record.key == f'site/{site}':
-        return []  # what it says of itself counts no more
+        return []  # a site's description of itself is no longer used
     return revert.describe_writes(
         record,
         site,
@@ -111,15 +122,16 @@ def in_record(record: Record, site: str, since_ms: int = 0) -> list[SiteWrite]:
     )
 
 
-def drop_from(
+def revert_in_record(
     records: RecordStore, key: str, site: str, since_ms: int = 0
 ) -> list[SiteWrite]:
-    """Take what a site wrote out of a record, at every site; may be repeated.
+    """Revert a site's writes in one record, at every site. Safe to run again.
 
-    :returns: what it had written, and what became of it
-    :raises RecordCorrupt, RecordTooNew: the record can't be read
+    :param since_ms: only writes from this time on, in milliseconds since 1970
+    :returns: the removed values and their replacements
+    :raises RecordCorrupt, RecordTooNew: the record cannot be read
     """
-    told: list[SiteWrite] = []
+    reverted: list[SiteWrite] = []
 
     def change(present: Record | None) -> dict[str, Any] | None:
         changes = (
@@ -129,7 +141,7 @@ def drop_from(
                 present, site, wall_ms() * 1000, since_ms
             )
         )
-        told[:] = (
+        reverted[:] = (
             []
             if present is None
             else revert.describe_writes(present, site, changes, since_ms)
@@ -138,4 +150,4 @@ def drop_from(
 
     kind, _, id = key.partition('/')
     records.update(kind, id, change)
-    return told
+    return reverted

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The sites that take part: releasing one that leaves, beginning one anew."""
+"""Manages cluster membership: lists, admits, retires and bootstraps sites."""
 
 import dataclasses
 import difflib
@@ -24,18 +24,19 @@ from glance_geo.replication.sync import bootstrap
 
 
 @dataclasses.dataclass(frozen=True)
-class SiteStanding:
-    """A site, and how this node reaches it.
+class SiteStatus:
+    """The status of a site, as seen from this node.
 
-    :ivar state: ``this site``, ``alive``, ``suspect``, ``down``,
-        ``leaving``, ``retired``, ``not trusted``, or who let it in
-    :ivar rtt_ms: as measured. None, as all that follows: not known, or it
-        does not apply
-    :ivar estimated_rtt_ms: as the positions of both sites have it
-    :ivar bytes_per_s: that came in its latest transfers
-    :ivar synced: how many seconds ago
-    :ivar release: of glance_geo, that it runs
-    :ivar days_left: for which its certificate counts
+    A value of None means unknown or not applicable.
+
+    :ivar state: ``this site``, ``alive``, ``suspect``, ``down``, ``leaving``,
+        ``retired``, ``not trusted`` or ``trusted by <site>``
+    :ivar rtt_ms: measured round-trip time
+    :ivar estimated_rtt_ms: round-trip time estimated from network coordinates
+    :ivar bytes_per_s: throughput of the latest downloads from the site
+    :ivar synced: seconds since the last metadata synchronization
+    :ivar release: version of glance_geo that the site runs
+    :ivar days_left: days until the site's certificate expires
     """
 
     site: str
@@ -49,38 +50,43 @@ class SiteStanding:
     error: str | None = None
 
 
-def standings(agent: AgentCalls) -> list[SiteStanding]:
-    """Return the sites that an agent knows. It tries those that it has not
-    heard of late: that takes seconds, if some don't answer."""
-    found = agent.call('/reach', {})
+def list_sites(agent: AgentCalls) -> list[SiteStatus]:
+    """Return the status of every site that the agent knows.
+
+    The agent probes the sites that it has not contacted recently, which takes
+    several seconds if any of them is down.
+    """
+    probes = agent.call('/reach', {})
     status = agent.call('/status', {})
     peers = {peer['site']: peer for peer in status['peers']}
     return [
         dataclasses.replace(
-            _standing(status, site, peers.get(site), found.get(site)),
+            _make_status(status, site, peers.get(site), probes.get(site)),
             release=status['releases'].get(site),
         )
         for site in status['sites']
     ]
 
 
-def _standing(
+def _make_status(
     status: Mapping[str, Any],
     site: str,
     peer: Mapping[str, Any] | None,
-    found: Mapping[str, Any] | None,
-) -> SiteStanding:
-    own = status['certificate'] if site == status['site'] else None
-    days_left = own['days_left'] if own else None
+    probe: Mapping[str, Any] | None,
+) -> SiteStatus:
+    certificate = status['certificate'] if site == status['site'] else None
+    days_left = certificate['days_left'] if certificate else None
     if site in status['retired']:
-        return SiteStanding(site, 'retired', days_left=days_left)
+        return SiteStatus(site, 'retired', days_left=days_left)
     if site == status['site']:
-        return SiteStanding(site, 'this site', days_left=days_left)
-    if peer is None or found is None:
-        by = status['trusted_sites'].get(site)
-        return SiteStanding(site, f'trusted by {by}' if by else 'not trusted')
-    state, by = found['state'], found['reached_by']
-    return SiteStanding(
+        return SiteStatus(site, 'this site', days_left=days_left)
+    if peer is None or probe is None:
+        other_site = status['trusted_sites'].get(site)
+        return SiteStatus(
+            site, f'trusted by {other_site}' if other_site else 'not trusted'
+        )
+    state, other_site = probe['state'], probe['reached_by']
+    return SiteStatus(
         site,
         'leaving' if state == 'alive' and site in status['leaving'] else state,
         peer['rtt_ms'],
@@ -89,7 +95,13 @@ def _standing(
         peer['last_sync_seconds_ago'],
         days_left=peer['certificate_days_left'],
         error='; '.join(
-            filter(None, [peer['error'], by and f'site {by} reaches it'])
+            filter(
+                None,
+                [
+                    peer['error'],
+                    other_site and f'reachable from site {other_site}',
+                ],
+            )
         )
         or None,
     )
@@ -98,87 +110,97 @@ def _standing(
 def retire(
     records: SiteRecords,
     site: str,
-    by: str,
+    local_site: str,
     peer: Callable[[], PeerClient] | None,
-    named: Collection[str] = (),
+    configured: Collection[str] = (),
 ) -> tuple[Sequence[SoleReplica], Sequence[str]]:
-    """Release a site: nothing waits for it any more. May be repeated.
+    """Permanently remove a site from the cluster. Safe to run again.
 
-    :param by: the site that does
-    :param peer: asks the site what it has now; None: what it alone has is
-        given up
-    :param named: the sites that ``by`` has in its ``peers``
-    :returns: the images that are given up with it, and the sites that it
-        alone had let in: ``by`` does now
-    :raises Unreachable: it may have writes that are at no other site
-    :raises PeerRefused: it alone has the bits of images
+    The remaining sites stop waiting for it to acknowledge writes.
+
+    :param local_site: name of the site that performs the removal
+    :param peer: connects to the site to check for unreplicated writes; None to
+        force the removal and accept the loss of data that only the site has
+    :param configured: the sites in this site's ``peers`` option
+    :returns: the images that are lost with the site, and the sites that only
+        it vouched for, which ``local_site`` now vouches for
+    :raises Unreachable: the site is unreachable, and may have unreplicated
+        writes
+    :raises PeerRefused: the site has the only replica of some images
     """
-    has = None
+    site_vector = None
     if peer is not None:
         try:
-            # The site is asked first, so that its latest writes count too.
-            has = validation.parse_vector(peer().digest({}).get('vector'))
+            # Query the site first, so that its latest writes are included.
+            site_vector = validation.parse_vector(
+                peer().digest({}).get('vector')
+            )
         except errors.Unreachable as error:
             raise errors.Unreachable(
-                f'{error}. It may have writes that are at no other site: '
-                f'bring its link up, or give them up with --force'
+                f'{error}. The site may have writes that no other site has: '
+                'restore its link, or use --force to accept their loss'
                 + retirement.describe_sole_replicas(
                     retirement.find_sole_replicas(records, site)
                 )
             ) from error
-    taken_over = admission.take_over(records, by, site, named)
-    lost = retirement.retire(records, site, by, peer is None, has)
+    taken_over = admission.take_over(records, local_site, site, configured)
+    lost = retirement.retire(
+        records, site, local_site, peer is None, site_vector
+    )
     return lost, taken_over
 
 
 @dataclasses.dataclass(frozen=True)
-class Admitted:
-    """A site that was let in.
+class AdmissionResult:
+    """The result of admitting a site to the cluster.
 
-    :ivar state: ``trusted``, ``member`` (again), or ``admitted``: it may
-        come back
-    :ivar way_back: how; None: nothing is to be done
+    :ivar state: ``trusted`` for a new site, ``member`` for a retired site that
+        is a member again, or ``admitted`` for one that must first rejoin
+    :ivar rejoin_instructions: steps for the operator; None if none are needed
     """
 
     state: str
-    way_back: str | None = None
+    rejoin_instructions: str | None = None
 
 
 def admit(
     records: SiteRecords,
     site: str,
-    by: str,
+    local_site: str,
     configured: Collection[str] = (),
     is_new: bool = False,
-) -> Admitted:
-    """Let a site in: a new one, or one that was retired. May be repeated.
+) -> AdmissionResult:
+    """Admit a new or retired site to the cluster. Safe to run again.
 
-    :param by: the site that does
-    :param configured: the sites in this site's ``peers``
+    :param local_site: name of the site that vouches for it
+    :param configured: the sites in this site's ``peers`` option
     :param is_new: accept a name that no site knows yet
     :raises ConfigurationInvalid: the name is malformed or unknown
     """
     if not options.is_name(site):
         raise errors.ConfigurationInvalid(
-            f'{site!r}: use lower-case letters, digits and hyphens'
+            f'invalid site name {site!r}: use lower-case letters, digits and '
+            'hyphens'
         )
-    known = {*configured}
+    known_sites = {*configured}
     for record in records.list('site'):
-        known |= {record.id, *admission.vouched_sites(record)}
-    if site not in known and not is_new:
-        similar = difflib.get_close_matches(site, known, 1)
+        known_sites |= {record.id, *admission.vouched_sites(record)}
+    if site not in known_sites and not is_new:
+        similar = difflib.get_close_matches(site, known_sites, 1)
         hint = f' Did you mean {similar[0]}?' if similar else ''
         raise errors.ConfigurationInvalid(
             f'site {site} is not known.{hint} To admit a new site, run '
             f'"glance-geo site admit {site} --new"'
         )
-    returns = membership.retired(records.get('site', site)) is not None
-    begins_anew = returns and membership.admit(records, site, by)
-    # Whoever let it in before may have left.
-    admission.vouch_for(records, by, site)
-    if begins_anew:
-        return Admitted('admitted', way_back(records, site))
-    return Admitted('member' if returns else 'trusted')
+    was_retired = membership.retired(records.get('site', site)) is not None
+    must_bootstrap = was_retired and membership.admit(
+        records, site, local_site
+    )
+    # The site that vouched for it before may have been retired.
+    admission.vouch_for(records, local_site, site)
+    if must_bootstrap:
+        return AdmissionResult('admitted', describe_rejoin(records, site))
+    return AdmissionResult('member' if was_retired else 'trusted')
 
 
 def join(
@@ -187,45 +209,49 @@ def join(
     export: str,
     progress: ProgressReporter,
 ) -> int | None:
-    """Begin a new site's metadata from the site that invited it. May be
-    repeated.
+    """Initialize a new site's metadata from the inviting site, and trust that
+    site.
 
-    :param export: see ``begin_anew``, which says what is raised, too
-    :returns: how many records that has; None: the engine replicates by itself
+    Safe to run again. Raises the same errors as ``bootstrap_from``.
+
+    :param export: file that receives any records that only this site has
+    :returns: the number of records at the inviting site; None if the metadata
+        backend has its own replication
     """
-    came = None
+    record_count = None
     if not records.replicates:
-        came = begin_anew(records, peer, export, progress).records
+        record_count = bootstrap_from(records, peer, export, progress).records
     admission.vouch_for(records, records.site, peer.site)
-    return came
+    return record_count
 
 
 def resume(records: RecordStore) -> str | None:
-    """Let a site write although its metadata is an older copy.
+    """Allow this site to accept writes although its metadata is stale.
 
-    :returns: what it lacked; None: nothing
+    :returns: why the metadata was considered stale; None if it was not
     """
-    behind = records.stale_reason
-    if behind:
+    stale_reason = records.stale_reason
+    if stale_reason:
         records.insist()
-    return behind or None
+    return stale_reason or None
 
 
-def way_back(records: SiteRecords, site: str) -> str:
-    """Return the steps by which a retired site comes back."""
+def describe_rejoin(records: SiteRecords, site: str) -> str:
+    """Return instructions for bringing a retired site back into the cluster."""
     since = membership.retired(records.get('site', site))
     return f'{membership.rejoin_instructions(records, site, since or {})}.'
 
 
 @dataclasses.dataclass(frozen=True)
-class BegunAnew:
-    """Result of a bootstrap.
+class SiteBootstrapResult:
+    """The result of replacing a site's metadata with a copy from another site.
 
-    :ivar records: how many the other site has
-    :ivar differing: of how many what was here was another
-    :ivar lacking: keys of those that the other site can't read
-    :ivar unseen: how many it had not seen; they are in the file
-    :ivar incarnation: under which the site writes from now on
+    :ivar records: number of records at the source site
+    :ivar differing: number of local records that differed from the source
+    :ivar unreadable: keys of the records that the source site cannot read
+    :ivar unseen: number of local records that the source site had not seen,
+        which were saved to the export file
+    :ivar incarnation: the site's new writer ID
     """
 
     records: int
@@ -235,27 +261,27 @@ class BegunAnew:
     incarnation: str
 
 
-def begin_anew(
+def bootstrap_from(
     records: RecordStore,
     peer: PeerClient,
     export: str,
     progress: ProgressReporter,
-) -> BegunAnew:
-    """Begin a site's metadata anew from another site's.
+) -> SiteBootstrapResult:
+    """Replace this site's metadata with a full copy from another site.
 
-    All that the other has is fetched first; if that fails, nothing is
-    changed, and it may be repeated.
+    The copy is downloaded first. If that fails, nothing is changed and the
+    call can be repeated.
 
-    :param export: new file for what only this site has; what is fetched takes
-        room beside it meanwhile
-    :raises ConfigurationInvalid: the engine replicates by itself, or the file
-        is there
-    :raises Unreachable, PeerRefused: the other site gives nothing
-    :raises DiskFull: there is no room for it
+    :param export: new file for the records that only this site has; its
+        directory also holds the download temporarily
+    :raises ConfigurationInvalid: the metadata backend has its own replication,
+        or the export file already exists
+    :raises Unreachable, PeerRefused: the other site did not supply its records
+    :raises DiskFull: there is not enough free space for the copy
     """
     if records.replicates:
         raise errors.ConfigurationInvalid(
-            'metadata_backend replicates by itself: there is nothing to '
+            'metadata_backend has its own replication: there is nothing to '
             'bootstrap'
         )
     unseen: list[Record] = []
@@ -264,15 +290,15 @@ def begin_anew(
         unseen.extend(bootstrap.unseen(records, seen))
         if unseen and Path(export).exists():
             raise errors.ConfigurationInvalid(
-                f'{export} is there already, maybe of an earlier bootstrap: '
-                f'move it away, or name another file with --export. Nothing '
-                f'was changed'
+                f'{export} already exists, possibly from an earlier '
+                'bootstrap: move it away, or specify another file with '
+                '--export. Nothing was changed'
             )
         if unseen:
             record_files.write(export, unseen, len(unseen))
         quarantine.reset_metadata(records)
 
-    found = bootstrap.run(
+    result = bootstrap.run(
         records,
         peer,
         begin,
@@ -282,10 +308,10 @@ def begin_anew(
             records.engine, count, size
         ),
     )
-    return BegunAnew(
-        found.compared,
-        found.merged + found.dropped,
-        tuple(found.lacking),
+    return SiteBootstrapResult(
+        result.compared,
+        result.merged + result.dropped,
+        tuple(result.lacking),
         len(unseen),
         records.incarnation,
     )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What moves between this site and others, and stopping it."""
+"""Lists, pauses and resumes image data transfers between sites."""
 
 import dataclasses
 from collections.abc import Iterator, Mapping
@@ -14,13 +14,16 @@ _ALL = ''
 
 
 @dataclasses.dataclass(frozen=True)
-class Moving:
-    """What moves of an image, or between this node and other sites.
+class TransferSummary:
+    """The transfer state of one image, one peer site, or all sites together.
 
-    :ivar kind: ``image``, ``site``, or ``all``: all sites together
-    :ivar paused_since: None: it is not paused
-    :ivar rate_limit: bytes a second that may move each way now; None: any number
-    :ivar received_bytes: since the agent began; None: not counted
+    :ivar kind: ``image``, ``site`` or ``all``
+    :ivar name: image ID or site name; None for ``all``
+    :ivar paused_since: when transfers were paused; None if they are not
+    :ivar rate_limit: current limit in bytes per second in each direction; None
+        if unlimited
+    :ivar received_bytes: total since the agent started; None for an image
+    :ivar sent_bytes: total since the agent started; None for an image
     """
 
     kind: str
@@ -32,108 +35,121 @@ class Moving:
 
 
 @dataclasses.dataclass(frozen=True)
-class Waiting:
-    """Those who wait for their turn now, by what they move chunks for.
+class TransferQueues:
+    """The number of transfers that are waiting for bandwidth, by priority.
 
-    :ivar fetching: how many bring chunks here
+    :ivar receiving: priority name -> number of waiting downloads
+    :ivar sending: priority name -> number of waiting transfers to other sites
     """
 
-    fetching: Mapping[str, int]
-    giving: Mapping[str, int]
+    receiving: Mapping[str, int]
+    sending: Mapping[str, int]
 
 
-def moving(agent: AgentCalls) -> tuple[list[Moving], Waiting]:
-    """Return what moves, as this node's agent has it."""
-    return _told(agent.call('/transfers', {}))
+def list_transfers(
+    agent: AgentCalls,
+) -> tuple[list[TransferSummary], TransferQueues]:
+    """Return this node's transfer totals and pauses, and its bandwidth queues."""
+    return _parse_state(agent.call('/transfers', {}))
 
 
 def pause(
     agent: AgentCalls, site: str | None = None, image: Record | None = None
-) -> list[Moving]:
-    """Stop transfers with a site, or of an image; without either, all. May be
-    repeated.
+) -> list[TransferSummary]:
+    """Pause the transfers with one site, of one image, or (by default) all.
 
-    :raises ConfigurationInvalid: there is no such site
+    Safe to run again.
+
+    :returns: the transfer states afterwards
+    :raises ConfigurationInvalid: the site is unknown
     """
     if image is not None:
         names = sorted(read_image_info(image).names)
-        asked = {'kind': 'image', 'name': image.id, 'names': names}
+        request = {'kind': 'image', 'name': image.id, 'names': names}
     else:
         if site is not None:
-            known = agent.call('/status', {})['sites']
-            if site not in known:
+            known_sites = agent.call('/status', {})['sites']
+            if site not in known_sites:
                 raise errors.ConfigurationInvalid(
-                    f'no site {site} is known: there are {", ".join(known)}'
+                    f'no site {site} is known; the known sites are: '
+                    f'{", ".join(known_sites)}'
                 )
-        asked = {'kind': 'site', 'name': site or _ALL, 'names': []}
-    return _told(agent.call('/pause', asked))[0]
+        request = {'kind': 'site', 'name': site or _ALL, 'names': []}
+    return _parse_state(agent.call('/pause', request))[0]
 
 
 def resume(
     agent: AgentCalls, site: str | None = None, image: str | None = None
-) -> list[Moving]:
-    """Let go on what was paused; without a site or an image's id, all. May be
-    repeated.
+) -> list[TransferSummary]:
+    """Resume the paused transfers with one site, of one image, or (by default)
+    all.
 
-    :raises ConfigurationInvalid: it was not paused by itself
+    :param image: image ID
+    :returns: the transfer states afterwards
+    :raises ConfigurationInvalid: the site or image was not paused individually
     """
-    asked: dict[str, str] = {}
+    request: dict[str, str] = {}
     if site is not None or image is not None:
-        asked = (
+        request = (
             {'kind': 'image', 'name': image}
             if image is not None
             else {'kind': 'site', 'name': site or _ALL}
         )
         paused = agent.call('/transfers', {})['paused']
-        if not any(asked.items() <= each.items() for each in paused):
+        if not any(request.items() <= entry.items() for entry in paused):
             raise errors.ConfigurationInvalid(
-                f'{asked["kind"]} {asked["name"]} is not paused by itself: '
-                f'see "glance-geo transfer list"'
+                f'{request["kind"]} {request["name"]} is not paused '
+                'individually: "glance-geo transfer list" shows what is '
+                'paused'
             )
-    return _told(agent.call('/resume', asked))[0]
+    return _parse_state(agent.call('/resume', request))[0]
 
 
-def _told(state: Mapping[str, Any]) -> tuple[list[Moving], Waiting]:
-    fetched, given = state['received'], state['sent']
+def _parse_state(
+    state: Mapping[str, Any],
+) -> tuple[list[TransferSummary], TransferQueues]:
+    received, sent = state['received'], state['sent']
     return (
-        list(_lines(state['paused'], fetched, given)),
-        Waiting(fetched['waiting'], given['waiting']),
+        list(_summarize(state['paused'], received, sent)),
+        TransferQueues(received['waiting'], sent['waiting']),
     )
 
 
-def _lines(
+def _summarize(
     paused: list[dict[str, Any]],
-    fetched: Mapping[str, Any],
-    given: Mapping[str, Any],
-) -> Iterator[Moving]:
+    received: Mapping[str, Any],
+    sent: Mapping[str, Any],
+) -> Iterator[TransferSummary]:
     since = {
-        (each['kind'], each['name']): units.moment(each['since'])
-        for each in paused
+        (entry['kind'], entry['name']): units.moment(entry['since'])
+        for entry in paused
     }
     sites = {
-        *fetched['bytes'],
-        *given['bytes'],
-        *fetched['rate_limits'],
+        *received['bytes'],
+        *sent['bytes'],
+        *received['rate_limits'],
         *(name for kind, name in since if kind == 'site'),
     }
     for site in sorted({_ALL, *sites}):
-        rate = fetched['rate_limits'].get(site)
-        yield Moving(
+        rate = received['rate_limits'].get(site)
+        yield TransferSummary(
             'site' if site else 'all',
             site or None,
             since.get(('site', site)),
             None if rate is None else int(rate),
-            _sum(fetched['bytes'], site),
-            _sum(given['bytes'], site),
+            _sum_bytes(received['bytes'], site),
+            _sum_bytes(sent['bytes'], site),
         )
     for (kind, name), when in since.items():
         if kind == 'image':
-            yield Moving(kind, name, when)
+            yield TransferSummary(kind, name, when)
 
 
-def _sum(moved: Mapping[str, Mapping[str, int]], site: str) -> int:
+def _sum_bytes(
+    bytes_by_site: Mapping[str, Mapping[str, int]], site: str
+) -> int:
     return sum(
-        sum(its.values())
-        for name, its in moved.items()
+        sum(by_priority.values())
+        for name, by_priority in bytes_by_site.items()
         if site in (_ALL, name)
     )

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images whose deletion met a change that it had not seen: their bits stay
-for a while, and each may be given back once."""
+"""Lists and restores the images in the trash.
+
+An image enters the trash if one site deletes it while another site modifies it
+concurrently. Its data is kept for a limited time, and it can be restored once.
+"""
 
 import dataclasses
 import time
@@ -31,22 +34,22 @@ IsLocal = Callable[[ImageInfo], bool]
 
 
 @dataclasses.dataclass(frozen=True)
-class Trashed:
-    """An image that can be given back.
+class TrashedImage:
+    """A deleted image that is still in the trash and can be restored.
 
-    :ivar size: in bytes
-    :ivar goes_at: when it goes for good, in seconds since 1970
+    :ivar size: image size in bytes
+    :ivar expires_at: time of permanent deletion, in seconds since 1970
     """
 
     id: str
     name: str | None
     owner: str | None
     size: int | None
-    goes_at: float
+    expires_at: float
 
 
-def _goes_at(record: Record, days: float) -> float | None:
-    """Return when an image goes for good; None: it is not in the trash."""
+def _get_expiry(record: Record, days: float) -> float | None:
+    """Return when an image leaves the trash; None if it is not in the trash."""
     deleted_us = resolution.conflicting_deletion_time(record)
     if deleted_us is None:
         return None
@@ -54,16 +57,16 @@ def _goes_at(record: Record, days: float) -> float | None:
     return due if due > time.time() else None
 
 
-def trashed(records: RecordStore, days: float) -> Iterator[Trashed]:
-    """Yield the images that can be given back.
+def list_images(records: RecordStore, days: float) -> Iterator[TrashedImage]:
+    """Yield the deleted images that can still be restored.
 
-    :param days: for which they stay
+    :param days: how long images stay in the trash
     """
     for record in records.walk('image.deleted'):
-        due = _goes_at(record, days)
+        due = _get_expiry(record, days)
         if due is not None:
             values = resolved_values(record)
-            yield Trashed(
+            yield TrashedImage(
                 record.id,
                 values.get('name'),
                 values.get('owner'),
@@ -91,35 +94,36 @@ def restore(
 
     records = data_api.records
     record = records.get('image', image)
-    if record is None or _goes_at(record, days) is None:
+    if record is None or _get_expiry(record, days) is None:
         raise errors.ConfigurationInvalid(
-            f'no image {image} is in the trash; "trash list" shows those that '
-            f'are'
+            f'image {image} is not in the trash; "glance-geo trash list" '
+            'shows the images that can be restored'
         )
-    bits = read_image_info(
+    image_info = read_image_info(
         record, (resolution.conflicting_deletion_time(record) or 0) - 1
     )
-    if not bits.manifests and not bits.files:
+    if not image_info.manifests and not image_info.files:
         raise errors.ConfigurationInvalid(
-            f'image {image} has no bits in a store of ours'
+            f'image {image} cannot be restored: it has no data in a geo or '
+            'IPFS store'
         )
-    fresh = _fresh_id(records, record)
-    origin, bits, home = _choose_source(records, bits, is_local)
-    fields = _restored_fields(records, record, bits, home)
+    new_id = _make_restored_id(records, record)
+    origin, image_info, home = _choose_source(records, image_info, is_local)
+    fields = _restored_fields(records, record, image_info, home)
     administrator = RequestContext(is_admin=True, overwrite=False)
     fields |= data_api.placement.derive_changes(
-        administrator, fresh, {}, fields
+        administrator, new_id, {}, fields
     )
     return records.create(
         'image',
-        fresh,
+        new_id,
         lambda present: fields if present is None else None,
         {MOVED_FROM: origin},
     )
 
 
 def _choose_source(
-    records: RecordStore, bits: ImageInfo, is_local: IsLocal
+    records: RecordStore, image_info: ImageInfo, is_local: IsLocal
 ) -> tuple[str, ImageInfo, str]:
     """Choose the locations to restore, and the home of the new image.
 
@@ -130,29 +134,42 @@ def _choose_source(
     :raises ConfigurationInvalid: no site is known to have the data
     """
     for origin in sorted(
-        {each.image for each in (*bits.locations, *bits.files)}
+        {
+            location.image
+            for location in (*image_info.locations, *image_info.files)
+        }
     ):
-        chosen = dataclasses.replace(
-            bits,
+        candidate = dataclasses.replace(
+            image_info,
             locations=frozenset(
-                each for each in bits.locations if each.image == origin
+                location
+                for location in image_info.locations
+                if location.image == origin
             ),
             files=frozenset(
-                each for each in bits.files if each.image == origin
+                location
+                for location in image_info.files
+                if location.image == origin
             ),
         )
-        home = records.site if is_local(chosen) else _holder(records, chosen)
+        home = (
+            records.site
+            if is_local(candidate)
+            else _find_source_site(records, candidate)
+        )
         if home is not None:
-            return origin, chosen, home
+            return origin, candidate, home
     raise errors.ConfigurationInvalid(
-        f'image {bits.image} can not be restored: no site reports a complete '
-        f'replica of its data. If a disconnected or drained site has one, '
-        f'restore the image there'
+        f'image {image_info.image} cannot be restored: no site reports a complete '
+        'replica of its data. If a disconnected or drained site has one, '
+        'restore the image there'
     )
 
 
-def _holder(records: RecordStore, bits: ImageInfo) -> str | None:
-    """Return a site that reports an image's data; this site if it does."""
+def _find_source_site(
+    records: RecordStore, image_info: ImageInfo
+) -> str | None:
+    """Return a site that reports having an image's data, preferring this site."""
     # A drained site may have been switched off since its last report.
     sites = [
         site
@@ -160,9 +177,9 @@ def _holder(records: RecordStore, bits: ImageInfo) -> str | None:
         if not membership.retired(site) and not membership.leaving(site)
     ]
     reports = [
-        told.report
-        for told in replicas.read_reports(
-            records, bits, membership.nodes_at(sites)
+        stored.report
+        for stored in replicas.read_reports(
+            records, image_info, membership.nodes_at(sites)
         )
     ]
     complete = {
@@ -172,29 +189,32 @@ def _holder(records: RecordStore, bits: ImageInfo) -> str | None:
         return min(complete, key=lambda site: (site != records.site, site))
     return (
         records.site
-        if replicas.has_enough_shards(records, bits, reports)
+        if replicas.has_enough_shards(records, image_info, reports)
         else None
     )
 
 
-def _fresh_id(records: RecordStore, record: Record) -> str:
-    """Return the id that an image gets: one for each of its deletions, so
-    that it is given back once."""
-    fresh = str(
+def _make_restored_id(records: RecordStore, record: Record) -> str:
+    """Return the ID for the restored image.
+
+    The ID is derived from the deletion, so that an image is restored only
+    once.
+    """
+    new_id = str(
         uuid.uuid5(
             uuid.NAMESPACE_OID,
             f'{record.id} {resolution.conflicting_deletion_time(record)}',
         )
     )
-    if records.get('image', fresh) is not None:
+    if records.get('image', new_id) is not None:
         raise errors.ConfigurationInvalid(
-            f'image {record.id} was given back already, as {fresh}'
+            f'image {record.id} was already restored as {new_id}'
         )
-    return fresh
+    return new_id
 
 
 def _restored_fields(
-    records: RecordStore, deleted: Record, bits: ImageInfo, home: str
+    records: RecordStore, deleted: Record, image_info: ImageInfo, home: str
 ) -> dict[str, Any]:
     """Return the fields of the image that replaces a deleted one."""
     values, now_us = resolved_values(deleted), time.time_ns() // 1000
@@ -219,7 +239,9 @@ def _restored_fields(
     )
     hlc = records.clock.next()
     fields |= image_fields.tag_changes({}, image_fields.tags(values), hlc)
-    uris = {location.uri for location in (*bits.locations, *bits.files)}
+    uris = {
+        location.uri for location in (*image_info.locations, *image_info.files)
+    }
     for name, location in LOCATIONS.of(values):
         if location['url'] in uris:
             fields[LOCATIONS.field(name)] = {
@@ -232,36 +254,38 @@ def _restored_fields(
 
 
 def _properties(records: RecordStore, record: Record) -> dict[str, str]:
-    """Return an image's properties as they were before its deletion: Glance
-    takes them away just before the image."""
+    """Return an image's properties as they were before its deletion.
+
+    Glance removes the properties just before it deletes the image.
+    """
     since_ms = (
         resolution.conflicting_deletion_time(record) or 0
     ) / 1000 - _DELETION_MS
-    found = {}
+    properties = {}
     for name, siblings in PROPERTIES.of(record.fields):
         last = max(siblings.values(), key=lambda sibling: sibling.hlc)
         if last.data['value'] is not None and (
             not last.data['removed']
             or clock.milliseconds(last.hlc) >= since_ms
         ):
-            found[name] = last.data['value']
+            properties[name] = last.data['value']
     # Another site may have other defaults, or none.
-    found = {
+    properties = {
         **defaults.apply_default(
-            resolved_values(record).get(defaults.FIELD), found
+            resolved_values(record).get(defaults.FIELD), properties
         )
     }
-    if found.get('geo_sites'):
-        # Sites that have left since are dropped: Glance refuses users their
-        # names.
-        known = {
+    if properties.get('geo_sites'):
+        # Drop the sites that were retired since, because users may not name
+        # them in ``geo_sites``.
+        active_sites = {
             site.id
             for site in records.list('site')
             if not resolved_values(site).get('retired')
         }
-        found['geo_sites'] = ','.join(
+        properties['geo_sites'] = ','.join(
             site
-            for site in policy.parse_list(found['geo_sites'])
-            if site in known
+            for site in policy.parse_list(properties['geo_sites'])
+            if site in active_sites
         )
-    return found
+    return properties

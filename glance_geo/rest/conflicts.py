@@ -71,7 +71,7 @@ def _data_api(call: Call) -> DataAPI:
     return call.site.data_api
 
 
-def _grouped(values: Iterable[conflicts.Value]) -> Iterator[Document]:
+def _grouped(values: Iterable[conflicts.ConflictValue]) -> Iterator[Document]:
     for key, group in itertools.groupby(
         values, lambda its: (its.kind, its.id, its.field)
     ):
@@ -141,9 +141,9 @@ def resolve_conflict(call: Call) -> Document:
         conflicts.resolve(
             _data_api(call).records,
             *named,
-            conflicts.Other(body['value'])
+            conflicts.SetValue(body['value'])
             if 'value' in body
-            else conflicts.Choice(body.get('keep')),
+            else conflicts.KeepValue(body.get('keep')),
         )
     return dict(zip(_FIELD, named, strict=True))
 
@@ -160,9 +160,11 @@ def list_trash(call: Call) -> Document:
             'name': its.name,
             'owner': its.owner,
             'size': its.size,
-            'expires_at': units.moment(int(its.goes_at * 1_000_000)),
+            'expires_at': units.moment(int(its.expires_at * 1_000_000)),
         }
-        for its in trash.trashed(_data_api(call).records, call.site.trash_days)
+        for its in trash.list_images(
+            _data_api(call).records, call.site.trash_days
+        )
     )
     return call.page('trash', found, 'id')
 

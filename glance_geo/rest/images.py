@@ -136,13 +136,13 @@ def list_images(call: Call) -> Document:
     caller. Filters apply page by page, so a page may be empty before the last.
     """
     query, ends = call.query, time.monotonic() + _PAGE_SECONDS
-    wanted = images.Selection(
+    wanted = images.ImageFilter(
         query.get('missing', False),
         query.get('site'),
         query.get('policy'),
         query.get('at_risk', False),
     )
-    summarizer = images.Summarizer(call.site.records, call.site.known)
+    summarizer = images.ImageSummarizer(call.site.records, call.site.known)
     if wanted.site is not None and wanted.site not in summarizer.sites:
         raise sites.unknown(400, wanted.site)
     passed = {key: query[key] for key in {'marker', 'os_hidden'} & {*query}}
@@ -161,7 +161,7 @@ def list_images(call: Call) -> Document:
 
 
 def _summary(
-    call: Call, summarizer: images.Summarizer, shown: Shown
+    call: Call, summarizer: images.ImageSummarizer, shown: Shown
 ) -> images.ImageSummary | None:
     record = call.site.records.get('image', shown['id'])
     if record is None or not call.may(policies.GET_REPLICAS, shown):
@@ -197,7 +197,7 @@ def list_replicas(call: Call) -> Document:
     With ``geo:get_details`` there is one for each node.
     """
     site, image = call.site, call.image
-    found = images.whereabouts(
+    found = images.get_status(
         site.records, site.agent, image.record, site.known
     )
     explains = call.may(
@@ -215,7 +215,7 @@ def list_replicas(call: Call) -> Document:
     )
     return {
         'image': image.id,
-        'converged': images.is_settled(found.places),
+        'converged': images.is_converged(found.places),
         'live': found.silent is None,
         **call.page('replicas', replicas, 'site', 'store', 'node'),
     }

@@ -82,10 +82,12 @@ _NODE = all_of(
 def _sites(call: Call, origin: str) -> dict[str, Document]:
     site = call.site
     try:
-        reached = links.links(site.agent, backlog=False)
+        reached = links.list_links(site.agent, backlog=False)
     except errors.Unreachable:
         reached = []  # names and zones are known without an agent
-    found = links.sites(site.records, reached, site.name, site.known, origin)
+    found = links.list_sites(
+        site.records, reached, site.name, site.known, origin
+    )
     return {each.name: asdict(each) for each in found}
 
 
@@ -137,12 +139,12 @@ def list_links(call: Call) -> Document:
     others, and where the metadata engine replicates by itself.
     """
     return call.page(
-        'links', map(asdict, links.links(call.site.agent)), 'site'
+        'links', map(asdict, links.list_links(call.site.agent)), 'site'
     )
 
 
 @ROUTES.add('GET /nodes', policies.GET_LINKS, page('nodes', _NODE), paged())
 def list_nodes(call: Call) -> Document:
     """List the nodes of this site."""
-    found = nodes.standings(call.site.agent)
+    found = nodes.list_nodes(call.site.agent)
     return call.page('nodes', map(asdict, found), 'node')

@@ -79,11 +79,11 @@ _WHICH = {
 )
 def list_transfers(call: Call) -> Document:
     """List traffic, limits and pauses."""
-    found, _ = transfers.moving(call.site.agent)
+    found, _ = transfers.list_transfers(call.site.agent)
     return call.page('transfers', map(asdict, found), 'kind', 'name')
 
 
-def _paused(found: Iterable[transfers.Moving]) -> Document:
+def _paused(found: Iterable[transfers.TransferSummary]) -> Document:
     return {'transfers': [asdict(its) for its in found if its.paused_since]}
 
 
@@ -125,7 +125,7 @@ def resume_transfers(call: Call) -> Document:
 )
 def list_pulls(call: Call) -> Document:
     """List what this node has tried to fetch and still lacks."""
-    found = pulls.under_way(
+    found = pulls.list_pulls(
         call.site.agent, call.query.get('failed', False), call.marker
     )
     first = itertools.islice(found, call.limit + 1)
@@ -172,7 +172,7 @@ def pull_image(call: Call) -> Document:
     until = time.time_ns() // 1000 + days * _DAY_US
     with as_conflict(call.sees_details):
         here = prefetch.find_sites(site.records, site.name, [site.name])
-        prefetch.stage(
+        prefetch.request_images(
             site.records, [call.image.record], here, PrefetchRequest(until)
         )
     return {

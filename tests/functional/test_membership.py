@@ -118,11 +118,11 @@ def test_who_may_not_join_reads_what_to_do(quiet):
         assert line.startswith('Error: ')
         return line.removeprefix('Error: ')
 
-    def invite(name, authority='ca'):
+    def invite(name, ca_dir='ca'):
         return refused(
             'rennes',
             *('invite', name, '--address', '127.0.0.1', '--ca-dir'),
-            str(quiet.folder / authority),
+            str(quiet.folder / ca_dir),
         )
 
     identity.create_authority(quiet.folder / 'foreign')

@@ -95,7 +95,7 @@ def watch(site, peer):
     """Show how far an image is, by what a peer says of it now."""
     watching = site.agent.storage.watching
     watching._ask_one((IMAGE, peer.site), peer)
-    for place in images.places_of(
+    for place in images.list_replicas(
         site.records,
         site.records.get('image', IMAGE),
         site.agent.peers,

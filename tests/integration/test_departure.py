@@ -64,7 +64,7 @@ def test_p8_what_a_site_alone_has_goes_to_another_before_it_leaves(sites):
     manifest = paris.create(DATA)
     agent = Commands(paris)
     done = drain.drain(agent, ignore_progress, True)
-    assert (done.images, done.handed_on, done.safe) == (1, 1, True)
+    assert (done.images, done.handed_off, done.safe) == (1, 1, True)
     (heir,) = [site for site in (rennes, nantes) if whole(site, manifest)]
     assert keeps(heir, manifest)
     assert (
@@ -216,7 +216,7 @@ def test_a_site_may_stay_after_all(sites):
     agent = Commands(paris)
     drain.drain(agent, ignore_progress, True)
     wait(lambda: membership.leaving(rennes.records.get('site', 'paris')))
-    drain.stay(agent)
+    drain.cancel(agent)
     assert paris.agent.storage.departure.status() is None
     wait(lambda: not membership.leaving(rennes.records.get('site', 'paris')))
     assert whole(paris, manifest)
@@ -315,5 +315,5 @@ def test_a_drain_ends_when_another_command_cancels_it(sites):
     commands = Commands(paris)
     with pytest.raises(errors.GeoError, match='the drain was cancelled'):
         drain.drain(
-            commands, ignore_progress, True, lambda _: drain.stay(commands)
+            commands, ignore_progress, True, lambda _: drain.cancel(commands)
         )

@@ -113,7 +113,7 @@ def conflict_resolution(world, offer):
         changed = each.update('image', offer.id, lambda _, c=concurrent: c)
     records.merge(changed)
     conflicts.resolve(
-        records, 'image', offer.id, field, conflicts.Other(value)
+        records, 'image', offer.id, field, conflicts.SetValue(value)
     )
 
 

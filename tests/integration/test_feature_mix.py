@@ -246,7 +246,7 @@ class Cloud:
         with self.unreachable(leaving):
             self.check(staying)
         self.images = everything
-        drain.stay(Commands(self.rng.choice(leaving)))
+        drain.cancel(Commands(self.rng.choice(leaving)))
 
     def trash_and_restore(self):
         image = self.rng.choice(sorted(self.images))

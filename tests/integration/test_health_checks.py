@@ -134,13 +134,15 @@ def test_conflicts_are_counted_until_they_end(site):
     site.agent.monitor.catalogue.review()
     assert counted(3)
     conflicts.resolve(
-        site.records, 'image', resolved, 'os', conflicts.Choice()
+        site.records, 'image', resolved, 'os', conflicts.KeepValue()
     )
     uploads.delete(site.records, deleted)
     site.follow()
     assert counted(1)
     # The follower does not see this one, as with what an audit brings.
-    conflicts.resolve(site.records, 'image', unseen, 'os', conflicts.Choice())
+    conflicts.resolve(
+        site.records, 'image', unseen, 'os', conflicts.KeepValue()
+    )
     site.agent.monitor.catalogue.review()
     assert counted(0)
 

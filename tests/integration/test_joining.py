@@ -53,12 +53,12 @@ class Member(Site):
             return {'certificate': self.credentials.status()}
         return self.agent.exchange.invitations.offer(document)
 
-    def invite(self, name, hours=1, authority=None):
+    def invite(self, name, hours=1, ca_dir=None):
         return join.invite(
             self,
             self.records,
             self.name,
-            authority or self.authority,
+            ca_dir or self.authority,
             name,
             ['127.0.0.1'],
             hours,
@@ -302,7 +302,7 @@ def test_p7_a_token_of_somebody_else_is_refused(tmp_path, paris, rennes):
     foreign = tmp_path / 'foreign'
     identity.create_authority(foreign)
     with pytest.raises(errors.ConfigurationInvalid, match='paris trusts'):
-        paris.invite('lyon', authority=foreign)
+        paris.invite('lyon', ca_dir=foreign)
     lyon = New('lyon', tmp_path)
     good = tokens.decode(paris.invite('lyon'))
     entry, _ = identity.invite(foreign, 'lyon', ['127.0.0.1'], 1, 1)

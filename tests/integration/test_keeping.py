@@ -145,7 +145,9 @@ def test_p9_what_lacks_copies_is_told_everywhere(start, monkeypatch):
             lambda a=asked: '1 of 2' in (a({'image': IMAGE})['missing'] or '')
         )
         agent = SimpleNamespace(call=lambda path, its, a=asked: a(its))
-        found = operations.where(site.records, agent, IMAGE, site.name, ())
+        found = operations.find_status(
+            site.records, agent, IMAGE, site.name, ()
+        )
         first = next(images._format_notes(found))
         assert '1 of 2 copies are good' in first
         assert first.endswith(': rennes: waiting')

@@ -89,7 +89,9 @@ def test_all_of_it_comes_where_it_is_staged_and_goes_after(spread):
     sites, manifest = spread
     paris, _, nantes = sites
     images = [paris.records.get('image', IMAGE)]
-    prefetch.stage(paris.records, images, ['nantes'], PrefetchRequest(1 << 52))
+    prefetch.request_images(
+        paris.records, images, ['nantes'], PrefetchRequest(1 << 52)
+    )
     paris.agent.exchange.written()
     wait(lambda: whole(nantes, manifest), 60)
     prefetch.cancel(paris.records, [IMAGE])

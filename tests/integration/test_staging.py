@@ -36,13 +36,13 @@ def request(hours=24, by=None):
 
 def stage(site, *names, **when):
     image = site.records.get('image', IMAGE)
-    prefetch.stage(site.records, [image], names, request(**when))
+    prefetch.request_images(site.records, [image], names, request(**when))
     site.agent.exchange.written()
 
 
 def look(site, **which):
     agent = SimpleNamespace(call=site.agent.local_server._answer)
-    found, silent = prefetch_status.look(site.records, agent, **which)
+    found, silent = prefetch_status.get_status(site.records, agent, **which)
     assert silent is None
     return {each.site: each for each in found}
 
@@ -60,7 +60,7 @@ def test_a_staged_image_comes_and_stays_until_its_time_is_over(sites):
     # At any site, for any other.
     stage(nantes, 'rennes', by=2)
     wait(lambda: whole(rennes, manifest))
-    wait(lambda: look(paris)['rennes'].is_there)
+    wait(lambda: look(paris)['rennes'].is_complete)
     assert not nantes.store.replicas()
     evictor = rennes.agent.storage.evictor
     assert not evictor.evictable()
@@ -81,13 +81,13 @@ def test_a_site_that_was_down_gets_it_when_it_is_back(sites):
     rennes.agent.storage.follower.stop()
     stage(paris, 'rennes', by=2)
     wait(lambda: look(paris)['rennes'].away)
-    assert not look(paris)['rennes'].is_there
+    assert not look(paris)['rennes'].is_complete
     # Its agent is started again, and has to learn of it.
     rennes.connect([site for site in sites if site is not rennes])
     rennes.serve(port)
     rennes.run()
     wait(lambda: whole(rennes, manifest))
-    wait(lambda: look(paris)['rennes'].is_there)
+    wait(lambda: look(paris)['rennes'].is_complete)
 
 
 def test_what_is_taken_back_ends_at_once_and_what_is_late_is_said(sites):
@@ -98,7 +98,7 @@ def test_what_is_taken_back_ends_at_once_and_what_is_late_is_said(sites):
         {'paris': RateSchedule(500_000)}
     )
     now = time.time_ns() // 1000
-    prefetch.stage(
+    prefetch.request_images(
         paris.records,
         [paris.records.get('image', IMAGE)],
         ['rennes'],
@@ -225,7 +225,9 @@ def test_what_is_due_first_comes_first_by_a_slow_link(
     traffic.pause({'kind': 'site', 'name': '', 'names': []})
     for by, image in images.items():
         found = [paris.records.get('image', image)]
-        prefetch.stage(paris.records, found, ['rennes'], request(by=by))
+        prefetch.request_images(
+            paris.records, found, ['rennes'], request(by=by)
+        )
     paris.agent.exchange.written()
     wait(lambda: all(map(puller.attempts.has_failed, images.values())))
     wait(lambda: list(puller.queue.priority_keys()) == sorted(images.values()))
@@ -260,6 +262,8 @@ def test_many_images_at_once(sites):
     paris.agent.exchange.written()
     wait(lambda: len(list(paris.records.list('site'))) == len(sites))
     found = prefetch.find_images(paris.records, 'paris', images)
-    assert not prefetch.stage(paris.records, found, ['rennes'], request(by=1))
+    assert not prefetch.request_images(
+        paris.records, found, ['rennes'], request(by=1)
+    )
     paris.agent.exchange.written()
     wait(lambda: len(rennes.store.replicas()) == 5)

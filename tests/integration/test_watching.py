@@ -15,7 +15,7 @@ from glance_geo.core.images.progress import Progress, State
 from glance_geo.core.transfer import rates
 from glance_geo.core.transfer.stats import RateMeter, TransferStats
 from glance_geo.operations import images as operations
-from glance_geo.operations.images import Whereabouts
+from glance_geo.operations.images import ImageReplicationStatus
 from glance_geo.replication.replicas import remote_progress as asking
 from glance_geo.replication.replicas import watcher
 from glance_geo.replication.replicas.replica_status import Place
@@ -83,7 +83,7 @@ def looks(*found):
             Place(site, 'geo', progress, 'required', '')
             for site, progress in next(its).items()
         ]
-        return Whereabouts(IMAGE, places, set(), (), None)
+        return ImageReplicationStatus(IMAGE, places, set(), (), None)
 
     changes = [
         [place.site for place in changed]

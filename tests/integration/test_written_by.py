@@ -90,7 +90,7 @@ def drop_all(data_api, since_ms=0):
     return {
         (row.key, row.field): row
         for key in keys(data_api)
-        for row in site_writes.drop_from(
+        for row in site_writes.revert_in_record(
             data_api.records, key, 'nantes', since_ms
         )
     }
@@ -143,7 +143,7 @@ def test_p7_what_a_removed_site_wrote_is_dropped_and_nothing_else(sites):
     told = {
         (row.key, row.field): row
         for record in list(paris.records.everything())
-        for row in site_writes.in_record(record, 'nantes')
+        for row in site_writes.find_in_record(record, 'nantes')
     }
     done = drop_all(paris)
     assert {place: row.effect for place, row in done.items()} == {
@@ -263,7 +263,7 @@ def test_p7_what_it_said_in_the_name_of_others_ends(sites):
 
     assert believed() == ({'lyon', 'paris', 'mallory'}, {HONEST: {'lyon'}})
     for record in list(paris.records.everything()):
-        site_writes.drop_from(paris.records, record.key, 'nantes')
+        site_writes.revert_in_record(paris.records, record.key, 'nantes')
     assert believed() == ({'lyon', 'paris'}, {})
 
 
@@ -402,7 +402,7 @@ def test_p3_what_can_not_be_meant_goes_too(kind, beside):
                 write(good, 'lille.1', 1 << 49, {field: junk}, 7)
             )
             for site in ('nantes', 'lille'):
-                assert site_writes.drop_from(paris.records, key, site)
+                assert site_writes.revert_in_record(paris.records, key, site)
             reads(paris)
 
 

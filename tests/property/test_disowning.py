@@ -165,10 +165,10 @@ class Disowning(RuleBasedStateMachine):
 
     def drop_at(self, store):
         for record in list(store.everything()):
-            done = site_writes.drop_from(store, record.key, EVIL)
+            done = site_writes.revert_in_record(store, record.key, EVIL)
             after = store.get(record.kind, record.id)
             # Once more does no harm, and nothing.
-            again = site_writes.drop_from(store, record.key, EVIL)
+            again = site_writes.revert_in_record(store, record.key, EVIL)
             assert all(row.effect == revert.STAYS for row in again)
             assert len(again) <= len(done)
             assert store.get(record.kind, record.id) == after
@@ -196,7 +196,7 @@ class Disowning(RuleBasedStateMachine):
             }
             assert all(
                 row.effect == revert.STAYS
-                for row in site_writes.in_record(record, EVIL)
+                for row in site_writes.find_in_record(record, EVIL)
             ), record
             assert is_deleted(record) or not any(
                 dot[0].startswith(f'{EVIL}.')

@@ -14,7 +14,7 @@ from glance_geo.core.records import validation
 from glance_geo.db import api
 from glance_geo.db.calls.placement import PlacementSettings
 from glance_geo.operations import trash
-from glance_geo.operations.images import places_of
+from glance_geo.operations.images import list_replicas
 from tests.support import locations
 from tests.support.callers import ADMIN
 from tests.support.conflicts import ID, meet
@@ -126,7 +126,7 @@ def test_an_image_from_the_trash_stays_where_it_had_to(paris):
 def test_p9_operators_are_shown_where_a_placement_comes_from(paris):
     create(paris, visibility='public', properties={'geo_replicas': '2'})
     record = paris.records.get('image', ID)
-    found = places_of(paris.records, record, ['paris', 'rennes'])
+    found = list_replicas(paris.records, record, ['paris', 'rennes'])
     assert {place.site: place.why for place in found}['rennes'] == (
         'geo_policy=replicas: the replica sites have not been selected yet; '
         'downloaded to this site when it is read (geo_policy: default of '

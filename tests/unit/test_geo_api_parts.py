@@ -62,15 +62,17 @@ def test_a_conflict_is_not_ended_by_a_value_that_others_would_refuse(records):
     records.update('image', IMAGE, lambda _: {'name': 'b'})
     records.merge(other.update('image', IMAGE, lambda _: {'name': 'c'}))
     with pytest.raises(errors.ConfigurationInvalid, match='image schema'):
-        conflicts.resolve(records, 'image', IMAGE, 'name', conflicts.Other([]))
-    conflicts.resolve(records, 'image', IMAGE, 'name', conflicts.Other('d'))
+        conflicts.resolve(
+            records, 'image', IMAGE, 'name', conflicts.SetValue([])
+        )
+    conflicts.resolve(records, 'image', IMAGE, 'name', conflicts.SetValue('d'))
 
 
 def test_distances_between_other_sites_are_estimates(records):
     records.update('site', 'lyon', lambda _: {'position': [0, 0, 10]})
     records.update('site', 'metz', lambda _: {'position': [300, 400, 10]})
-    link = links.Link('lyon', 'alive', '', 7.0, *[None] * 5)
-    found = links.sites(records, [link], 'paris', ['nice'], 'lyon')
+    link = links.SiteLink('lyon', 'alive', '', 7.0, *[None] * 5)
+    found = links.list_sites(records, [link], 'paris', ['nice'], 'lyon')
     assert {its.name: (its.rtt_ms, its.measured) for its in found} == {
         'lyon': (0.0, True),
         'metz': (52.0, False),
@@ -120,7 +122,7 @@ def test_p9_shares_count_as_copies_of_a_spread_image():
         records.update(
             'holding', f'{IMAGE}.{node}', lambda _: {'holding': held}
         )
-        summarizer = images.Summarizer(records, 'abc')
+        summarizer = images.ImageSummarizer(records, 'abc')
         (found,) = summarizer.all()
         assert found == summarizer.one(records.get('image', IMAGE))
         return found.missing_at, found.at_risk

@@ -166,7 +166,7 @@ def test_who_keeps_a_share_gets_all_of_it_where_that_is_asked_for():
     log.update('placement', IMAGE, lambda _: {replica_set.FIELD: found})
     bits = read_image_info(log.get('image', IMAGE))
     assert decisions.decide(log, bits, 'nantes').shard
-    prefetch.stage(
+    prefetch.request_images(
         log, [log.get('image', IMAGE)], ['nantes'], PrefetchRequest(1 << 52)
     )
     its = decisions.decide(log, bits, 'nantes')

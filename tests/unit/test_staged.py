@@ -48,7 +48,9 @@ def create(log, image=ID, **properties):
 
 
 def ask(log, *sites, request=LATER, image=ID):
-    return operations.stage(log, [log.get('image', image)], sites, request)
+    return operations.request_images(
+        log, [log.get('image', image)], sites, request
+    )
 
 
 def asked(log, image=ID):

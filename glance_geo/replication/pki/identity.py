@@ -372,15 +372,11 @@ def authority_name(directory: Path) -> str:
 
 
 def invite(
-    authority: Path,
-    site: str,
-    addresses: Sequence[str],
-    hours: float,
-    days: int,
+    ca_dir: Path, site: str, addresses: Sequence[str], hours: float, days: int
 ) -> tuple[NodeKeys, NodeKeys]:
     """Create the temporary and the permanent credentials for an invited site.
 
-    :param authority: directory of the certificate authority (CA)
+    :param ca_dir: directory of the certificate authority (CA)
     :param hours: validity period of the temporary certificate, which is only
         valid for joining
     :param days: validity period of the permanent certificate
@@ -388,7 +384,7 @@ def invite(
         it joins)
     :raises ConfigurationInvalid: there is no usable CA
     """
-    ca = _Authority(authority)
+    ca = _Authority(ca_dir)
     # The order matters: using the later certificate revokes the earlier one.
     temporary = ca.sign(site, site, addresses, hours / 24, is_invitation=True)
     permanent = ca.issue(site, site, addresses, days)
