@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What other programs load by name: the entry points of setup.cfg.
+"""The entry points in setup.cfg, which other programs load by name.
 
-- ``config_source``: through which stock Glance loads us
-- ``geo_store``, ``ipfs_store``: drivers of glance_store; ``signed_store``:
-  what they have in common
+- ``config_source``: the oslo.config driver that hooks into unmodified Glance
+- ``geo_store``, ``ipfs_store``: glance_store drivers, with their base classes
+  in ``signed_store``
 - ``geo_api``: the filter for the paste pipeline of glance-api
 """

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The oslo.config source driver through which stock Glance loads us.
+"""The oslo.config source driver through which unmodified Glance loads
+glance_geo.
 
-``[DEFAULT] config_source = glance_geo`` makes oslo.config open this driver
-while it reads glance-api.conf, in every Glance binary that reads the file and
-before any of them asks for the data API. It supplies no option values; from
-then on, asking for the data API gives ours.
+With ``[DEFAULT] config_source = glance_geo``, every Glance program opens this
+driver while it reads glance-api.conf, before it requests the data API. The
+driver supplies no option values. It only replaces the data API.
 """
 
 import contextlib
@@ -23,11 +23,13 @@ class _NoValues(sources.ConfigurationSource):
 
 
 class GlanceGeoSourceDriver(sources.ConfigurationSourceDriver):
-    """Puts glance_geo's data API in the place of Glance's SQL one."""
+    """oslo.config driver that replaces Glance's SQL data API with
+    glance_geo's.
+    """
 
     def __init__(self) -> None:
-        # Without this driver Glance would start on its SQL database. What is
-        # missing is told when the source is opened.
+        # An exception would make Glance start on its SQL database. Missing
+        # dependencies are reported when the source is opened.
         with contextlib.suppress(ImportError):
             from glance_geo.assembly import glance
 
@@ -45,8 +47,8 @@ class GlanceGeoSourceDriver(sources.ConfigurationSourceDriver):
     def open_source_from_opt_group(
         self, conf: cfg.ConfigOpts, group_name: str
     ) -> sources.ConfigurationSource:
-        # oslo.config logs and swallows an Exception from here, and Glance
-        # would start on its SQL database: only SystemExit gets through.
+        # oslo.config logs and ignores an Exception from here, and Glance would
+        # start on its SQL database. Only SystemExit propagates.
         try:
             if startup.is_glance_program(conf):
                 installation.check(unused=installation.AGENT_LIBRARIES)
@@ -61,6 +63,6 @@ class GlanceGeoSourceDriver(sources.ConfigurationSourceDriver):
             glance.configuration_read(conf)
         except Exception as error:
             if conf is not cfg.CONF:
-                raise  # Glance does not run with it: logged, and no more
+                raise  # not Glance's configuration: only log it
             startup.exit_with_error(conf, error)
         return _NoValues()

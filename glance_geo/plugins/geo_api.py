@@ -13,6 +13,9 @@ from glance_geo.rest.middleware import GeoMiddleware
 def filter_factory(
     global_conf: dict[str, str], **local_conf: str
 ) -> Callable[[Any], GeoMiddleware]:
-    """Return the filter. It belongs after ``context`` in the pipeline, has no
-    options, and opens nothing before its first request."""
+    """Return the paste filter that serves the ``/v2/geo`` API.
+
+    The filter must follow ``context`` in the pipeline. It has no options, and
+    opens no resources before its first request.
+    """
     return lambda glance: GeoMiddleware(glance, lambda: rest.site(cfg.CONF))

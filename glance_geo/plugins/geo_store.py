@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``geo``: the glance_store driver over the chunk store.
+"""The ``geo`` driver for glance_store, backed by the node's chunk store.
 
-``enabled_backends = geo:geo``, with the same store name at every site, since
-locations carry it.
+Enable it with ``enabled_backends = geo:geo``. The store name must be the same
+at every site, because image locations contain it.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ LOG = logging.getLogger(__name__)
 
 
 class StoreLocation(SignedLocation):
-    """``geo://`` locations, for glance_store."""
+    """Parses ``geo://`` image locations for glance_store."""
 
     KIND = GeoLocation
 
 
 class Store(SignedStore):
-    """Glance's view of the node's chunk store."""
+    """glance_store driver that keeps image data in the node's chunk store."""
 
     SCHEME = location.SCHEME
     OPTIONS = store_options.store_opts
@@ -60,41 +60,41 @@ class Store(SignedStore):
         self._chunks()
 
     def _chunks(self) -> ChunkStore:
-        # Servers may fork after this was opened: its index knows what to do.
+        # Forking after the store is open is safe: its index handles that.
         with self._lock:
             if self._opened is None:
-                folder = getattr(
+                directory = getattr(
                     self.conf, self.backend_group
                 ).geo_store_datadir
-                if not folder:
+                if not directory:
                     raise errors.ConfigurationInvalid(
                         f'[{self.backend_group}] geo_store_datadir is not set'
                     )
                 self._opened = ChunkStore(
-                    folder,
+                    directory,
                     store_options.store_owner(self.conf, self.backend_group),
                     **store_options.store_limits(
                         self.conf, self.backend_group
                     ),
                 )
-                self._opened.request_space = self._ask_room
+                self._opened.request_space = self._request_space
             return self._opened
 
     def _source(self) -> Any:
-        # Imported late: the store must work, and import, without an agent.
+        # Imported late, because the store must work without an agent.
         from glance_geo.assembly import local
 
         return local.chunk_source(self.conf) or NoSource()
 
-    def _ask_room(self) -> bool:
-        """Have the agent make room, if it can; say whether there is some."""
+    def _request_space(self) -> bool:
+        """Ask the agent to free disk space; return whether it succeeded."""
         from glance_geo.assembly import local
 
         agent = local.chunk_source(self.conf)
         try:
             return agent is not None and agent.call('/room', {})['made']
         except errors.GeoError as error:
-            LOG.debug('No room is made: %s', error)
+            LOG.debug('The agent could not free disk space: %s', error)
             return False
 
     @driver.back_compat_add
@@ -110,7 +110,7 @@ class Store(SignedStore):
     ) -> tuple[str, int, str, str, dict[str, Any]]:
         with self._changing(image_id):
             nonce = uuid.uuid4().hex[:16]
-            # Signed with nothing yet: a bad image id fails before any byte.
+            # Sign a dummy location to reject a bad image ID before the upload.
             location.issue(
                 self.backend_group,
                 image_id,
@@ -141,8 +141,8 @@ class Store(SignedStore):
                 *self._keys.signing(),
             )
         LOG.info(
-            'Image %s: stored %d bytes as manifest %s; %d bytes were '
-            'new to this node',
+            'Image %s: stored %d bytes as manifest %s; %d bytes were new to '
+            'this node',
             image_id,
             stored.size,
             stored.manifest.hex()[:16],
@@ -171,18 +171,20 @@ class Store(SignedStore):
         from glance_geo.assembly import stores
 
         with self._reading(location.store_location.image):
-            geo = self._listed(location)
+            geo = self._location_for_read(location)
             stores.check_read_zone(self.conf, geo.image, geo.manifest)
             reader = ImageReader(
                 self._chunks(), geo.image, geo.manifest, self._source()
             )
             stream, size = reader.read(offset or 0, chunk_size)
-        return self._noted(reader, stream), chunk_size or size
+        return self._report_read(reader, stream), chunk_size or size
 
-    def _noted(
+    def _report_read(
         self, reader: ImageReader, stream: Iterator[bytes]
     ) -> Iterator[bytes]:
-        """Tell the agent in the end what of it was here."""
+        """Yield the stream, then report its cache hits and misses to the
+        agent.
+        """
         from glance_geo.assembly import local
 
         try:
@@ -193,9 +195,11 @@ class Store(SignedStore):
                 agent.was_read(reader.hits, reader.misses)
 
     def get_size(self, location: Any, context: Any = None) -> int:
-        """Return the size of what a location names that is to be set."""
+        """Verify the signature of a new location and return the image size in
+        bytes.
+        """
         with self._changing(location.store_location.image):
-            geo = self._offered(location)
+            geo = self._verified_location(location)
             return (
                 ImageReader(
                     self._chunks(), geo.image, geo.manifest, self._source()
@@ -206,12 +210,12 @@ class Store(SignedStore):
 
     @capabilities.check
     def delete(self, location: Any, context: Any = None) -> None:
-        """Queue the location for removal.
+        """Queue an image location for garbage collection.
 
-        Metadata is the authority: the bits go once the image's record no
-        longer lists the location, whoever asked for the deletion.
+        The image data is deleted only after the image's record no longer lists
+        the location.
         """
-        geo = self._given_up(location)
+        geo = self._location_for_delete(location)
         if geo is None:
             return
         with self._changing(geo.image):

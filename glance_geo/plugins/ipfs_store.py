@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``ipfs``: the glance_store driver over a node of IPFS.
+"""The ``ipfs`` driver for glance_store, backed by the site's IPFS node.
 
-``enabled_backends = swarm:ipfs``, with the same store name at every site,
-since locations carry it. Each site has a node of its own; which nodes pin an
-image follows its placement, and is the agent's work.
+Enable it with ``enabled_backends = swarm:ipfs``. The store name must be the
+same at every site, because image locations contain it. The agent pins each
+image at the sites that its placement requires.
 
-Every glance-api loads each driver that is installed, to learn its options. So
-what needs the client library is imported where it is used.
+glance-api loads every installed driver to list its options, so modules that
+need the IPFS client library are imported lazily.
 """
 
 from __future__ import annotations
@@ -33,17 +33,17 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
-_DELETION = 'Noting deletions at the IPFS node'
+_DELETION = 'Queuing unpin requests at the IPFS node'
 
 
 class StoreLocation(SignedLocation):
-    """``ipfs://`` locations, for glance_store."""
+    """Parses ``ipfs://`` image locations for glance_store."""
 
     KIND = IPFSLocation
 
 
 class Store(SignedStore):
-    """Glance's view of the site's node of IPFS."""
+    """glance_store driver that keeps image data in the site's IPFS node."""
 
     SCHEME = location.IPFS_SCHEME
     OPTIONS = store_options.ipfs_opts
@@ -61,7 +61,7 @@ class Store(SignedStore):
         from glance_geo.assembly import ipfs
 
         self._url_prefix = f'{self.SCHEME}://'
-        # A node that is down now may be up when it is needed.
+        # Do not require the node to be up yet.
         self._node: IPFSNode = ipfs.node(self.conf, self.backend_group)
         from glance_geo.store.ipfs.pins import PinReferences
 
@@ -88,7 +88,7 @@ class Store(SignedStore):
 
         with self._changing(image_id):
             nonce = uuid.uuid4().hex[:16]
-            # Signed with nothing yet: a bad image id fails before any byte.
+            # Sign a dummy location to reject a bad image ID before the upload.
             location.issue_ipfs(
                 self.backend_group, image_id, '', nonce, *self._keys.signing()
             )
@@ -140,24 +140,25 @@ class Store(SignedStore):
         from glance_geo.assembly import stores
 
         with self._reading(location.store_location.image):
-            parsed = self._listed(location)
+            parsed = self._location_for_read(location)
             stores.check_placement(self.conf, parsed.image, parsed.cid)
             stream, size = self._reader(parsed).read(offset or 0, chunk_size)
         return stream, chunk_size or size
 
     def get_size(self, location: Any, context: Any = None) -> int:
-        """Return the size of what a location names that is to be set."""
+        """Verify the signature of a new location and return the image size in
+        bytes.
+        """
         with self._changing(location.store_location.image):
-            return self._reader(self._offered(location)).size()
+            return self._reader(self._verified_location(location)).size()
 
     @capabilities.check
     def delete(self, location: Any, context: Any = None) -> None:
-        """Queue the location for removal.
+        """Queue an image location for unpinning.
 
-        Metadata is the authority: the agent unpins the file once no image's
-        record lists it, whoever asked for the deletion.
+        The agent unpins the file only after no image record lists it.
         """
-        parsed = self._given_up(location)
+        parsed = self._location_for_delete(location)
         if parsed is None:
             return
         try:
@@ -169,7 +170,7 @@ class Store(SignedStore):
             errors.PeerRefused,
             errors.IPFSFailed,
         ) as error:
-            # The record says it too, and the agent tries until it is done.
+            # The record also shows the deletion, so the agent will retry.
             INCIDENTS.failed(_DELETION, error)
         else:
             INCIDENTS.succeeded(_DELETION)

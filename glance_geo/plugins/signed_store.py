@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What our glance_store drivers have in common.
+"""Base classes of the ``geo`` and ``ipfs`` drivers for glance_store.
 
-Locations that are signed, and errors that Glance turns into statuses, with
-the words for users.
+They verify signed locations, and translate errors into exceptions that Glance
+reports with an HTTP status and a message for users.
 """
 
 from __future__ import annotations
@@ -35,48 +35,48 @@ def _unavailable(text: str) -> Exception:
     return error
 
 
-Answers = Mapping[type[Exception], Callable[[str], Exception]]
-# The errors that Glance turns into statuses, where it reads an image and where
-# it changes what there is of one. All others become "503, with this text", for
-# which glance_store has an error in downloads only.
-_READING: Answers = {
+ErrorMap = Mapping[type[Exception], Callable[[str], Exception]]
+# Exceptions that Glance maps to HTTP statuses, for reads and for changes. All
+# other errors become HTTP 503, for which glance_store has an exception only in
+# downloads.
+_READING: ErrorMap = {
     errors.PlacementForbidden: glance_exception.Forbidden,
     Exception: exceptions.RemoteServiceUnavailable,
 }
-_CHANGING: Answers = {
+_CHANGING: ErrorMap = {
     errors.PlacementForbidden: glance_exception.Forbidden,
     errors.StoreFull: exceptions.StorageFull,
     SizeMismatch: glance_store.Invalid,
     errors.LocationInvalid: exceptions.BadStoreUri,
     Exception: _unavailable,
 }
-# Glance would show the text of a ValueError to whoever uploads, and give no
-# answer of its own to whoever reads. Its own errors, which come from an
-# upload's body, must pass.
-_UNFORESEEN = (ValueError, RuntimeError, sqlite3.Error)
+# Glance would show a ValueError's text to an uploader, and send no proper
+# response to a reader. Glance's own errors, raised by the upload body, must
+# propagate.
+_UNEXPECTED_ERRORS = (ValueError, RuntimeError, sqlite3.Error)
 
 
-def _elsewhere_error(parsed: RemoteLocation) -> errors.PlacementForbidden:
+def _remote_store_error(parsed: RemoteLocation) -> errors.PlacementForbidden:
     places = ', '.join(
         'site {} (store {})'.format(*place.partition('/')[::2])
         for place in parsed.places
     )
     site = parsed.places[0].partition('/')[0] if parsed.places else ''
     return errors.PlacementForbidden.public(
-        f'image {parsed.image} is in a store that other sites can not read, '
-        f'at {places}. Read it there; or copy it into a store that all sites '
-        f'share, at site {site}: "glance image-import {parsed.image} '
-        f'--import-method copy-image --stores <store>"'
+        f'image {parsed.image} is in a store that other sites cannot read, '
+        f'at {places}. Download it there, or copy it into a shared store by '
+        f'running at site {site}: "glance image-import {parsed.image} '
+        '--import-method copy-image --stores <store>"'
     )
 
 
 class SignedLocation(store_location.StoreLocation):
-    """A location of ours, for glance_store.
+    """Base class that parses signed image location URIs for glance_store.
 
-    :cvar KIND: the locations that the store issues
-    :ivar parsed: its parts; None: it is not of this store's form, which is
-        for those to say who need them. Glance takes locations apart also
-        where it only deletes or saves what lists them.
+    :cvar KIND: the class of the locations that the store issues
+    :ivar parsed: the parsed location, or None if the URI is invalid for this
+        store. Parsing does not fail, because Glance also parses locations when
+        it only saves or deletes an image.
     """
 
     KIND: type[Location] = Location
@@ -90,7 +90,7 @@ class SignedLocation(store_location.StoreLocation):
 
     @property
     def image(self) -> str:
-        """The id of the image that it was issued for, as far as it says."""
+        """The unverified image ID in the location, or '(unknown)'."""
         return self.parsed.image if self.parsed else '(unknown)'
 
     def parse_uri(self, uri: str) -> None:
@@ -100,19 +100,21 @@ class SignedLocation(store_location.StoreLocation):
             self.parsed = location.parse_remote(uri)
             return
         try:
-            found = location.parse(uri)
+            parsed = location.parse(uri)
         except errors.LocationInvalid:
-            found = None
-        self.parsed = found if isinstance(found, self.KIND) else None
+            parsed = None
+        self.parsed = parsed if isinstance(parsed, self.KIND) else None
 
 
 class SignedStore(driver.Store):
-    """A driver whose locations are signed.
+    """Base class of glance_store drivers that sign their image locations.
 
-    A signature lets a location into metadata, and is looked at nowhere else:
-    what metadata lists is read, and given up, whichever keys this site has.
+    The signature is verified only when a location is added to an image.
+    Locations already in the metadata can be read and deleted without the
+    signing key.
 
-    :cvar SCHEME: of its locations, and the name of its entry point
+    :cvar SCHEME: the URI scheme, which is also the name of the driver's entry
+        point
     """
 
     SCHEME = ''
@@ -127,22 +129,25 @@ class SignedStore(driver.Store):
         registration.register(conf)
 
     def details(self) -> dict[str, Any]:
-        """Return what ``/v2/info/stores/detail`` shows an administrator as the
-        store's properties: no secrets."""
+        """Return the store's non-secret properties for
+        ``/v2/info/stores/detail``.
+        """
         raise NotImplementedError
 
     def get_schemes(self) -> tuple[str, ...]:
         return (self.SCHEME, self.SCHEME + location.REMOTE_SUFFIX)
 
     def configure_add(self) -> None:
-        """Check the options, and what they name.
+        """Validate the store's options, and load its resources and signing
+        keys.
 
-        A disk that is full, or can't be written to, is none of it: what is
-        there is read.
+        A full or read-only disk is not an error, because stored images remain
+        readable.
 
-        :raises SystemExit: in a process of Glance's, which would go on without
-            this store
-        :raises BadStoreConfiguration: elsewhere; the store refuses uploads
+        :raises SystemExit: invalid configuration in a Glance process, which
+            would otherwise run without this store
+        :raises BadStoreConfiguration: invalid configuration in any other
+            process; the store then rejects uploads
         """
         try:
             if not self.backend_group:
@@ -152,7 +157,7 @@ class SignedStore(driver.Store):
                 )
             self._keys = location_keys.of(self.conf)
             self._configure()
-            self._keys.all()  # the last: what is here is read without
+            self._keys.all()  # last, because reads work without keys
         except errors.GeoError as error:
             if startup.is_glance_program(self.conf):
                 startup.exit_with_error(self.conf, error)
@@ -161,78 +166,84 @@ class SignedStore(driver.Store):
             ) from error
 
     @contextmanager
-    def _answering(
-        self, image: str, what: str, answers: Answers
+    def _translate_errors(
+        self, image: str, action: str, error_map: ErrorMap
     ) -> Iterator[None]:
-        """Give Glance errors that it answers with, in words for users. The
-        log has the cause: once, however often somebody tries again.
+        """Translate errors into Glance exceptions with a message for users.
 
-        :param what: is done with the image
+        The cause is logged once, however often the request is retried.
+
+        :param action: the operation's name for the log, such as "Reading"
         """
-        work = f'{what} image {image}'
+        activity = f'{action} image {image}'
         try:
             yield
-        except (errors.GeoError, OSError, *_UNFORESEEN) as error:
+        except (errors.GeoError, OSError, *_UNEXPECTED_ERRORS) as error:
             text = user_messages.message_for(
                 error, self.conf[options.GROUP].site_name, image
             )
             if text != str(error):
                 INCIDENTS.failed(
-                    work, str(error) if isinstance(error, OSError) else error
+                    activity,
+                    str(error) if isinstance(error, OSError) else error,
                 )
             raise next(
-                made
-                for kind, made in answers.items()
+                make_error
+                for kind, make_error in error_map.items()
                 if isinstance(error, kind)
             )(text) from error
-        INCIDENTS.succeeded(work)
+        INCIDENTS.succeeded(activity)
 
     def _reading(self, image: str) -> AbstractContextManager[None]:
-        return self._answering(image, 'Reading', _READING)
+        return self._translate_errors(image, 'Reading', _READING)
 
     def _changing(self, image: str) -> AbstractContextManager[None]:
-        return self._answering(image, 'Changing', _CHANGING)
+        return self._translate_errors(image, 'Changing', _CHANGING)
 
     def _configure(self) -> None:
-        """Check the store's own options; raises any GeoError."""
+        """Validate the driver-specific options; raise GeoError if one is
+        invalid.
+        """
         raise NotImplementedError
 
-    def _listed(self, loc: Any) -> Any:
-        """Return the parts of a location that is to be read.
+    def _location_for_read(self, loc: Any) -> Any:
+        """Return a parsed location from an image's metadata, for reading.
 
-        Metadata lists it: nobody else calls.
-
-        :raises BitsElsewhere: no store of this site has the bits
-        :raises BitsUnavailable: it is not for this store
+        :raises PlacementForbidden: the image is in another site's site-local
+            store
+        :raises ImageDataUnavailable: the location does not belong to this
+            store
         """
         parsed = loc.store_location.parsed
         if isinstance(parsed, RemoteLocation):
-            raise _elsewhere_error(parsed)
+            raise _remote_store_error(parsed)
         if parsed is None or parsed.store != self.backend_group:
             raise errors.ImageDataUnavailable(
-                f'image {loc.store_location.image} is in no store that site '
-                f'{self.conf[options.GROUP].site_name} has'
+                f'image {loc.store_location.image} is not in any store of '
+                f'site {self.conf[options.GROUP].site_name}'
             )
         return parsed
 
-    def _offered(self, loc: Any) -> Any:
-        """Return the parts of a location that somebody wants to set.
+    def _verified_location(self, loc: Any) -> Any:
+        """Parse and verify a location that a client wants to add to an image.
 
-        :raises LocationInvalid: this store's operator has not issued it
+        :raises LocationInvalid: the location is for another store, or its
+            signature is invalid
         """
         parsed = loc.store_location.parsed
         if not isinstance(parsed, Location) or (
             parsed.store != self.backend_group
         ):
             raise errors.LocationInvalid(
-                f'no location of store {self.backend_group}'
+                f'the location does not belong to store {self.backend_group}'
             )
         self._keys.verify(parsed)
         return parsed
 
     @staticmethod
-    def _given_up(loc: Any) -> Any:
-        """Return the parts of a location that is deleted; None: nothing of
-        ours is there."""
+    def _location_for_delete(loc: Any) -> Any:
+        """Return a parsed location for deletion, or None if it has no local
+        data.
+        """
         parsed = loc.store_location.parsed
         return parsed if isinstance(parsed, Location) else None

@@ -71,7 +71,7 @@ def conditional_updates(api, writers, turns):
 def told(monkeypatch):
     """What is counted for the metrics."""
     found = []
-    monkeypatch.setattr('glance_geo.db.cockroachdb.events.tell', found.append)
+    monkeypatch.setattr('glance_geo.db.cockroachdb.events.emit', found.append)
     return found
 
 
@@ -158,10 +158,10 @@ def test_p1_a_late_commit_is_refused_once_it_was_said_not_to_be(database):
     cursor.execute(commits.CREATE)
     cursor.execute('BEGIN')
     cursor.execute('SELECT count(*) FROM images')
-    assert commits.happened(dsn, marker, time.monotonic() + 10) is False
-    assert commits.happened(dsn, marker, time.monotonic() + 10) is False
+    assert commits.was_committed(dsn, marker, time.monotonic() + 10) is False
+    assert commits.was_committed(dsn, marker, time.monotonic() + 10) is False
     with pytest.raises(psycopg2.Error):
-        cursor.execute(f'{commits.enter(marker)}; COMMIT')
+        cursor.execute(f'{commits.insert_marker_sql(marker)}; COMMIT')
     late.close()
 
 
@@ -205,7 +205,7 @@ def test_an_answer_nobody_can_give_is_503_and_never_repeated(
     image = new_image(api)
     proxy.lose_commit('before')
     monkeypatch.setattr(
-        'glance_geo.db.cockroachdb.commits.happened',
+        'glance_geo.db.cockroachdb.commits.was_committed',
         lambda *arguments, **options: None,
     )
     with pytest.raises(
@@ -312,7 +312,7 @@ def test_a_forked_process_leaves_its_parents_connections_alone(database):
 # -- round trips -----------------------------------------------------------
 def test_a_fork_holds_no_locks_of_a_parent_that_is_killed(database):
     """Its socket would: the server would go on waiting for the child."""
-    engine = sa.create_engine(plugin.named(make_url(database)))
+    engine = sa.create_engine(plugin.with_plugin(make_url(database)))
     lock = sa.text('UPDATE counted SET n = n + 1')
     with engine.begin() as connection:
         connection.execute(sa.text('CREATE TABLE counted (n INT)'))
@@ -341,13 +341,13 @@ def test_a_fork_holds_no_locks_of_a_parent_that_is_killed(database):
 
 def test_a_client_that_is_stopped_does_not_keep_rows_locked(database):
     """Nor one whose socket something else keeps open."""
-    engine = sa.create_engine(plugin.named(make_url(database)))
+    engine = sa.create_engine(plugin.with_plugin(make_url(database)))
     with engine.begin() as connection:
         connection.execute(sa.text('CREATE TABLE awaited (n INT)'))
         connection.execute(sa.text('INSERT INTO awaited VALUES (1)'))
     lock = sa.text('UPDATE awaited SET n = n + 1')
     stopped = sa.create_engine(
-        plugin.named(make_url(f'{database}&geo_statement_timeout=0.5'))
+        plugin.with_plugin(make_url(f'{database}&geo_statement_timeout=0.5'))
     )
     with stopped.connect() as silent:
         silent.execute(lock)
@@ -362,7 +362,7 @@ def test_a_client_that_is_stopped_does_not_keep_rows_locked(database):
 def test_connecting_does_not_ask_for_kerberos(database):
     """Its library takes a lock meanwhile, which processes that are forked in
     that moment never get: they hung in their first connect."""
-    engine = sa.create_engine(plugin.named(make_url(database)))
+    engine = sa.create_engine(plugin.with_plugin(make_url(database)))
     with engine.connect() as connection:
         asked = connection.connection.dbapi_connection.get_dsn_parameters()
     engine.dispose()

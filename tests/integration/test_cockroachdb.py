@@ -51,8 +51,8 @@ def failed(state, text='it failed', **fields):
         ('40001', exception.DBDeadlock),
         ('40P01', exception.DBDeadlock),
         ('40003', database_errors.AmbiguousCommit),
-        ('57014', database_errors.Unanswered),
-        ('58C00', database_errors.Unanswered),
+        ('57014', database_errors.ClusterTimeout),
+        ('58C00', database_errors.ClusterTimeout),
         ('57P01', exception.DBConnectionError),
         ('08006', exception.DBConnectionError),
     ],
@@ -144,12 +144,18 @@ def test_what_is_explained_is_one_line_with_advice():
 def test_servers_that_do_not_fit_are_refused():
     plugin.check_server('CockroachDB CCL v23.1.11 (x86_64, built 2023)')
     plugin.check_server('CockroachDB OSS v24.3.0-beta.1 (linux)')
-    with pytest.raises(database_errors.ServerUnfit, match='PostgreSQL 15.1'):
+    with pytest.raises(
+        database_errors.UnsupportedServer, match='PostgreSQL 15.1'
+    ):
         plugin.check_server('PostgreSQL 15.1, compiled by gcc')
-    with pytest.raises(database_errors.ServerUnfit, match='21.2 is too old'):
+    with pytest.raises(
+        database_errors.UnsupportedServer, match='21.2 is too old'
+    ):
         plugin.check_server('CockroachDB CCL v21.2.4 (x86_64)')
     # So a distribution's own build has it.
-    with pytest.raises(database_errors.ServerUnfit, match='19.2 is too old'):
+    with pytest.raises(
+        database_errors.UnsupportedServer, match='19.2 is too old'
+    ):
         plugin.check_server('CockroachDB OSS 19.2.7 (x86_64, built 2020)')
 
 
@@ -346,8 +352,8 @@ def test_statements_keep_to_what_cockroachdb_documents():
     of the schema in test_cockroachdb_schema."""
     for text in (
         commits.CREATE,
-        commits.enter(commits.new_marker()),
-        commits.forget([commits.new_marker()] * 2),
+        commits.insert_marker_sql(commits.new_marker()),
+        commits.delete_markers_sql([commits.new_marker()] * 2),
     ):
         assert not cockroach.different(text), text
     assert cockroach.different('x; LOCK TABLE images IN y MODE')

@@ -179,7 +179,7 @@ class Cloud:
         over = dataclasses.replace(
             kept.current, informed=frozenset(self.names)
         )
-        note = round_notes._note(
+        note = round_notes._encode_history(
             RoundHistory(over, over, over.id, vectors.digest(vector))
         )
         for place, site in enumerate(self.sites.values()):

@@ -27,7 +27,7 @@ from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.db import policies
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.db.records.usage import Tally
+from glance_geo.db.records.usage import ProjectUsageCache
 
 # The default placement is selected again when these fields change, because
 # images are often made public after they have been tested.
@@ -83,7 +83,7 @@ class ImagePlacement:
     def __init__(self, records: RecordStore, settings: PlacementSettings):
         self._records = records
         self._settings = settings
-        self._quota_usage = Tally(self._requested_bytes)
+        self._quota_usage = ProjectUsageCache(self._requested_bytes)
         self._triggers = _triggers(settings.defaults)
 
     def derive_changes(

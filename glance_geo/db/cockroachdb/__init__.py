@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""oslo.db on CockroachDB, for Glance and for any other OpenStack service.
+"""CockroachDB support for oslo.db, for Glance and other OpenStack services.
 
-- ``plugin``: where SQLAlchemy finds us; ``error_translation``: the
-  server's errors as oslo.db's, and ``database_errors``, which it lacks
-- ``connection`` saves round trips and makes commits certain, with
-  ``commits``; ``watchdog`` ends what a silent server keeps waiting
-- ``calls`` repeats Glance's data API, as ``call_context`` allows
-- ``events`` tells of retries and lost answers
-- ``schema`` brings up the tables; ``locality`` places them
+- ``plugin``: the SQLAlchemy entry point
+- ``error_translation``, ``database_errors``: server errors as oslo.db
+  exceptions
+- ``connection``: saves round trips, and resolves ambiguous ``commits``
+- ``watchdog``: aborts calls to an unresponsive server
+- ``calls``: retries Glance's data API, with settings in ``call_context``
+- ``events``: reports retries and ambiguous commits for metrics
+- ``schema``: migrations and checks; ``locality``: placement across regions
 """

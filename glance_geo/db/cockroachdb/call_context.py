@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a thread's present data-API call lets its connection do.
+"""Thread-local settings that a data API call passes to its connection.
 
-The connection sees statements only; the call around it knows more: whether
-it is safe to read without a transaction, and whether old data will do.
+The connection sees only statements. The enclosing call knows whether a read
+needs a transaction and whether stale data is acceptable.
 """
 
 import dataclasses
@@ -15,14 +15,15 @@ _local = threading.local()
 
 @dataclasses.dataclass
 class CallContext:
-    """One attempt of one call.
+    """Settings and progress of one attempt of a Glance data API call.
 
-    :ivar single: it reads with one statement, which needs no transaction
-    :ivar reads_back: somebody else reads what it wrote, once committed
-    :ivar stale: data that is some seconds old will do
-    :ivar resuming: changes of the schema may have been made before
-    :ivar statements: sent so far
-    :ivar committed: a transaction that wrote was committed
+    :ivar single: the call reads with one statement and needs no transaction
+    :ivar reads_back: the retry wrapper reads the result after the commit
+    :ivar stale: data that is a few seconds old is acceptable
+    :ivar resuming: ignore errors from schema changes that were already applied
+    :ivar statements: number of statements sent so far outside an open
+        transaction
+    :ivar committed: a write transaction has been committed
     """
 
     single: bool = False
@@ -34,14 +35,15 @@ class CallContext:
 
 
 def current() -> CallContext:
-    """Return the thread's context; outside of calls, one that allows
-    nothing."""
+    """Return this thread's call context, or the defaults outside a data API
+    call.
+    """
     return getattr(_local, 'context', None) or CallContext()
 
 
 @contextmanager
 def within(context: CallContext) -> Iterator[CallContext]:
-    """Make a context the thread's, for as long as this lasts."""
+    """Make ``context`` this thread's call context within a ``with`` block."""
     outer = getattr(_local, 'context', None)
     _local.context = context
     try:

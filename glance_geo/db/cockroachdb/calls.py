@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Glance's own SQL data API, each call repeated where that is safe.
+"""Wraps Glance's SQL data API and retries calls where that is safe.
 
-Every public function of ``glance.db.sqlalchemy.api`` is one transaction that
-writes, or reads only; four read back what they wrote in a second one. With
-commits that are certain (``connection``), what failed before its commit may
-be repeated as a whole, and what failed after it needs its answer only.
+Each public function of ``glance.db.sqlalchemy.api`` is read-only or one write
+transaction; four also read the result in a second transaction. Since
+``connection`` resolves ambiguous commits, a call that fails before its commit
+can be retried, and one that fails afterwards only needs to read its result.
 """
 
 import copy
@@ -69,7 +69,7 @@ READERS = frozenset(
         'is_image_cached_for_node',
     )
 )
-#: Of these, lists that may be some seconds old where the operator says so.
+#: Listings that may use follower reads if the operator enables them.
 LISTS = frozenset(
     (
         'image_get_all',
@@ -80,8 +80,8 @@ LISTS = frozenset(
         'metadef_tag_get_all',
     )
 )
-# Glance repeats these itself, also after their commit.
-_REPEATED_BY_GLANCE = ('image_create', 'image_update', 'image_destroy')
+# Glance retries these itself, even after their commit.
+_RETRIED_BY_GLANCE = ('image_create', 'image_update', 'image_destroy')
 # Not calls of the data API.
 _NOT_CALLS = (
     'configure',
@@ -101,21 +101,18 @@ _RETRYABLE = (
     exception.DBConnectionError,
     exception.RetryRequest,
 )
-_REFUSED = (
+_UNAVAILABLE_ERRORS = (
     *_RETRYABLE,
     database_errors.AmbiguousCommit,
-    database_errors.Unanswered,
-    database_errors.ServerUnfit,
+    database_errors.ClusterTimeout,
+    database_errors.UnsupportedServer,
 )
-_FIRST_PAUSE, _LONGEST_PAUSE = 0.004, 1.0
+_INITIAL_BACKOFF, _MAX_BACKOFF = 0.004, 1.0
 _TRIES = 20
 
 
 def _read_back(name: str, api: Any, arguments: dict[str, Any]) -> Any:
-    """Return what a call that was committed would have answered.
-
-    In one round trip, where Glance's own second transaction takes two.
-    """
+    """Read the result of a committed call in one round trip; Glance takes two."""
     context, values = arguments['context'], arguments['values']
     if name.startswith('image'):
         return api.image_get(
@@ -130,18 +127,18 @@ _READS_BACK = ('image_create', 'image_update', 'task_create', 'task_update')
 
 
 def unavailable(error: Exception) -> webob.exc.HTTPException:
-    """Return the answer to a user when the database gives none."""
-    line, plain = error_translation.explain(error), None
+    """Convert a database failure into an HTTP 503 error for the API client."""
+    line, public_message = error_translation.explain(error), None
     if isinstance(error, database_errors.AmbiguousCommit):
-        plain = 'it is unknown whether the change was stored'
-        line = f'{plain} ({line})'
+        public_message = 'it is unknown whether the change was stored'
+        line = f'{public_message} ({line})'
     return error_mapping.to_http_error(
-        'database', errors.BackendUnavailable(line, plain)
+        'database', errors.BackendUnavailable(line, public_message)
     )
 
 
 class _Call:
-    """One function of the data API."""
+    """Wraps one function of the data API with retries."""
 
     def __init__(
         self,
@@ -155,29 +152,29 @@ class _Call:
         self._reads_back = name in _READS_BACK
         self._function = (
             inspect.unwrap(function)
-            if name in _REPEATED_BY_GLANCE
+            if name in _RETRIED_BY_GLANCE
             else function
         )
         self._signature = inspect.signature(function)
         self._stale = stale and name in LISTS
-        # How often it read with one statement more than with several.
+        # Single-statement reads minus multi-statement reads so far.
         self._singles = _TRIES if name in READERS else -1
 
     def __call__(self, *arguments: Any, **options: Any) -> Any:
         deadline = time.monotonic() + self._seconds
         if self._reads_back:
             arguments, options = self._with_id(arguments, options)
-        pause, single = _FIRST_PAUSE, True
+        backoff, single = _INITIAL_BACKOFF, True
         while True:
-            allowed = call_context.CallContext(
+            context = call_context.CallContext(
                 single and self._singles >= 0, self._reads_back, self._stale
             )
             try:
-                answer = self._attempt(allowed, arguments, options)
+                result = self._attempt(context, arguments, options)
                 error_mapping.record_success()
-                if allowed.single:
+                if context.single:
                     self._singles = min(self._singles + 1, _TRIES)
-                return answer
+                return result
             except database_errors.NeedsTransaction:
                 single = False
                 self._singles -= 1
@@ -185,42 +182,44 @@ class _Call:
             except database_errors.Committed:
                 return self._answer(arguments, options)
             except _RETRYABLE as error:
-                if allowed.committed or time.monotonic() > deadline:
-                    events.tell(SQLEvent.FAILURE)
+                if context.committed or time.monotonic() > deadline:
+                    events.emit(SQLEvent.FAILURE)
                     raise unavailable(error) from error
                 LOG.debug(
-                    '%s: once more, after %s',
+                    'Retrying database call %s after error %s',
                     self._name,
                     error_translation.sqlstate(
                         getattr(error, 'inner_exception', error)
                     )
                     or error,
                 )
-            except _REFUSED as error:
-                events.tell(SQLEvent.FAILURE)
+            except _UNAVAILABLE_ERRORS as error:
+                events.emit(SQLEvent.FAILURE)
                 raise unavailable(error) from error
-            events.tell(SQLEvent.RETRY)
-            # Full jitter: concurrent writers must not meet again.
-            time.sleep(random.random() * pause)
-            pause = min(2 * pause, _LONGEST_PAUSE)
+            events.emit(SQLEvent.RETRY)
+            # Full jitter, so that concurrent writers do not collide again.
+            time.sleep(random.random() * backoff)
+            backoff = min(2 * backoff, _MAX_BACKOFF)
 
     def _attempt(
         self,
-        allowed: call_context.CallContext,
+        context: call_context.CallContext,
         arguments: tuple[Any, ...],
         options: dict[str, Any],
     ) -> Any:
-        with call_context.within(allowed):
-            # Some functions take their arguments apart.
+        with call_context.within(context):
+            # Some functions modify their arguments.
             return self._function(
-                *(_copied(each) for each in arguments),
-                **{key: _copied(each) for key, each in options.items()},
+                *(_copied(argument) for argument in arguments),
+                **{
+                    key: _copied(argument) for key, argument in options.items()
+                },
             )
 
     def _with_id(
         self, arguments: tuple[Any, ...], options: dict[str, Any]
     ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        """Give what is created its id here, so that it can be read back."""
+        """Assign a new object's ID in advance, so that it can be read back."""
         bound = self._signature.bind(*arguments, **options)
         if self._name.endswith('_create') and not bound.arguments[
             'values'
@@ -247,14 +246,14 @@ def _copied(argument: Any) -> Any:
 
 
 class RetryingAPI:
-    """The data API's module, with its calls repeated.
+    """A proxy for Glance's SQL data API that retries transient failures.
 
-    Calls raise ``HTTPServiceUnavailable`` when the database gives no answer
-    within their time, and otherwise what Glance's own would.
+    A call raises ``HTTPServiceUnavailable`` if the database does not respond
+    in time. Glance's own exceptions propagate unchanged.
 
     :param api: ``glance.db.sqlalchemy.api``
-    :param seconds: for how long a call is repeated
-    :param stale_lists: lists may be some seconds old
+    :param seconds: how long to keep retrying a call
+    :param stale_lists: allow listings to be a few seconds old (follower reads)
     """
 
     def __init__(
@@ -262,7 +261,7 @@ class RetryingAPI:
     ):
         self._api = api
         for name, function in inspect.getmembers(api, inspect.isfunction):
-            # One of Glance's decorators leaves its own module's name.
+            # One of Glance's decorators does not preserve ``__module__``.
             if (
                 function.__module__ in (api.__name__, 'glance.common.utils')
                 and name[0] != '_'

@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finding out whether a commit whose answer was lost has happened.
+"""Resolves ambiguous commits with a table of commit markers.
 
-Every transaction that writes also enters a marker of its own, in the same
-message as its COMMIT. When the answer is lost, or says that the result is
-ambiguous, another connection enters the same marker as a *fence*: if the
-marker was there, the transaction was committed; if the fence went in, it was
-not, and never will be, since its own marker is refused from then on.
+Every write transaction inserts a unique marker in the same message as its
+COMMIT. If the response is lost or ambiguous, another connection inserts the
+same marker as a *fence*. If the marker exists, the transaction committed.
+Otherwise the fence is inserted, and the transaction can never commit.
 """
 
 import logging
@@ -31,64 +30,73 @@ _EXISTS = (
     'SELECT 1 FROM information_schema.tables WHERE table_name = '
     f"'{TABLE}' AND table_schema = current_schema()"
 )
-_KEPT = '1 day'
+_RETENTION = '1 day'
 _RETRY_SECONDS = 0.2
 
 
 def new_marker() -> str:
+    """Return a random UUID that identifies one transaction's commit."""
     return str(uuid.uuid4())
 
 
-def enter(marker: str) -> str:
-    """Return the statement by which a transaction enters its marker."""
+def insert_marker_sql(marker: str) -> str:
+    """Return the SQL statement that inserts a transaction's commit marker."""
     return f"INSERT INTO {TABLE} (id) VALUES ('{marker}')"
 
 
-def forget(markers: Sequence[str]) -> str:
-    """Return the statement that removes markers nobody will ask for."""
+def delete_markers_sql(markers: Sequence[str]) -> str:
+    """Return the SQL statement that deletes the given commit markers."""
     listed = ', '.join(f"'{marker}'" for marker in markers)
     return f'DELETE FROM {TABLE} WHERE id IN ({listed})'
 
 
-def prepare(ask: Callable[[str], Any]) -> bool:
-    """Make the markers' table; say whether there is one.
+def prepare(execute: Callable[[str], Any]) -> bool:
+    """Create the commit marker table, or delete old markers if it exists.
 
-    :param ask: runs one statement by itself
-    :raises psycopg2.Error: it could not be made, for a reason that may pass
+    :param execute: runs one SQL statement outside a transaction and returns
+        its first row
+    :returns: False if the table is missing and the user may not create it
+    :raises psycopg2.Error: creation failed for another, possibly transient,
+        reason
     """
-    if ask(_EXISTS):
+    if execute(_EXISTS):
         try:
-            ask(f"DELETE FROM {TABLE} WHERE at < now() - INTERVAL '{_KEPT}'")
+            execute(
+                f"DELETE FROM {TABLE} WHERE at < now() - INTERVAL '{_RETENTION}'"
+            )
         except psycopg2.Error as error:
-            LOG.info('Old commit markers stay for now: %s', str(error).strip())
+            LOG.info(
+                'Could not delete old commit markers: %s', str(error).strip()
+            )
         return True
     try:
-        ask(CREATE)
+        execute(CREATE)
         return True
     except psycopg2.Error as error:
-        if ask(_EXISTS):  # another process was faster
+        if execute(_EXISTS):  # another process was faster
             return True
         if error.pgcode != errorcodes.INSUFFICIENT_PRIVILEGE:
             raise
         LOG.warning(
-            'Commits whose answer is lost stay ambiguous: table %s is '
-            'missing and can not be made (%s). Run "glance-geo db sync" as '
-            'the owner of the database',
+            'Ambiguous commits cannot be resolved: table %s is missing and '
+            'cannot be created (%s). Run "glance-geo db sync" as the owner '
+            'of the database',
             TABLE,
             str(error).strip(),
         )
         return False
 
 
-def happened(
+def was_committed(
     dsn: str, marker: str, deadline: float, connect: Any = psycopg2.connect
 ) -> bool | None:
-    """Say whether the transaction with a marker was committed.
+    """Determine whether the transaction with a commit marker has committed.
 
-    What is answered stays true. May be repeated.
+    An uncommitted transaction is prevented from committing later, so the
+    result is final. Idempotent.
 
-    :param deadline: by the monotonic clock
-    :returns: None if no node answered until then
+    :param deadline: ``time.monotonic()`` value at which to stop retrying
+    :returns: None if no database node responded before the deadline
     """
     while True:
         try:
@@ -110,7 +118,11 @@ def happened(
             finally:
                 connection.close()
         except psycopg2.Error as error:
-            LOG.info('Asking for commit %s: %s', marker, str(error).strip())
+            LOG.info(
+                'Could not check the outcome of commit %s: %s',
+                marker,
+                str(error).strip(),
+            )
         if time.monotonic() > deadline:
             return None
         time.sleep(_RETRY_SECONDS)

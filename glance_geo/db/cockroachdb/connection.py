@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""psycopg2's connection with fewer round trips and certain commits.
+"""A psycopg2 connection that saves round trips and resolves ambiguous commits.
 
-psycopg2 sends BEGIN, each statement and COMMIT by themselves; over a WAN each
-is a wait. Here BEGIN travels with the first statement, a read that is one
-statement needs neither BEGIN nor COMMIT, and what makes a commit certain
-(``commits``) travels with COMMIT. The DBAPI's semantics stay: nothing outside
-a transaction is written, and ``commit`` raises unless all is committed.
+psycopg2 sends BEGIN, each statement and COMMIT separately, which is slow over
+a WAN. This connection sends BEGIN with the first statement, runs
+single-statement reads without a transaction, and sends the commit marker (see
+``commits``) with COMMIT. DB-API semantics are preserved: nothing is written
+outside a transaction, and ``commit`` raises unless it succeeded.
 """
 
 import logging
@@ -41,18 +41,22 @@ _READS = (
     'VALUES',
 )
 _SCHEMA = ('CREATE', 'ALTER', 'DROP')
-_THERE = (
+_DUPLICATE_CODES = (
     errorcodes.DUPLICATE_TABLE,
     errorcodes.DUPLICATE_COLUMN,
     errorcodes.DUPLICATE_OBJECT,
 )
-_GONE = (
+_UNDEFINED_CODES = (
     errorcodes.UNDEFINED_TABLE,
     errorcodes.UNDEFINED_COLUMN,
     errorcodes.UNDEFINED_OBJECT,
 )
-# What a change of the schema says when it was made already.
-_DONE = {'CREATE': _THERE, 'ALTER': _THERE + _GONE[1:], 'DROP': _GONE}
+# Error codes that mean that a schema change was already applied.
+_ALREADY_APPLIED = {
+    'CREATE': _DUPLICATE_CODES,
+    'ALTER': _DUPLICATE_CODES + _UNDEFINED_CODES[1:],
+    'DROP': _UNDEFINED_CODES,
+}
 _STALE = ' AS OF SYSTEM TIME follower_read_timestamp()'
 _LEVELS = {
     extensions.ISOLATION_LEVEL_READ_UNCOMMITTED: 'READ UNCOMMITTED',
@@ -61,7 +65,7 @@ _LEVELS = {
     extensions.ISOLATION_LEVEL_SERIALIZABLE: 'SERIALIZABLE',
 }
 _MARKERS_KEPT = 64
-# An unanswered commit is asked about for so long.
+# Time limit for resolving an ambiguous commit.
 _CERTAINTY_SECONDS = 20.0
 _LOST_STATES = (
     '',
@@ -82,13 +86,13 @@ def _text(query: Any, connection: Any) -> str:
 
 
 def verb(query: str) -> str:
-    """Return the word that a statement begins with, in upper case."""
+    """Return the first keyword of an SQL statement in upper case."""
     word = query.lstrip(' \t\r\n(').split(None, 1)
     return word[0].rstrip(';').upper() if word else ''
 
 
 class Cursor(extensions.cursor):
-    """Begins transactions when the first statement comes."""
+    """A cursor that sends BEGIN together with a transaction's first statement."""
 
     connection: 'Connection'
 
@@ -102,10 +106,13 @@ class Cursor(extensions.cursor):
         except psycopg2.Error as error:
             if not (
                 call_context.current().resuming
-                and error.pgcode in _DONE.get(word, ())
+                and error.pgcode in _ALREADY_APPLIED.get(word, ())
             ):
                 raise
-            LOG.info('Done before: %s', str(error).strip())
+            LOG.info(
+                'Skipping a schema change that was already applied: %s',
+                str(error).strip(),
+            )
 
     def executemany(self, query: Any, vars_list: Any) -> None:
         text = _text(query, self.connection)
@@ -117,10 +124,14 @@ class Cursor(extensions.cursor):
 
 
 class Connection(extensions.connection):
-    """A connection that psycopg2 believes to be committing each statement.
+    """A psycopg2 connection that manages transactions itself to save round
+    trips.
 
-    :cvar seconds: limit of one call; 0: none
-    :cvar certain: whether commits carry markers
+    The underlying connection always stays in autocommit mode.
+
+    :cvar seconds: timeout of one call to the server; 0 for none
+    :cvar certain: whether commits insert a marker row, which makes it possible
+        to resolve an ambiguous commit
     """
 
     seconds = 0.0
@@ -141,8 +152,8 @@ class Connection(extensions.connection):
         self.used = time.monotonic()
 
     def cursor(self, *arguments: Any, **options: Any) -> Any:
-        # A cursor that the server keeps needs a transaction that psycopg2
-        # began; callers that ask for one get all rows at once.
+        # A server-side cursor needs a transaction started by psycopg2, so
+        # callers that request one get all rows at once.
         options.pop('name', None)
         options.setdefault('cursor_factory', Cursor)
         return super().cursor(None, **options)
@@ -164,35 +175,41 @@ class Connection(extensions.connection):
         self._level = _LEVELS.get(level)
 
     def watched(self) -> Any:
+        """Return a context manager that aborts a server call after its
+        timeout.
+        """
         self.used = time.monotonic()
         return _watchdogs.get().over(
             self.fileno(), 0.0 if self._changed_schema else self.seconds
         )
 
     def ask(self, text: str) -> Any:
-        """Run a statement outside of any transaction.
+        """Run an SQL statement without starting a transaction.
 
-        :returns: the first row, None if there is none
+        :returns: the first row, or None if there is none
         """
         with super().cursor() as cursor, self.watched():
             cursor.execute(text)
             return cursor.fetchone() if cursor.description else None
 
     def is_lost(self) -> bool:
-        """Say whether an idle connection can't be used any more."""
+        """Return True if this idle connection is closed or belongs to a parent
+        process.
+        """
         if self.closed:
             return True
         if self._process != os.getpid():
-            self._leave_to_parent()
+            self._detach_socket()
             return True
-        # An idle server says nothing: what can be read is its farewell.
+        # An idle server sends data only when it closes the connection.
         return bool(select.select([self.fileno()], [], [], 0)[0])
 
-    def _leave_to_parent(self) -> None:
-        """Let go of the socket of the process that forked this one: closing
-        would say goodbye to the server in its name."""
-        with open(os.devnull, 'r+b') as nothing:
-            os.dup2(nothing.fileno(), self.fileno())
+    def _detach_socket(self) -> None:
+        """Detach from the socket inherited from the parent process. A normal
+        close would end the parent's session.
+        """
+        with open(os.devnull, 'r+b') as devnull:
+            os.dup2(devnull.fileno(), self.fileno())
 
     # -- transactions -----------------------------------------------------
     def _idle(self) -> bool:
@@ -201,16 +218,20 @@ class Connection(extensions.connection):
         )
 
     def before(self, word: str) -> str:
-        """Return what must be sent before a statement.
+        """Prepare for a statement and return the SQL (BEGIN or '') to send
+        before it.
 
-        :raises NeedsTransaction: the call began to read without one
-        :raises Committed: the call has what it is for
+        :param word: the statement's first keyword, in upper case
+        :raises NeedsTransaction: a call that started without a transaction
+            needs one
+        :raises Committed: the call has committed, and the retry wrapper reads
+            its result
         """
         if word in _SCHEMA:
-            # Each by itself: CockroachDB is limited in what it changes
-            # together, and slow.
+            # Run each schema change separately. In a transaction, CockroachDB
+            # restricts them and is slow.
             self.commit()
-            self._unlimited()
+            self._disable_timeouts()
             return ''
         if not self._idle():
             self._wrote |= word not in _READS
@@ -221,18 +242,22 @@ class Connection(extensions.connection):
         call = call_context.current()
         call.statements += 1
         if call.committed and call.reads_back:
-            raise database_errors.Committed('it is read back by itself')
+            raise database_errors.Committed(
+                'the call has committed; its result is read separately'
+            )
         if call.single and not call.stale:
             if call.statements > 1 or word != 'SELECT':
-                raise database_errors.NeedsTransaction('a second statement')
+                raise database_errors.NeedsTransaction(
+                    'the call needs a transaction: it is not a single SELECT'
+                )
             return ''
         return (
             f'BEGIN{f" ISOLATION LEVEL {self._level}" * bool(self._level)}'
             f'{_STALE * (call.stale and word == "SELECT")}; '
         )
 
-    def _unlimited(self) -> None:
-        """Let changes of the schema take the time that they need."""
+    def _disable_timeouts(self) -> None:
+        """Disable the session's timeouts for schema changes."""
         if self._changed_schema:
             return
         self._changed_schema = True
@@ -253,11 +278,12 @@ class Connection(extensions.connection):
         self._wrote = False
 
     def commit(self) -> None:
-        """Commit; when this returns, all is.
+        """Commit the transaction, and determine the outcome if the response is
+        lost.
 
-        :raises psycopg2.Error: nothing is committed, and never will be
-        :raises AmbiguousCommit: no node could be asked whether it is, or
-            there are no markers to ask for
+        :raises psycopg2.Error: the transaction did not and will not commit
+        :raises AmbiguousCommit: the outcome is unknown, because no node
+            responded or commit markers are unavailable
         """
         if self._idle():
             return
@@ -266,7 +292,9 @@ class Connection(extensions.connection):
         try:
             self._checked(
                 self._end(
-                    f'{commits.enter(marker)}; COMMIT' if marker else 'COMMIT'
+                    f'{commits.insert_marker_sql(marker)}; COMMIT'
+                    if marker
+                    else 'COMMIT'
                 )
             )
         except psycopg2.Error as error:
@@ -274,14 +302,15 @@ class Connection(extensions.connection):
                 raise
             self._resolve(marker, error)
         if marker:
-            self._forget_later(marker)
+            self._queue_marker_deletion(marker)
         call_context.current().committed |= wrote
 
     @staticmethod
     def _checked(status: str) -> None:
         if status == 'ROLLBACK':
             raise psycopg2.errors.InFailedSqlTransaction(
-                'the transaction had failed; nothing is committed'
+                'cannot commit: the transaction had already failed and was '
+                'rolled back'
             )
 
     def _is_ambiguous(self, error: psycopg2.Error) -> bool:
@@ -293,58 +322,74 @@ class Connection(extensions.connection):
         )
 
     def _resolve(self, marker: str | None, error: psycopg2.Error) -> None:
-        """Return if the commit happened; raise if not, or nobody knows."""
+        """Resolve an ambiguous commit; raise unless it is known to have
+        succeeded.
+        """
         LOG.warning(
-            'A commit got no clear answer (%s)%s',
+            'The outcome of a database commit is ambiguous (%s)%s',
             str(error).strip(),
-            '; asking for it' * bool(marker),
+            '; checking its commit marker' * bool(marker),
         )
-        happened = (
+        committed = (
             None
             if marker is None
-            else commits.happened(
+            else commits.was_committed(
                 self._dsn, marker, time.monotonic() + _CERTAINTY_SECONDS
             )
         )
-        if happened is None:
-            events.tell(SQLEvent.UNKNOWN)
+        if committed is None:
+            events.emit(SQLEvent.UNKNOWN)
             raise database_errors.AmbiguousCommit(error) from error
-        events.tell(SQLEvent.COMMITTED if happened else SQLEvent.ABORTED)
+        events.emit(SQLEvent.COMMITTED if committed else SQLEvent.ABORTED)
         LOG.warning(
-            'The commit %s',
-            'had happened' if happened else 'had not happened, and never will',
+            'The ambiguous database commit %s',
+            'succeeded' if committed else 'was aborted',
         )
-        if not happened:
-            self.close()  # whatever it was doing is over
+        if not committed:
+            self.close()  # abort any work still in progress
             raise psycopg2.OperationalError(
                 'the connection was lost before the commit'
             ) from error
 
-    def _forget_later(self, marker: str) -> None:
-        """Remove markers in batches: each by itself would be a conflict."""
+    def _queue_marker_deletion(self, marker: str) -> None:
+        """Queue a marker for deletion in a batch; single deletes would
+        conflict.
+        """
         self._markers.append(marker)
         if len(self._markers) < _MARKERS_KEPT or self.closed:
             return
         markers, self._markers = self._markers, []
         try:
-            self._end(commits.forget(markers))
+            self._end(commits.delete_markers_sql(markers))
         except psycopg2.Error as error:
-            LOG.info('Commit markers stay for a day: %s', str(error).strip())
+            LOG.info(
+                'Could not delete commit markers; they expire after one '
+                'day: %s',
+                str(error).strip(),
+            )
 
 
-def _begin_child() -> None:
-    """Keep no socket of the parent: when that is killed in a transaction, the
-    server would wait for the child, and everybody for the rows' locks."""
-    for each in list(_open):
-        if not each.closed:
-            each._leave_to_parent()
+def _after_fork_in_child() -> None:
+    """Detach a forked child from the parent's sockets.
+
+    Otherwise, if the parent is killed in a transaction, the child keeps the
+    session and its row locks alive.
+    """
+    for connection in list(_open):
+        if not connection.closed:
+            connection._detach_socket()
 
 
-os.register_at_fork(after_in_child=_begin_child)
+os.register_at_fork(after_in_child=_after_fork_in_child)
 
 
-def kind(seconds: float, certain: bool) -> type[Connection]:
-    """Return the class of an engine's connections."""
+def connection_class(seconds: float, certain: bool) -> type[Connection]:
+    """Return a ``Connection`` subclass for one SQLAlchemy engine.
+
+    :param seconds: timeout of one call to the server; 0 for none
+    :param certain: whether commits insert a marker row to resolve ambiguous
+        outcomes
+    """
     return type(
         'Connection', (Connection,), {'seconds': seconds, 'certain': certain}
     )

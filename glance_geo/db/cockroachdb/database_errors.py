@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What oslo.db has no errors for. They are its own kind of errors, so that
-every service treats them as the database's."""
+"""Exceptions that oslo.db lacks. They extend ``DBError``, so that every
+service handles them as database errors.
+"""
 
 from oslo_db import exception
 
@@ -9,17 +10,19 @@ class AmbiguousCommit(exception.DBError):
     """It is unknown whether a transaction was committed; never retried."""
 
 
-class Unanswered(exception.DBError):
-    """The cluster gave no answer in time: no quorum, or overload."""
+class ClusterTimeout(exception.DBError):
+    """The database cluster did not respond in time: no quorum, or overload."""
 
 
 class NeedsTransaction(exception.DBError):
-    """A read that was begun without a transaction has a second statement."""
+    """A read that started without a transaction must be retried in one."""
 
 
 class Committed(exception.DBError):
-    """A call that was committed goes on to read back what it wrote."""
+    """Signals that a call has committed and only its result remains to be
+    read.
+    """
 
 
-class ServerUnfit(exception.DBError):
-    """The server is no CockroachDB, or too old a one."""
+class UnsupportedServer(exception.DBError):
+    """The database server is not CockroachDB, or its version is too old."""

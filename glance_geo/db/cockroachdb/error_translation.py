@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The server's errors as oslo.db's, by SQLSTATE.
+"""Translates CockroachDB errors into oslo.db exceptions by SQLSTATE.
 
-oslo.db goes by texts, and by the dialect's name: without these, a
-serialization failure is an unknown error that nothing retries.
+oslo.db matches errors by message and dialect name. Without this filter, it
+would not recognize or retry a serialization failure.
 """
 
 import re
@@ -17,27 +17,31 @@ from glance_geo.db.cockroachdb import database_errors
 DIALECT = 'cockroachdb'
 
 _RETRY = ('40001', '40P01')
-# CockroachDB's own: range unavailable, connection between nodes lost,
-# and the time limit of a statement or a transaction.
-_UNANSWERED = ('58C00', '58C01', '57014', '25P03', '25P04')
+# CockroachDB's codes for an unavailable range, a lost connection between
+# nodes, and statement or transaction timeouts.
+_TIMEOUT_STATES = ('58C00', '58C01', '57014', '25P03', '25P04')
 _LOST = ('08', '57P')
 _KEY = re.compile(r'Key \((?P<columns>.*?)\)=\((?P<values>.*)\)', re.DOTALL)
 _ADVICE = (
     (
         'does not exist',
-        'create it, and let the user in, as the operator guide says',
+        'create it and grant the user access, as described in the operator '
+        'guide',
     ),
     ('certificate', 'check sslrootcert, sslcert and sslkey in the URL'),
     (
         'not support SSL',
-        'the nodes must serve TLS, or the URL say sslmode=disable',
+        'enable TLS on the database nodes, or set sslmode=disable in the URL',
     ),
     ('SSL error', 'check sslrootcert, sslcert and sslkey in the URL'),
     ('authentication failed', 'check user, password and certificate'),
-    ('license', 'leave the feature out, or enter a licence'),
-    ('refused', 'is the node up, and the port right?'),
+    ('license', 'disable the feature, or install a CockroachDB licence'),
+    (
+        'refused',
+        'check that the database node is running and the port is correct',
+    ),
 )
-# How libpq begins when it finds no server, which has no SQLSTATE.
+# Prefixes of libpq's connection errors, which have no SQLSTATE.
 _NO_CONNECTION = (
     'connection to server',
     'could not translate host',
@@ -56,7 +60,7 @@ def _first_line(error: BaseException) -> str:
 
 
 def explain(error: BaseException) -> str:
-    """Return one line for people: what failed, and what to do."""
+    """Return a one-line description of a database error, with advice if known."""
     cause = getattr(error, 'inner_exception', None) or error
     line = _first_line(cause).strip()
     for text, advice in _ADVICE:
@@ -70,22 +74,24 @@ def _columns(text: str) -> list[str]:
 
 
 def _duplicate(error: Any, diagnosis: Any) -> NoReturn:
-    found = _KEY.search(diagnosis.message_detail or '')
+    key_match = _KEY.search(diagnosis.message_detail or '')
     raise exception.DBDuplicateEntry(
-        _columns(found['columns']) if found else [diagnosis.constraint_name],
+        _columns(key_match['columns'])
+        if key_match
+        else [diagnosis.constraint_name],
         error,
-        found['values'] if found else None,
+        key_match['values'] if key_match else None,
     )
 
 
 def _reference(error: Any, diagnosis: Any) -> NoReturn:
     detail = diagnosis.message_detail or ''
-    found = _KEY.search(detail)
+    key_match = _KEY.search(detail)
     table = re.search(r'table "([^"]+)"', detail)
     raise exception.DBReferenceError(
         diagnosis.table_name,
         diagnosis.constraint_name,
-        found['columns'] if found else None,
+        key_match['columns'] if key_match else None,
         table[1] if table else None,
         error,
     )
@@ -94,9 +100,10 @@ def _reference(error: Any, diagnosis: Any) -> NoReturn:
 def translate(
     error: Any, match: Any, engine_name: str, is_disconnect: bool
 ) -> None:
-    """Raise oslo.db's error for a server's; return if there is none.
+    """Raise the oslo.db exception that matches a server error, if there is
+    one.
 
-    The signature is that of oslo.db's filters.
+    The signature is that of an oslo.db exception filter.
     """
     state = sqlstate(error)
     diagnosis: Any = getattr(getattr(error, 'orig', None), 'diag', None)
@@ -104,8 +111,8 @@ def translate(
         raise exception.DBDeadlock(error)
     if state == '40003':
         raise database_errors.AmbiguousCommit(error)
-    if state in _UNANSWERED:
-        raise database_errors.Unanswered(error)
+    if state in _TIMEOUT_STATES:
+        raise database_errors.ClusterTimeout(error)
     if state == '23505':
         _duplicate(error, diagnosis)
     if state == '23503':
@@ -121,7 +128,7 @@ def translate(
 
 
 def register() -> None:
-    """Register with oslo.db; may be repeated."""
+    """Register the CockroachDB exception filter with oslo.db. Idempotent."""
     global _registered
     if not _registered:
         exc_filters.filters(DIALECT, sa_exc.DBAPIError, r'.*')(translate)

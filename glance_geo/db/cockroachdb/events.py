@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells of retries and lost answers, for metrics.
+"""Reports retries and ambiguous commits to a listener, for metrics.
 
-The listener is one for the whole process, because SQLAlchemy makes our
-connections from a URL alone.
+The listener is process-wide, because SQLAlchemy creates connections from a URL
+alone.
 """
 
 from collections.abc import Callable
@@ -13,13 +13,14 @@ _listener: Callable[[SQLEvent], None] | None = None
 
 
 def listen(listener: Callable[[SQLEvent], None]) -> None:
-    """Have events told to a function that neither blocks nor fails. It
-    replaces the one before."""
+    """Set the process-wide listener for SQL events; it must not block or
+    raise.
+    """
     global _listener
     _listener = listener
 
 
-def tell(event: SQLEvent) -> None:
-    """Tell the listener, if there is one."""
+def emit(event: SQLEvent) -> None:
+    """Pass an SQL retry or commit event to the listener, if one is set."""
     if _listener is not None:
         _listener(event)

@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where the cluster keeps Glance's data: pure functions from regions to SQL.
+"""Generates the SQL that places Glance's data across CockroachDB regions.
 
-A node's region is what it was started with (``--locality=region=paris``).
-Zone configurations work in every version without a licence; what needs one is
-marked. Follows CockroachDB's documentation on replication controls and
-multi-region SQL.
+A node's region is set at startup (``--locality=region=paris``). Zone
+configurations need no licence; steps that need one are marked. Follows
+CockroachDB's documentation on replication controls and multi-region SQL.
 """
 
 import dataclasses
@@ -14,7 +13,7 @@ from collections.abc import Sequence
 from glance_geo.core import errors
 
 READ_REGIONS = 'SELECT region FROM [SHOW REGIONS FROM CLUSTER] ORDER BY region'
-#: Read at every site, and hardly ever written.
+#: Tables that every site reads and that are rarely written.
 GLOBAL_TABLES = (
     'metadef_namespaces',
     'metadef_objects',
@@ -24,7 +23,7 @@ GLOBAL_TABLES = (
     'metadef_namespace_resource_types',
     'alembic_version',
 )
-#: Their rows belong where they were written.
+#: Tables whose rows belong in the region that wrote them.
 ROW_TABLES = (
     'images',
     'image_properties',
@@ -41,9 +40,11 @@ _REGION = re.compile(r'[A-Za-z0-9][A-Za-z0-9_-]*')
 
 @dataclasses.dataclass(frozen=True)
 class Step:
-    """One statement of a plan.
+    """One SQL statement of a plan for placing a database across regions.
 
-    :ivar licensed: it needs a licence, and is only printed
+    :ivar reason: the statement's purpose, for the operator
+    :ivar licensed: the statement needs a CockroachDB licence, so it is printed
+        but not run
     """
 
     statement: str
@@ -52,7 +53,7 @@ class Step:
 
 
 def _name(text: str) -> str:
-    """Return an identifier in quotes."""
+    """Return a quoted SQL identifier."""
     return '"' + text.replace('"', '""') + '"'
 
 
@@ -60,7 +61,8 @@ def _checked(regions: Sequence[str], primary: str | None) -> str:
     for region in regions:
         if not _REGION.fullmatch(region):
             raise errors.ConfigurationInvalid(
-                f'region {region!r}: letters, digits, - and _ only'
+                f'invalid region name {region!r}: use only letters, digits, '
+                '- and _'
             )
     if not regions:
         raise errors.ConfigurationInvalid(
@@ -69,26 +71,26 @@ def _checked(regions: Sequence[str], primary: str | None) -> str:
         )
     if primary is not None and primary not in regions:
         raise errors.ConfigurationInvalid(
-            f'--primary {primary}: the cluster has regions '
-            f'{", ".join(regions)}'
+            f'--primary {primary} is not a region of the cluster; choose '
+            f'from: {", ".join(regions)}'
         )
     return primary or regions[0]
 
 
 def _zone(regions: Sequence[str], primary: str, near: bool) -> str:
-    """Return the settings of the database's zone."""
-    # A majority must outlive any one region.
+    """Return the settings of the database's zone configuration."""
+    # A majority must survive the loss of any one region.
     voters = 5 if len(regions) >= 5 else 3
     if len(regions) <= voters:
-        each = max(1, voters // len(regions))
-        wanted = {region: each for region in regions}
+        per_region = max(1, voters // len(regions))
+        voter_counts = {region: per_region for region in regions}
     else:
-        wanted = {primary: 1}  # the others spread by themselves
+        voter_counts = {primary: 1}  # CockroachDB places the others
     listed = ', '.join(
         f'+region={region}: {count}'
-        for region, count in sorted(wanted.items())
+        for region, count in sorted(voter_counts.items())
     )
-    # Where all lists may be old, each region has something to read.
+    # Follower reads need a replica in every region.
     replicas = max(voters, len(regions)) if near else voters
     settings = [f'num_replicas = {replicas}']
     if replicas > voters:
@@ -112,11 +114,13 @@ def plan(
     primary: str | None = None,
     near: bool = False,
 ) -> list[Step]:
-    """Return how to place a database over regions.
+    """Return the SQL steps that place a database across CockroachDB regions.
 
-    :param primary: where writes are decided; the first region by default
-    :param near: a replica to read in every region (for follower reads)
-    :raises ConfigurationInvalid: no regions, or an unknown primary one
+    :param primary: the region of the leaseholders, which coordinate writes; by
+        default the first
+    :param near: keep a replica in every region, for follower reads
+    :raises ConfigurationInvalid: no regions, an invalid name, or an unknown
+        primary region
     """
     primary = _checked(regions, primary)
     name = _name(database)
@@ -126,14 +130,14 @@ def plan(
             f'{_zone(regions, primary, near)}',
             f'leases at {primary}; '
             + (
-                'a majority outlives any one region'
+                'a majority survives the loss of any one region'
                 if len(regions) > 2
                 else f'{len(regions)} region(s): the loss of one '
                 'can stop writes'
             ),
         )
     ]
-    others = [region for region in regions if region != primary]
+    secondary_regions = [region for region in regions if region != primary]
     steps.append(
         Step(
             f'ALTER DATABASE {name} SET PRIMARY REGION {_name(primary)}',
@@ -147,20 +151,20 @@ def plan(
             'multi-region SQL',
             True,
         )
-        for region in others
+        for region in secondary_regions
     ]
     if len(regions) > 2:
         steps.append(
             Step(
                 f'ALTER DATABASE {name} SURVIVE REGION FAILURE',
-                'one region may be lost',
+                'survives the loss of one region',
                 True,
             )
         )
     steps += [
         Step(
             f'ALTER TABLE {_name(table)} SET LOCALITY GLOBAL',
-            'read everywhere at local speed',
+            'reads have local latency in every region',
             True,
         )
         for table in GLOBAL_TABLES
@@ -168,7 +172,7 @@ def plan(
     steps += [
         Step(
             f'ALTER TABLE {_name(table)} SET LOCALITY REGIONAL BY ROW',
-            'rows live where they were written',
+            'rows are stored in the region that wrote them',
             True,
         )
         for table in ROW_TABLES

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where SQLAlchemy finds this support: ``…?plugin=glance_geo`` in a URL, or
-``[database] connection_parameters = plugin=glance_geo``.
+"""The SQLAlchemy plugin that enables CockroachDB support.
 
-Any service that creates its engines through oslo.db can use it.
+Select it with ``?plugin=glance_geo`` in the URL, or with ``[database]
+connection_parameters = plugin=glance_geo``. Any service that creates its
+engines through oslo.db can use it.
 """
 
 import json
@@ -33,8 +34,8 @@ _LIBPQ = {
     'keepalives_count': '3',
     'tcp_user_timeout': '10000',
     'application_name': 'glance-geo',
-    # CockroachDB has none. To ask for it, libpq calls the library of
-    # Kerberos, whose lock stays taken in what is forked meanwhile.
+    # CockroachDB has no GSS encryption. To negotiate it, libpq calls the
+    # Kerberos library, whose lock would stay held in a child forked meanwhile.
     'gssencmode': 'disable',
 }
 _LOCAL = ('localhost', '127.0.0.1', '::1')
@@ -43,8 +44,8 @@ _LOCAL = ('localhost', '127.0.0.1', '::1')
 def _hosts(url: URL) -> list[str]:
     listed = url.query.get('host', ())
     names = [listed] if isinstance(listed, str) else list(listed)
-    found = [name for text in names for name in text.split(',')]
-    return found or ([url.host] if url.host else [])
+    hosts = [name for text in names for name in text.split(',')]
+    return hosts or ([url.host] if url.host else [])
 
 
 def _is_local(host: str) -> bool:
@@ -56,27 +57,29 @@ def _is_local(host: str) -> bool:
 
 
 def server_version(text: str) -> tuple[int, int] | None:
-    """Return (year, release) of a CockroachDB's version string, or None."""
-    found = re.search(r'CockroachDB.*? v?(\d+)\.(\d+)', text)
-    return (int(found[1]), int(found[2])) if found else None
+    """Parse a server version string into (year, release); None if it is not
+    CockroachDB.
+    """
+    match = re.search(r'CockroachDB.*? v?(\d+)\.(\d+)', text)
+    return (int(match[1]), int(match[2])) if match else None
 
 
 def check_server(text: str) -> None:
-    """Refuse servers that this support is not for.
+    """Check that the result of ``SELECT version()`` names a supported
+    CockroachDB.
 
-    :raises ServerUnfit: in one line
+    :raises UnsupportedServer: the server is another product, or too old
     """
     version = server_version(text)
     if version is None:
-        raise database_errors.ServerUnfit(
+        raise database_errors.UnsupportedServer(
             ValueError(
-                'the server is no CockroachDB but '
-                f'"{text.partition(",")[0]}": '
-                f'use its own URL scheme'
+                'the database server is not CockroachDB but '
+                f'"{text.partition(",")[0]}": use that product\'s URL scheme'
             )
         )
     if version < _OLDEST:
-        raise database_errors.ServerUnfit(
+        raise database_errors.UnsupportedServer(
             ValueError(
                 f'CockroachDB {version[0]}.{version[1]} is too old: '
                 f'{_OLDEST[0]}.{_OLDEST[1]} or later is needed'
@@ -85,26 +88,27 @@ def check_server(text: str) -> None:
 
 
 def parameters(url: str, present: str, seconds: float) -> str:
-    """Return ``connection_parameters`` that name this plugin.
+    """Return a ``[database] connection_parameters`` value that enables this
+    plugin.
 
-    What the operator gave there, or in the URL, stays as it is.
+    Settings in the URL or the existing parameters take precedence.
 
-    :param present: those that the operator gave
-    :param seconds: the time limit of a statement
+    :param present: the configured parameters, as a query string
+    :param seconds: the default statement timeout
     """
-    given = parse_qs(present) | parse_qs(url.partition('?')[2])
-    more = (
+    configured = parse_qs(present) | parse_qs(url.partition('?')[2])
+    additions = (
         []
-        if 'glance_geo' in given.get('plugin', ())
+        if 'glance_geo' in configured.get('plugin', ())
         else ['plugin=glance_geo']
     )
-    if 'geo_statement_timeout' not in given:
-        more.append(f'geo_statement_timeout={seconds:g}')
-    return '&'.join(filter(None, (present, *more)))
+    if 'geo_statement_timeout' not in configured:
+        additions.append(f'geo_statement_timeout={seconds:g}')
+    return '&'.join(filter(None, (present, *additions)))
 
 
-def named(url: URL) -> URL:
-    """Return a URL that names this plugin, beside others that it names."""
+def with_plugin(url: URL) -> URL:
+    """Return a database URL with ``plugin=glance_geo`` added if it is missing."""
     plugins = url.query.get('plugin', ())
     if 'glance_geo' in ((plugins,) if isinstance(plugins, str) else plugins):
         return url
@@ -112,19 +116,22 @@ def named(url: URL) -> URL:
 
 
 class CockroachDBPlugin(CreateEnginePlugin):
-    """Prepares an engine of the ``cockroachdb`` dialect.
+    """SQLAlchemy plugin that sets up timeouts and safe commits for
+    CockroachDB.
 
-    URL arguments: ``geo_statement_timeout`` (seconds, default 10, 0: none)
-    and ``geo_certain_commits`` (default 1).
+    URL arguments: ``geo_statement_timeout`` (seconds; default 10, 0 for none)
+    and ``geo_certain_commits`` (default 1; 0 disables the resolution of
+    ambiguous commits).
 
-    :raises ArgumentError: for an engine of another dialect
+    :raises ArgumentError: the dialect is not ``cockroachdb``, or the timeout
+        is invalid
     """
 
     def __init__(self, url: URL, kwargs: dict[str, Any]):
         super().__init__(url, kwargs)
         if url.get_backend_name() != 'cockroachdb':
             raise exc.ArgumentError(
-                'plugin=glance_geo is for cockroachdb:// URLs; this is '
+                'plugin=glance_geo requires a cockroachdb:// URL, not '
                 f'{url.drivername}://'
             )
         error_translation.register()
@@ -133,28 +140,28 @@ class CockroachDBPlugin(CreateEnginePlugin):
         self._wants_certainty = (
             url.query.get('geo_certain_commits', '1') != '0'
         )
-        self._kind = connection.kind(
+        self._kind = connection.connection_class(
             seconds + _GRACE_SECONDS if seconds else 0.0, False
         )
         arguments = kwargs.setdefault('connect_args', {})
         arguments['connection_factory'] = self._kind
         self._libpq(url, arguments, seconds)
-        # What oslo.db sets for PostgreSQL by the URL's name.
+        # oslo.db sets these only for PostgreSQL URLs.
         kwargs.setdefault('json_serializer', json.dumps)
         kwargs.setdefault('json_deserializer', json.loads)
 
     @staticmethod
     def _seconds(url: URL) -> float:
-        given = url.query.get('geo_statement_timeout', _STATEMENT_SECONDS)
+        value = url.query.get('geo_statement_timeout', _STATEMENT_SECONDS)
         try:
-            seconds = float(given)  # type: ignore[arg-type]
+            seconds = float(value)  # type: ignore[arg-type]
             if seconds >= 0:
                 return seconds
         except (TypeError, ValueError):
             pass
         raise exc.ArgumentError(
-            f'geo_statement_timeout={given}: say once '
-            'how many seconds, 0 for no limit'
+            f'geo_statement_timeout={value} is invalid: specify a single '
+            'number of seconds, or 0 for no limit'
         )
 
     @staticmethod
@@ -179,8 +186,8 @@ class CockroachDBPlugin(CreateEnginePlugin):
                     str(url.query.get('options', '')),
                     '-c default_transaction_isolation=serializable',
                     f'-c statement_timeout={limit}',
-                    # Rows would stay locked by a client that is stopped, or
-                    # whose socket a forked process keeps.
+                    # Otherwise rows stay locked by a client that is suspended,
+                    # or whose socket a forked process holds.
                     f'-c idle_in_transaction_session_timeout={limit}',
                 ),
             )
@@ -199,32 +206,37 @@ class CockroachDBPlugin(CreateEnginePlugin):
     def handle_pool_kwargs(
         self, pool_cls: Any, pool_args: dict[str, Any]
     ) -> None:
-        # The socket tells whether the server has closed it; only a long
-        # idle connection is worth a round trip.
+        # The socket shows whether the server has closed it. Only a long-idle
+        # connection is worth a ping.
         pool_args['pre_ping'] = False
 
     def engine_created(self, engine: Any) -> None:
         event.listen(engine, 'connect', self._connected)
         event.listen(engine, 'checkout', self._checked_out)
-        # SQLAlchemy asks nobody about a connection that can't be made,
-        # unless somebody listens to the dialect itself.
+        # SQLAlchemy passes connect errors to handlers only if the dialect
+        # itself has a listener.
         event.listen(engine.dialect, 'handle_error', lambda context: None)
 
-    def _connected(self, made: Any, record: Any) -> None:
+    def _connected(self, dbapi_connection: Any, record: Any) -> None:
         if self._ready:
             return
-        check_server(made.ask('SELECT version()')[0])
+        check_server(dbapi_connection.ask('SELECT version()')[0])
         if self._wants_certainty:
-            self._kind.certain = commits.prepare(made.ask)
+            self._kind.certain = commits.prepare(dbapi_connection.ask)
         self._ready = True
 
     @staticmethod
-    def _checked_out(found: Any, record: Any, proxy: Any) -> None:
+    def _checked_out(dbapi_connection: Any, record: Any, proxy: Any) -> None:
         try:
-            lost = found.is_lost()
-            if not lost and time.monotonic() - found.used > _IDLE_SECONDS:
-                found.ask('SELECT 1')
-        except Exception as error:  # whatever it is, connect anew
+            lost = dbapi_connection.is_lost()
+            if (
+                not lost
+                and time.monotonic() - dbapi_connection.used > _IDLE_SECONDS
+            ):
+                dbapi_connection.ask('SELECT 1')
+        except Exception as error:  # reconnect after any error
             raise exc.DisconnectionError(str(error)) from error
         if lost:
-            raise exc.DisconnectionError('the server closed the connection')
+            raise exc.DisconnectionError(
+                'the database server closed the connection'
+            )

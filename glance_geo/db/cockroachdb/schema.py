@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bringing up and upgrading the schema of Glance's database.
+"""Creates, upgrades and checks Glance's database schema on CockroachDB.
 
-By Glance's own migrations; ``connection`` makes each change of the schema by
-itself, as CockroachDB wants it, so that a run that was interrupted leaves
-changes behind that the next one finds made, and passes over.
+Glance's own migrations are used. ``connection`` commits each schema change
+separately, as CockroachDB requires, and a rerun skips the changes that an
+interrupted run has applied.
 """
 
 import dataclasses
@@ -20,8 +20,8 @@ from glance_geo.db.cockroachdb import call_context, commits, plugin
 
 LOG = logging.getLogger(__name__)
 
-# What Ocata's data migration does. Glance's own is never run from an older
-# release than the one before, and does not commit what it does.
+# The equivalent of the Ocata data migration. Glance runs its own only when
+# upgrading from the previous release, and does not commit it.
 _VISIBILITY = (
     "UPDATE images SET visibility = 'public' "
     'WHERE is_public AND visibility IS NULL',
@@ -35,9 +35,11 @@ _VISIBILITY = (
 
 @dataclasses.dataclass(frozen=True)
 class Revisions:
-    """Where a database's schema is, and where Glance wants it.
+    """The database's Alembic revisions, and those that Glance requires.
 
-    :ivar present: alembic's heads; none: no schema
+    :ivar present: the database's current heads; empty if it has no schema
+    :ivar expand: the required head of the expand branch
+    :ivar contract: the required head of the contract branch
     """
 
     present: tuple[str, ...]
@@ -46,13 +48,14 @@ class Revisions:
 
     @property
     def current(self) -> bool:
+        """Whether the database schema is up to date."""
         return self.contract in self.present
 
 
 def revisions() -> Revisions:
-    """Return the revisions of the configured database.
+    """Return the configured database's current and required schema revisions.
 
-    :raises DBError: it can't be reached
+    :raises DBError: the database is unreachable
     """
     return Revisions(
         tuple(sorted(alembic_migrations.get_current_alembic_heads())),
@@ -61,32 +64,32 @@ def revisions() -> Revisions:
     )
 
 
-def sync(engine: Any, told: Callable[[str], None]) -> None:
-    """Bring the schema to what the installed Glance wants.
+def sync(engine: Any, report: Callable[[str], None]) -> None:
+    """Create or upgrade the database schema for the installed Glance release.
 
-    May be repeated, also after it was killed. Not beside a running
-    glance-api of another release.
+    Safe to run again after an interruption. Do not run it while a glance-api
+    of another release is running.
 
-    :param told: told each step, in words
+    :param report: called with a description of each step
     """
-    # Glance's triggers are for upgrades while it runs, on MySQL.
+    # Glance's triggers are only for rolling upgrades on MySQL.
     from glance.cmd import manage
 
     manage.USE_TRIGGERS = False
     with call_context.within(call_context.CallContext(resuming=True)):
-        wanted = revisions()
-        if not wanted.current:
+        target = revisions()
+        if not target.current:
             config = alembic_migrations.get_alembic_config()
-            told(f'expanding to {wanted.expand}')
-            alembic.upgrade(config, wanted.expand)
-            told('moving data')
+            report(f'expanding to {target.expand}')
+            alembic.upgrade(config, target.expand)
+            report('moving data')
             _move_data(engine)
-            told(f'contracting to {wanted.contract}')
-            alembic.upgrade(config, wanted.contract)
+            report(f'contracting to {target.contract}')
+            alembic.upgrade(config, target.contract)
         with engine.connect() as connection:
             connection.execute(sa.text(commits.CREATE))
             connection.commit()
-    told('up to date')
+    report('up to date')
 
 
 def _move_data(engine: Any) -> None:
@@ -106,36 +109,41 @@ def _tables() -> Iterator[sa.Table]:
 
 
 def differences(engine: Any) -> list[str]:
-    """Return what Glance's models want and the database lacks, in words."""
-    found = []
+    """Describe each table, column and index of Glance that the database lacks."""
+    problems = []
     inspector = sa.inspect(engine)
     present = set(inspector.get_table_names())
     for table in _tables():
         if table.name not in present:
-            found.append(f'table {table.name} is missing')
+            problems.append(f'table {table.name} is missing')
             continue
         columns = {
             column['name'] for column in inspector.get_columns(table.name)
         }
         for column in table.columns:
             if column.name not in columns:
-                found.append(f'column {table.name}.{column.name} is missing')
+                problems.append(
+                    f'column {table.name}.{column.name} is missing'
+                )
         indexes = {
             index['name'] for index in inspector.get_indexes(table.name)
         }
-        found += [
+        problems += [
             f'index {index.name} of table {table.name} is missing'
             for index in table.indexes
             if index.name not in indexes
         ]
-    return found
+    return problems
 
 
 @dataclasses.dataclass(frozen=True)
 class Finding:
-    """One thing that ``check`` looked at.
+    """The result of one database check.
 
-    :ivar advice: what to do, '' if all is well
+    :ivar subject: the item that was checked, such as ``server`` or
+        ``revision``
+    :ivar state: the observed value
+    :ivar advice: how to fix the problem; empty if the check passed
     """
 
     what: str
@@ -144,9 +152,9 @@ class Finding:
 
 
 def check(engine: Any) -> Iterator[Finding]:
-    """Yield what was looked at in a database, and whether it is well.
+    """Check the server, isolation level and schema, and yield each result.
 
-    :raises DBError: it can't be reached, or is no CockroachDB
+    :raises DBError: the database is unreachable or is not CockroachDB
     """
     with engine.connect() as connection:
         version = connection.execute(sa.text('SELECT version()')).scalar()
@@ -163,17 +171,19 @@ def check(engine: Any) -> Iterator[Finding]:
         level,
         ''
         if level.lower() == 'serializable'
-        else 'this support needs serializable: do not set another in the URL',
+        else 'serializable isolation is required: remove any other level '
+        'from the URL',
     )
-    found = revisions()
+    schema_revisions = revisions()
     yield Finding(
         'revision',
-        ', '.join(found.present) or 'none',
+        ', '.join(schema_revisions.present) or 'none',
         ''
-        if found.current
-        else f'run "glance-geo db sync": Glance wants {found.contract}',
+        if schema_revisions.current
+        else 'run "glance-geo db sync": Glance requires revision '
+        f'{schema_revisions.contract}',
     )
-    for text in differences(engine) if found.present else ():
+    for text in differences(engine) if schema_revisions.present else ():
         yield Finding('schema', text, 'run "glance-geo db sync"')
     markers = sa.inspect(engine).has_table(commits.TABLE)
     yield Finding(
@@ -181,6 +191,6 @@ def check(engine: Any) -> Iterator[Finding]:
         'kept' if markers else 'none',
         ''
         if markers
-        else 'run "glance-geo db sync" as the owner of the '
-        'database, or lost answers stay ambiguous',
+        else 'run "glance-geo db sync" as the owner of the database; '
+        'otherwise ambiguous commits cannot be resolved',
     )

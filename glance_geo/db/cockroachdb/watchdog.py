@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ends calls that a silent server keeps waiting.
+"""Aborts database calls to an unresponsive server.
 
-Timeouts of the server need a server that lives, and TCP's a peer whose kernel
-does not: a stopped process, or a proxy that swallows, answers neither.
+Statement timeouts need a working server, and TCP timeouts need a peer that
+stops acknowledging. Neither detects a suspended process or a proxy that
+discards data.
 """
 
 import os
@@ -12,11 +13,13 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-_LOOK_SECONDS = 0.25
+_POLL_SECONDS = 0.25
 
 
 class Watchdog:
-    """Shuts the sockets of calls that take too long; for one process."""
+    """Aborts this process's overdue database calls by shutting down their
+    sockets.
+    """
 
     def __init__(self) -> None:
         self._calls: dict[object, tuple[float, int]] = {}
@@ -25,7 +28,12 @@ class Watchdog:
 
     @contextmanager
     def over(self, descriptor: int, seconds: float) -> Iterator[None]:
-        """Watch a call on a socket; 0 seconds: without limit."""
+        """Shut down a socket if the ``with`` block lasts longer than
+        ``seconds``.
+
+        :param descriptor: the socket's file descriptor
+        :param seconds: the timeout; 0 for none
+        """
         if not seconds:
             yield
             return
@@ -45,7 +53,7 @@ class Watchdog:
 
     def _watch(self) -> None:
         while True:
-            time.sleep(_LOOK_SECONDS)
+            time.sleep(_POLL_SECONDS)
             now = time.monotonic()
             with self._lock:
                 if not self._calls:
@@ -59,9 +67,10 @@ class Watchdog:
 
     @staticmethod
     def _shut(descriptor: int) -> None:
-        # Under the lock: the call is still waiting, the descriptor its own.
+        # The lock is held, so the call is still waiting and owns the
+        # descriptor.
         try:
-            with socket.socket(fileno=os.dup(descriptor)) as its:
-                its.shutdown(socket.SHUT_RDWR)
+            with socket.socket(fileno=os.dup(descriptor)) as duplicate:
+                duplicate.shutdown(socket.SHUT_RDWR)
         except OSError:
             pass

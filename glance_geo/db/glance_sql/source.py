@@ -54,7 +54,7 @@ class SQLSource:
         if parsed_url.get_backend_name() == 'cockroachdb':
             from glance_geo.db.cockroachdb import plugin
 
-            parsed_url = plugin.named(parsed_url)
+            parsed_url = plugin.with_plugin(parsed_url)
         self._engine = sa.create_engine(parsed_url, **options)
 
     @classmethod

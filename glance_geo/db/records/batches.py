@@ -18,13 +18,13 @@ from glance_geo.core.records.vectors import Vector
 from glance_geo.core.topology import incarnation_site, pruned_key
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.change_feed import ChangeIndexPoller
-from glance_geo.db.records.stability_rounds import Rounds
+from glance_geo.db.records.stability_rounds import StabilityTracker
 from glance_geo.db.records.vectors import CHANGED
 
 _BATCH = 200
 
 
-class RecordPages(Rounds):
+class RecordPages(StabilityTracker):
     """Record store layer that returns records and their digests in pages."""
 
     def __init__(

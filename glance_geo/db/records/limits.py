@@ -13,7 +13,7 @@ from glance_geo.core.records.limits import Limits
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.records import index_terms
-from glance_geo.db.records.usage import Tally
+from glance_geo.db.records.usage import ProjectUsageCache
 from glance_geo.disk import free_space
 
 # Bytes of the database's disk reserved for deletions and status changes.
@@ -71,7 +71,7 @@ class WriteLimiter:
     ):
         self._backend = backend
         self._limits = size_limits
-        self._projects = Tally(self._count, now)
+        self._projects = ProjectUsageCache(self._count, now)
 
     def check(
         self,

@@ -235,7 +235,7 @@ class RecordStore(RecordCollector):
         # Cache the result: a site that has synced once stays synced while its
         # data exists.
         self._may_be_isolated = self._may_be_isolated and not (
-            self.replicates or self._has_met()
+            self.replicates or self._has_synced()
         )
         return Creation(
             hlc + collisions.ISOLATED_OFFSET if self._may_be_isolated else hlc,

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a site does when its data went backwards: a backup put back, a disk
-rolled back, an engine emptied."""
+"""Detection of, and recovery from, a rollback of a site's metadata.
+
+A rollback is a restored backup, a reverted disk or an emptied backend. The
+site then starts a new incarnation, so that it does not reuse sequence numbers.
+"""
 
 import contextlib
 import logging
@@ -24,40 +27,44 @@ from glance_geo.db.records.writers import NumberingWriter
 LOG = logging.getLogger(__name__)
 
 _AHEAD_MAXIMUM = 1 << 40
-"""No site loses so many writes: who claims it is not believed."""
+"""A claim that this many writes were lost is implausible and is ignored."""
 
-# Each claim costs the site a name, and a while without writes.
+# Each rollback claim forces a new incarnation and blocks writes for a while.
 _CLAIMS_MAXIMUM = 20
 _CLAIMS_SECONDS = 86_400.0
-_PASSED_ON = ''
-"""Account of the claims that their teller may have from somebody else."""
+_RELAYED = ''
+"""Rate limit key for rollback claims that a peer may only have relayed."""
 
 
-def _why(seen: Mapping[str, int], mine: Context, name: str) -> str:
-    """Say what another site knows of this one that is not here."""
+def _describe_rollback(
+    seen: Mapping[str, int], local_vector: Context, name: str
+) -> str:
+    """Describe a peer's evidence of a rollback, as a clause for a message."""
     if name not in seen or name == pruned_key(incarnation_site(name)):
-        return 'knows that it began anew since'
+        return 'has seen a later incarnation of this site'
     return (
-        f'has seen its write {vectors.gapless(seen[name])}, and '
-        f'{vectors.gapless(mine.get(name, 0))} is its last'
+        f'has seen write {vectors.gapless(seen[name])} of this site, but the '
+        f'last local write is {vectors.gapless(local_vector.get(name, 0))}'
     )
 
 
-class Restores(RecordVectors):
-    """Notices that this site's data is an older copy."""
+class RollbackDetector(RecordVectors):
+    """Record store layer that detects a rolled-back database and recovers from
+    it.
+    """
 
     def __init__(
-        self, engine: MetadataBackend, site: str, fence_dir: str | None = None
+        self, backend: MetadataBackend, site: str, fence_dir: str | None = None
     ):
         self._claims: dict[str, list[float]] = {}
-        self._sought: dict[str, int] = {}
-        super().__init__(engine, site, fence_dir)
+        self._requested_counters: dict[str, int] = {}
+        super().__init__(backend, site, fence_dir)
 
     def renew_incarnation(self) -> str:
-        """Number writes under a new name from now on.
+        """Start a new incarnation (writer name) for this site and return it.
 
-        Needed when peers know writes of this incarnation that are not here:
-        the data was restored, and its next numbers were used before.
+        This is required after a restore, when the next sequence numbers of the
+        current incarnation may already have been used.
         """
         if isinstance(self._writer, writers.NumberingWriter):
             self._writer.renew()
@@ -67,91 +74,112 @@ class Restores(RecordVectors):
 
     @property
     def stale_reason(self) -> str:
-        """Why this site must take in what others have before it writes;
-        '' if it need not."""
+        """Why this site must catch up with a peer before it writes; '' if it
+        is up to date.
+        """
         if self.numbered:
             self._writer.refresh()
         return self._writer.identity.behind
 
     def insist(self) -> None:
-        """Write without what other sites have, until one is reached."""
+        """Allow writes at a rolled-back site before it has caught up with a
+        peer.
+        """
         if isinstance(self._writer, NumberingWriter):
             self._writer.insist()
 
     def mark_caught_up(self) -> None:
-        """What another site has is here: write again."""
+        """Record that a rolled-back site has caught up with a peer, and allow
+        writes.
+        """
         if isinstance(self._writer, NumberingWriter):
             LOG.info(
-                'Site %s has what another one has: it writes again', self.site
+                'Site %s has caught up with a peer and accepts writes again',
+                self.site,
             )
             self._writer.mark_caught_up()
 
     @contextlib.contextmanager
-    def restoring(self, seen: Context, why: str) -> Iterator[None]:
-        """Take in a backup of this site, within; may be repeated.
+    def restoring(self, seen: Context, reason: str) -> Iterator[None]:
+        """Return a context manager within which a backup of this site is
+        loaded.
 
-        The site goes on under a new name, and writes nothing before all of the
-        backup is here; nor, where other sites may know what is newer, before
-        it has taken that in.
+        The site starts a new incarnation and rejects local writes until the
+        backup is loaded. If other sites may have newer data, writes stay
+        blocked until the site has caught up. An interrupted restore can be run
+        again.
 
-        :param seen: up to where the backup has all writes
-        :param why: the site is behind until then, as operators are told
+        :param seen: the backup's version vector
+        :param reason: shown to operators while writes are blocked
         """
         assert isinstance(self._writer, NumberingWriter)
         self._writer.renew(
-            why, self._last_order((*seen, self.incarnation), seen)
+            reason, self._last_order((*seen, self.incarnation), seen)
         )
         yield
         self.advance(seen)
-        if not self._mourned():
+        if not self._needs_catch_up():
             self._writer.mark_caught_up()
 
     def replicated_position(self) -> tuple[str, int]:
-        """Return the incarnation, and a number up to which another site had
-        its writes when this data knew of it: so far each was given out once.
+        """Return the current incarnation and its last sequence number known to
+        be replicated.
 
-        What comes with a higher one must not meet what is here before the
-        sender was ``heard``: if numbers were given out twice, one write
-        would pass for having seen the other.
+        Numbers up to this one were certainly issued only once. Call
+        ``detect_rollback`` before merging a record with a higher number: if a
+        number was reused, one write would appear to supersede the other.
+
+        :returns: ('', 0) if the backend does not number writes or replicates
+            by itself
         """
         if not self.numbered or self.replicates:
             return '', 0
-        done = self.round('done')
-        number = 0 if done is None else done.least.get(self.incarnation, 0)
+        completed_round = self.round('done')
+        number = (
+            0
+            if completed_round is None
+            else completed_round.least.get(self.incarnation, 0)
+        )
         return self.incarnation, 0 if vectors.is_sealed(number) else number
 
-    def _own(self, seen: Mapping[str, int]) -> list[str]:
-        """Return the incarnations of this site, of some."""
+    def _own_incarnations(self, seen: Mapping[str, int]) -> list[str]:
+        """Return the incarnations in a version vector that belong to this
+        site.
+        """
         prefix = f'{self.site}.'
         return [name for name in seen if name.startswith(prefix)]
 
-    def _more(self, seen: Mapping[str, int], mine: Context) -> Iterator[str]:
-        """Yield the incarnations of this site of which another one has seen
-        more than is here."""
-        for name in self._own(seen):
+    def _lagging_incarnations(
+        self, seen: Mapping[str, int], local_vector: Context
+    ) -> Iterator[str]:
+        """Yield this site's incarnations for which a peer has seen more writes
+        than exist locally.
+        """
+        for name in self._own_incarnations(seen):
             number = seen[name]
-            here = vectors.gapless(mine.get(name, 0))
-            ahead = vectors.gapless(number) - here
+            local_counter = vectors.gapless(local_vector.get(name, 0))
+            ahead = vectors.gapless(number) - local_counter
             if ahead >= _AHEAD_MAXIMUM:
                 LOG.warning(
-                    'Nobody can have seen write %d of %s: %d is its last here',
+                    'Ignoring an implausible claim of write %d of '
+                    'incarnation %s: the last local write is %d',
                     number,
                     name,
-                    here,
+                    local_counter,
                 )
             elif ahead > 0 or (
                 vectors.is_sealed(number) and name == self._writer.incarnation
             ):
-                # One that this site once closed is not its present one.
+                # A sealed incarnation cannot be the current one.
                 yield name
         if Vector(seen).has_pruned(self._writer.incarnation):
-            # Nor is one that it declared settled.
+            # A pruned incarnation cannot be the current one either.
             yield self._writer.incarnation
 
     def _last_order(
         self, names: Iterable[str], seen: Mapping[str, int]
     ) -> int:
-        """Return the highest order that an incarnation of this site has."""
+        """Return the highest ordinal among this site's incarnations."""
         return max(
             seen.get(pruned_key(self.site), 0),
             *(
@@ -161,9 +189,8 @@ class Restores(RecordVectors):
             ),
         )
 
-    def _is_heeded(self, account: str) -> bool:
-        """Count how often this site had to begin anew; say whether it still
-        does: no site's data goes backwards so often."""
+    def _accept_claim(self, account: str) -> bool:
+        """Count a rollback claim; return False if the daily limit is exceeded."""
         now = time.monotonic()
         claims = [
             at
@@ -178,70 +205,90 @@ class Restores(RecordVectors):
     def detect_rollback(
         self, seen: Mapping[str, int], peer: str, relayed: bool = False
     ) -> bool:
-        """Compare what another site has seen of this one with what is here.
+        """Detect a rollback by comparing a peer's version vector with the
+        local one.
 
-        If it has seen more, this data is an older copy: the next numbers may
-        have been used before. The site goes on under a new name, writes anew
-        what has such a number, and takes in what others have before it
-        writes anything else.
+        If the peer has seen writes of this site that are missing locally,
+        sequence numbers may have been reused. The site then starts a new
+        incarnation, renumbers the affected writes, and blocks local writes
+        until it has caught up.
 
-        :param relayed: the other site tells it as it heard it, unchecked
-        :returns: whether this was found now and took numbers back, so that
-            what this site's vector said before no longer holds
-        :raises PeerMisbehaved: the other site says so again and again
+        :param seen: the peer's version vector
+        :param relayed: the peer forwards the vector from other sites,
+            unverified
+        :returns: True if writes were renumbered, which invalidates version
+            vectors that this site reported earlier
+        :raises PeerMisbehaved: the peer claims rollbacks too often
         """
         if (
             not isinstance(self._writer, NumberingWriter)
             or self.replicates
-            or not self._own(seen)
+            or not self._own_incarnations(seen)
         ):
             return False
-        mine = self.vector()
-        known = self._writer.identity
-        # A former name is looked for once: what nobody sends any more would
-        # make this site begin anew with each exchange.
-        more = [
+        local_vector = self.vector()
+        identity = self._writer.identity
+        # Try only once to recover a former incarnation's writes. If no peer
+        # sends them, each sync would otherwise start a new incarnation.
+        lagging = [
             name
-            for name in self._more(seen, mine)
-            if name == known.incarnation
-            or vectors.gapless(seen[name]) > self._sought.get(name, 0)
+            for name in self._lagging_incarnations(seen, local_vector)
+            if name == identity.incarnation
+            or vectors.gapless(seen[name])
+            > self._requested_counters.get(name, 0)
         ]
-        if not more or known.behind and known.incarnation not in more:
+        if (
+            not lagging
+            or identity.behind
+            and identity.incarnation not in lagging
+        ):
             return False
-        # Nobody honest believes in writes under the present name before this
-        # site was asked. Of a former one it can't be asked: others pass on
-        # what they were told, and must not be refused for it.
-        is_own_word = known.incarnation in more and not relayed
-        is_heeded = self._is_heeded(peer if is_own_word else _PASSED_ON)
-        if is_own_word and not is_heeded:
+        # An honest peer verifies writes of the current incarnation with this
+        # site. It cannot verify those of a former one and only relays them, so
+        # it must not be rejected for such claims.
+        is_direct_claim = identity.incarnation in lagging and not relayed
+        is_accepted = self._accept_claim(peer if is_direct_claim else _RELAYED)
+        if is_direct_claim and not is_accepted:
             raise errors.PeerMisbehaved(
-                f'site {peer} says again and again that it knows writes of '
-                f'site {self.site} which are not here'
+                f'site {peer} repeatedly claims to have seen writes of site '
+                f'{self.site} that do not exist there'
             )
-        # What was here when the site left a name is no news afterwards.
-        self._sought.update(
+        # Writes that existed when an incarnation ended do not indicate another
+        # rollback.
+        self._requested_counters.update(
             {
                 name: max(
                     vectors.gapless(seen.get(name, 0)),
-                    vectors.gapless(mine.get(name, 0)),
+                    vectors.gapless(local_vector.get(name, 0)),
                 )
-                for name in more
+                for name in lagging
             }
         )
-        if not is_heeded:
+        if not is_accepted:
             return False
-        name = max(more, key=lambda name: (name == known.incarnation, name))
-        why = _why(seen, mine, name)
-        LOG.warning('Restored data? Site %s %s (%s)', peer, why, name)
+        name = max(
+            lagging, key=lambda name: (name == identity.incarnation, name)
+        )
+        reason = _describe_rollback(seen, local_vector, name)
+        LOG.warning(
+            'The metadata may have been restored from a backup: site %s %s '
+            '(incarnation %s)',
+            peer,
+            reason,
+            name,
+        )
         above = self.replicated_position()[1]
         self._writer.renew(
-            f'site {peer} {why}', self._last_order((*seen, *mine), seen)
+            f'site {peer} {reason}',
+            self._last_order((*seen, *local_vector), seen),
         )
-        if known.incarnation in more:
-            self._writer.renumber(known.incarnation, above)
-            # So far it is here under its old numbers; others bring the rest.
+        if identity.incarnation in lagging:
+            self._writer.renumber(identity.incarnation, above)
+            # Writes up to this point keep their old numbers. Peers supply the
+            # rest.
             self.local_state.change(
-                'vector', lambda present: {**present, known.incarnation: above}
+                'vector',
+                lambda present: {**present, identity.incarnation: above},
             )
             return True
         return False

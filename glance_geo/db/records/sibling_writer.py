@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Dots of writes on engines that take every put and keep siblings."""
+"""Assigns dots to writes on backends that keep concurrent values (siblings)."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ from glance_geo.db.records.incarnations import (
 _ATTEMPTS = 20
 
 
-class _Memory:
-    """What one process writes under a name."""
+class _ProcessState:
+    """One process's incarnation, counter and the records written under it."""
 
     def __init__(self, site: str):
         self._site = site
@@ -42,10 +42,11 @@ class _Memory:
             self.written: dict[str, Record] = {}
 
     def next(self, remember: int) -> WriteName:
-        """Return a name and its next number, in one step: a number of one
-        name given under another would be given twice.
+        """Return the incarnation and its next counter atomically, so that no
+        dot is issued twice.
 
-        :param remember: how many records, before the next name
+        :param remember: number of cached records at which a new incarnation
+            starts
         """
         with self._lock:
             if len(self.written) >= remember:
@@ -55,82 +56,103 @@ class _Memory:
 
 
 class SiblingWriter:
-    """Writes of one process, on an engine that refuses none.
+    """Writes records to a backend that keeps concurrent values (siblings).
 
-    A context vector is exact only if whoever writes under one name has seen
-    its own earlier writes of a record. No quorum ensures that while nodes
-    are down, so each process has a name of its own, writes one key at a time
-    and remembers what it wrote. When that gets too much, it takes a new name.
+    A version vector is exact only if each writer sees its own earlier writes
+    of a record, which quorums do not guarantee while nodes are down. Each
+    process therefore has its own incarnation (writer name), serializes writes
+    per key, and caches the records that it wrote. When the cache is full, it
+    starts a new incarnation.
     """
 
     numbered = False
     identity = Identity('', '')
     remember = 2000
-    """How many records, before the next name."""
+    """Number of cached records at which a new incarnation starts."""
 
-    def __init__(self, engine: MetadataBackend, site: str):
-        self._engine = engine
+    def __init__(self, backend: MetadataBackend, site: str):
+        self._backend = backend
         self._site = site
-        # Two children of a fork must not write under one name.
-        self._memories = forks.PerProcess(lambda: _Memory(site))
+        # Forked processes must not share an incarnation.
+        self._memories = forks.PerProcess(lambda: _ProcessState(site))
 
     def refresh(self) -> None:
+        """Start a new incarnation for this process."""
         self._memories.get().rename()
 
     def check(self) -> None:
-        """A site whose engine replicates writes whenever the engine can."""
+        """Do nothing: a self-replicating backend never needs writes to be
+        blocked.
+        """
 
     @property
     def incarnation(self) -> str:
+        """The name under which this process numbers its writes."""
         return self._memories.get().name
 
     @contextmanager
     def writing(self, key: str) -> Iterator[None]:
+        """Return a context manager that serializes this process's writes to a
+        key.
+        """
         locks = self._memories.get().locks
         with locks[hash(key) % len(locks)]:
             yield
 
     def seen(self, key: str, record: Record | None) -> Record | None:
-        """Add what this process wrote, where a stale replica lacks it."""
-        mine = self._memories.get().written.get(key)
-        if mine is None:
+        """Merge this process's cached write of ``key`` into a possibly stale
+        read.
+        """
+        cached = self._memories.get().written.get(key)
+        if cached is None:
             return record
         if record is None:
-            return mine
-        if record.creation != mine.creation:
-            return collisions.reconcile(record, mine)[0]
-        return merge(record, mine)
+            return cached
+        if record.creation != cached.creation:
+            return collisions.reconcile(record, cached)[0]
+        return merge(record, cached)
 
     def name(self) -> WriteName:
-        """Return the name and the number of the next write."""
+        """Allocate the incarnation and sequence number for the next write."""
         return self._memories.get().next(self.remember)
 
     def put(
         self, after: Record, entry: Entry | None, name: WriteName
     ) -> Record:
-        # Remembered first: a put that fails may have been stored.
+        """Store a record and return it merged with any concurrent values.
+
+        :param entry: the backend entry on which the write is based, or None
+        """
+        # Cache the record first, because a failed put may still have been
+        # stored.
         self._memories.get().written[after.key] = after
-        done = self._engine.put(
+        result = self._backend.put(
             after.key,
             codec.encode(after),
             entry.token if entry else None,
             index_terms.best_effort_terms(after, numbered=False),
         )
-        return self.repair(after.key, done, after)
+        return self.repair(after.key, result, after)
 
-    def repair(self, key: str, done: PutResult, after: Record) -> Record:
-        """Unite siblings at a key, and with them their index terms."""
+    def repair(self, key: str, result: PutResult, after: Record) -> Record:
+        """Merge any concurrent values that a write left at a key, and store
+        the result.
+
+        :param result: the backend's response to the write
+        :param after: the record that was written
+        :returns: the merged record
+        """
         for _ in range(_ATTEMPTS):
-            if done.entry is None or len(done.entry.values) < 2:
+            if result.entry is None or len(result.entry.values) < 2:
                 return after
-            after, *aside = decode(done.entry)
-            if aside:
-                # The store moves them when it reads: nothing is lost here.
+            after, *displaced = decode(result.entry)
+            if displaced:
+                # The record store moves displaced records on the next read.
                 return after
-            done = self._engine.put(
+            result = self._backend.put(
                 key,
                 codec.encode(after),
-                done.entry.token,
+                result.entry.token,
                 index_terms.best_effort_terms(after, numbered=False),
             )
         return after

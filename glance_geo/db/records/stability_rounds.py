@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""This site's part in the rounds that find out what all sites have, and what
-follows from one that all were in: what may be forgotten, and what is closed.
+"""This site's part in stability rounds, which find the writes that all sites
+have.
 
-Closed are incarnations that ended with a gap. What only an audit or a torn
-pull brought of an incarnation lies beyond what is here of it whole. If it ends
-before the rest came (the site was restored, or did not return), the gap is
-never filled: what lies beyond would be sent with every pull, and its
-tombstones would wait, for ever. Once all sites have the same of it, there is
-nothing more to come.
+A completed round allows tombstone garbage collection and the sealing of
+incarnations that ended with a gap. An audit or an interrupted pull can deliver
+writes beyond the version vector. If their incarnation ends before the rest
+arrives (the site was restored or lost), the gap is never filled: those writes
+would be resent with every pull, and their tombstones kept for ever. Once all
+sites have the same writes, no more can arrive, and the incarnation is sealed.
 """
 
 import hashlib
@@ -29,108 +29,127 @@ from glance_geo.core.records.stability_rounds import (
 from glance_geo.core.topology import incarnation_order, incarnation_site
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.local_state import wall_ms
-from glance_geo.db.records.restores import Restores
+from glance_geo.db.records.restores import RollbackDetector
 from glance_geo.db.records.vectors import ROUND
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
 
-_GOING, _DONE, _ENTERED = 'going', 'done', 'entered'
-# Whoever has more beyond a gap still pulls what fills it.
+_CURRENT, _DONE, _ENTERED = 'going', 'done', 'entered'
+# A site with more writes than this beyond a gap is still filling the gap.
 _BEYOND_MAXIMUM = 10_000
 
 
-class Rounds(Restores):
-    """Takes part in rounds."""
+class StabilityTracker(RollbackDetector):
+    """Record store layer that runs stability rounds.
+
+    In a round, every site reports its version vector, which establishes the
+    writes that all sites have.
+    """
 
     def join_round(
         self, peer_round: Round | None, peer: str = '', begin: bool = False
     ) -> Round | None:
-        """Unite what is known here of the present round with what another
-        site knows, and enter it.
+        """Merge a peer's view of the current stability round and add this
+        site's report.
 
-        :param peer_round: None: the other site knows of none
-        :param begin: begin one if there is none, and something was written
-            since the last
-        :returns: the round as it is known now; None: there is none
-        :raises PeerMisbehaved: there can't be such a round
+        :param peer_round: the peer's view, or None if it knows of no round
+        :param begin: start a round if none is running and there were writes
+            since the last one
+        :returns: the updated round, or None if none is running
+        :raises PeerMisbehaved: the peer's round is impossible
         """
         if not self.numbered or self.replicates:
             return None
         if peer_round is not None:
             stability_rounds.check_number(peer_round, wall_ms() / 1000)
             self.detect_rollback(peer_round.wrote, peer, relayed=True)
-        mine, beyond = self.vector(), self._beyond()
+        local_vector, beyond = self.vector(), self._beyond()
         entry = RoundEntry(
             self.site,
-            mine,
-            {**beyond, **self._settling(mine, beyond)},
+            local_vector,
+            {**beyond, **self._pruning_digests(local_vector, beyond)},
             bool(self.stale_reason),
             {self.incarnation: self.engine.last_number()},
         )
-        sites = self._taking_part()
+        sites = self._member_names()
         now, ended = vectors.digest(entry.vector), self._ended_with_gaps(entry)
         before = after = RoundHistory()
 
         def change(present: dict[str, Any]) -> dict[str, Any]:
             nonlocal before, after
-            before = _kept(present)
+            before = _decode_history(present)
             begins = begin and (before.entered_digest != now or bool(ended))
             after = stability_rounds.advance(
                 before, peer_round, entry, sites, begins
             )
-            return present if after == before else _note(after)
+            return present if after == before else _encode_history(after)
 
         self.local_state.change(ROUND, change)
         if after.done and after.done != before.done:
-            self._close(after.done, ended, entry)
+            self._seal_and_prune(after.done, ended, entry)
         return after.current
 
-    def _taking_part(self) -> set[str]:
-        """Return the names of the sites that take part; none, if one can't be
-        read."""
+    def _member_names(self) -> set[str]:
+        """Return the member sites' names, or none if a site record is
+        unreadable.
+        """
         try:
             return {self.site, *self._members()}
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
-            INCIDENTS.failed('Finding out what all sites have', error)
+            INCIDENTS.failed(
+                'Listing the member sites for a stability round', error
+            )
             return set()
 
     def awaited_sites(self, sites: Collection[str]) -> list[str]:
-        """Return the sites, of some, that are not in the present round yet."""
-        going = self.round(_GOING)
-        return sorted({*sites} - (going.entered if going else frozenset()))
+        """Return which of ``sites`` have not reported in the current stability
+        round.
+        """
+        current_round = self.round(_CURRENT)
+        return sorted(
+            {*sites}
+            - (current_round.entered if current_round else frozenset())
+        )
 
     def reported_vector(self, site: str) -> Context | None:
-        """Return what a site had written when it said so last; None: it never
-        did."""
-        found = [
-            each
-            for which in (_DONE, _GOING)
-            if (each := self.round(which)) and site in each.entered
+        """Return the version vector of a site's own writes, as last reported.
+
+        :returns: None if the site is in neither the current nor the last
+            completed stability round
+        """
+        rounds = [
+            stability_round
+            for slot in (_DONE, _CURRENT)
+            if (stability_round := self.round(slot))
+            and site in stability_round.entered
         ]
-        if not found:
+        if not rounds:
             return None
         return {
             name: number
-            for each in found
-            for name, number in each.wrote.items()
+            for stability_round in rounds
+            for name, number in stability_round.wrote.items()
             if incarnation_site(name) == site
         }
 
-    # -- closing ----------------------------------------------------------
+    # -- sealing and pruning --
     def _beyond(self) -> dict[str, bytes]:
-        """Return, for each incarnation of which writes are here beyond what
-        is here whole, a digest of both; of closed ones too."""
-        mine = vectors.without_seals(self.vector())
+        """Return a digest for each incarnation with local writes beyond a gap.
+
+        The digest covers the vector entry and those writes. Sealed
+        incarnations are included.
+        """
+        local_vector = vectors.without_seals(self.vector())
         names = [
             index.removeprefix(index_terms.SEEN)
             for index in self.engine.indexes(index_terms.SEEN)
         ]
-        found, _ = self.engine.scan_and_get(
+        scans, _ = self.engine.scan_and_get(
             [
                 Range(
                     index_terms.SEEN + name,
-                    b'%016x' % (mine.get(name, 0) + 1),
+                    b'%016x' % (local_vector.get(name, 0) + 1),
                     limit=_BEYOND_MAXIMUM,
                 )
                 for name in names
@@ -138,24 +157,28 @@ class Rounds(Restores):
         )
         return {
             name: hashlib.blake2b(
-                repr((mine.get(name, 0), positions)).encode(), digest_size=8
+                repr((local_vector.get(name, 0), positions)).encode(),
+                digest_size=8,
             ).digest()
-            for name, positions in zip(names, found, strict=True)
+            for name, positions in zip(names, scans, strict=True)
             if 0 < len(positions) < _BEYOND_MAXIMUM
         }
 
-    def _settling(
-        self, mine: Context, beyond: Mapping[str, bytes]
+    def _pruning_digests(
+        self, local_vector: Context, beyond: Mapping[str, bytes]
     ) -> dict[str, bytes]:
-        """Return, for each site that had incarnations before its last one, a
-        digest of what is here of them; not where there are gaps.
+        """Return, per site, a digest of its ended incarnations, unless they
+        have gaps.
 
-        Of the last writes, not of the vector: a name that was lost before
-        anything was written under it has none, whatever number it began with.
+        The digest covers the last writes and not the vector, because an
+        incarnation that ended before its first write has no writes, whatever
+        its initial number.
         """
-        ended = vectors.ended_incarnations(mine)
-        names = [name for its in ended.values() for name in its]
-        found, _ = self.engine.scan_and_get(
+        ended = vectors.ended_incarnations(local_vector)
+        names = [
+            name for ended_names in ended.values() for name in ended_names
+        ]
+        scans, _ = self.engine.scan_and_get(
             [
                 Range(index_terms.SEEN + name, reverse=True, limit=1)
                 for name in names
@@ -163,27 +186,30 @@ class Rounds(Restores):
         )
         last = {
             name: int(positions[0][0][:16], 16)
-            for name, positions in zip(names, found, strict=True)
+            for name, positions in zip(names, scans, strict=True)
             if positions
         }
         # The vector need not name an incarnation with a gap: a single record
         # may be all that is left of an incarnation that a restore abandoned.
-        unclosed = [
-            name for name in beyond if not vectors.is_sealed(mine.get(name, 0))
+        unsealed = [
+            name
+            for name in beyond
+            if not vectors.is_sealed(local_vector.get(name, 0))
         ]
         return {
             topology.pruned_key(site): vectors.digest(
-                {name: last.get(name, 0) for name in its}
+                {name: last.get(name, 0) for name in ended_names}
             )[:8]
-            for site, its in ended.items()
-            if not any(_is_settled_with(name, its) for name in unclosed)
+            for site, ended_names in ended.items()
+            if not any(_is_pruned_with(name, ended_names) for name in unsealed)
         }
 
     def _ended_with_gaps(self, entry: RoundEntry) -> set[str]:
-        """Return the incarnations that ended, of those with gaps.
+        """Return the incarnations that have gaps and can receive no more
+        writes.
 
-        Nobody writes under a name that this site has left, nor takes in
-        anything more of a site of which all know that it was retired.
+        These are this site's former incarnations, and those of sites whose
+        retirement has reached all members.
         """
         names = {
             name
@@ -193,7 +219,7 @@ class Rounds(Restores):
         }
         if not names:
             return set()
-        over = {
+        ended_sites = {
             self.site,
             *(
                 record.id
@@ -202,43 +228,52 @@ class Rounds(Restores):
                 and self.is_passed(record)
             ),
         }
-        return {name for name in names if incarnation_site(name) in over}
+        return {
+            name for name in names if incarnation_site(name) in ended_sites
+        }
 
     def _sites(self) -> list[Record]:
-        """Return the sites; none, if one can't be read: nothing may be
-        decided without it."""
+        """Return all site records, or none if one is unreadable: decisions
+        need all.
+        """
         try:
             return list(self.sites())
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
-            INCIDENTS.failed('Closing what has ended', error, logging.ERROR)
+            INCIDENTS.failed(
+                'Reading the site records to seal ended incarnations',
+                error,
+                logging.ERROR,
+            )
             return []
 
-    def _close(
+    def _seal_and_prune(
         self, done: Round, ended: Collection[str], entry: RoundEntry
     ) -> None:
-        """Close the incarnations of which all sites have the same.
+        """Seal or prune the incarnations for which all sites have the same
+        writes.
 
-        :param ended: those that had ended before the round began
+        :param ended: incarnations that ended before the round began
         """
-        mine = entry.vector
-        closed = {
-            name: mine.get(name, 0) | vectors.SEALED
+        local_vector = entry.vector
+        sealed = {
+            name: local_vector.get(name, 0) | vectors.SEALED
             for name in ended
             if done.beyond.get(name) == entry.beyond[name]
         }
-        if closed:
+        if sealed:
             LOG.info(
-                'Site %s has all that there is of %s',
+                'Site %s has received all surviving writes of the ended '
+                'incarnations %s',
                 self.site,
-                ', '.join(closed),
+                ', '.join(sealed),
             )
-            self.advance(closed)
+            self.advance(sealed)
         own = topology.pruned_key(self.site)
         if own in entry.beyond and done.beyond.get(own) == entry.beyond[own]:
             present = incarnation_order(self.incarnation)
             # The round says nothing about an incarnation that ended after the
             # sites had entered: a restore may have removed its writes here.
-            known = max(
+            reported_order = max(
                 (
                     incarnation_order(name) or 0
                     for name in done.least
@@ -248,22 +283,23 @@ class Rounds(Restores):
             )
             orders = [
                 order
-                for name in vectors.ended_incarnations(mine)[self.site]
-                if (order := incarnation_order(name) or 0) < known
+                for name in vectors.ended_incarnations(local_vector)[self.site]
+                if (order := incarnation_order(name) or 0) < reported_order
             ]
-            # Somebody may have made up a later name than the present one.
-            left = [
+            # A peer may have forged an incarnation later than the current one.
+            prunable = [
                 order for order in orders if present is None or order < present
             ]
-            if left:
-                # Others learn of it as of any write: by this site's vector.
-                self.advance({own: max(left)})
+            if prunable:
+                # Peers learn of the pruning through this site's version
+                # vector.
+                self.advance({own: max(prunable)})
 
 
-def _is_settled_with(name: str, ended: Collection[str]) -> bool:
-    """Return whether settling the ``ended`` incarnations settles ``name``.
+def _is_pruned_with(name: str, ended: Collection[str]) -> bool:
+    """Return whether pruning the ``ended`` incarnations also prunes ``name``.
 
-    One vector entry settles all incarnations of a site up to an order.
+    One vector entry prunes all incarnations of a site up to an ordinal.
     """
     order = incarnation_order(name)
     return order is not None and any(
@@ -273,24 +309,27 @@ def _is_settled_with(name: str, ended: Collection[str]) -> bool:
     )
 
 
-def _kept(note: Mapping[str, Any]) -> RoundHistory:
-    """Return what a note tells of rounds."""
-    going, done = (
+def _decode_history(document: Mapping[str, Any]) -> RoundHistory:
+    """Decode the round history from its local state document."""
+    current_round, done = (
         None
-        if note.get(which) is None
-        else stability_rounds.from_document(note[which], {})
-        for which in (_GOING, _DONE)
+        if document.get(slot) is None
+        else stability_rounds.from_document(document[slot], {})
+        for slot in (_CURRENT, _DONE)
     )
-    number, starter, said = note.get(_ENTERED) or (0, '', b'')
-    return RoundHistory(going, done, (number, starter), said)
+    number, starter, entered_digest = document.get(_ENTERED) or (0, '', b'')
+    return RoundHistory(current_round, done, (number, starter), entered_digest)
 
 
-def _note(kept: RoundHistory) -> dict[str, Any]:
+def _encode_history(history: RoundHistory) -> dict[str, Any]:
     return {
         **{
-            which: stability_rounds.to_document(its, {})
-            for which, its in ((_GOING, kept.current), (_DONE, kept.done))
-            if its is not None
+            slot: stability_rounds.to_document(stability_round, {})
+            for slot, stability_round in (
+                (_CURRENT, history.current),
+                (_DONE, history.done),
+            )
+            if stability_round is not None
         },
-        _ENTERED: [*kept.entered, kept.entered_digest],
+        _ENTERED: [*history.entered, history.entered_digest],
     }

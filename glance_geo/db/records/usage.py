@@ -1,19 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sums over all that a project has, which take long to count."""
+"""A cache of per-project usage totals, which are expensive to compute."""
 
 import time
 from collections.abc import Callable
 
 _COUNTED_SECONDS = 10.0
-# Counting takes at most this share of the time.
+# Maximum fraction of time to spend on recounting.
 _SHARE = 0.01
 
 
-class Tally:
-    """Keeps the sums of one process within limits. What other processes and
-    other sites add is seen at the next count.
+class ProjectUsageCache:
+    """Caches per-project usage totals in one process, for quota checks.
 
-    :param count: returns a project's sum
+    Usage added by other processes and sites is seen at the next recount.
+
+    :param count: computes a project's current total
     :param now: a monotonic clock, in seconds
     """
 
@@ -24,30 +25,32 @@ class Tally:
     ):
         self._count = count
         self._now = now
-        # Project -> (sum, when it must be counted again).
-        self._known: dict[str, tuple[int, float]] = {}
+        # Project -> (total, expiry time).
+        self._totals: dict[str, tuple[int, float]] = {}
 
-    def add(self, project: str, more: int, limit: int) -> int | None:
-        """Add to a project's sum, unless it would be beyond a limit.
+    def add(self, project: str, amount: int, limit: int) -> int | None:
+        """Add ``amount`` to a project's total unless the result exceeds
+        ``limit``.
 
-        :returns: None; or the sum that there is, if nothing was added
+        :returns: None on success, or the unchanged total if the limit would be
+            exceeded
         """
-        used, until = self._known.get(project, (0, 0.0))
+        used, until = self._totals.get(project, (0, 0.0))
         if self._now() >= until:
             used, until = self._counted(project)
-        if used + more > limit:
+        if used + amount > limit:
             return used
-        self._known[project] = used + more, until
+        self._totals[project] = used + amount, until
         return None
 
     def _counted(self, project: str) -> tuple[int, float]:
-        began = self._now()
+        started = self._now()
         used = self._count(project)
-        took = self._now() - began
-        # Of those that have not been here for long nothing is kept.
-        self._known = {
-            name: known
-            for name, known in self._known.items()
-            if known[1] > began
+        duration = self._now() - started
+        # Drop expired totals.
+        self._totals = {
+            name: cached
+            for name, cached in self._totals.items()
+            if cached[1] > started
         }
-        return used, began + max(_COUNTED_SECONDS, took / _SHARE)
+        return used, started + max(_COUNTED_SECONDS, duration / _SHARE)

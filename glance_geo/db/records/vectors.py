@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which writes are at a site, and at the others, as far as it knows.
+"""Version vectors: which writes this site has, and which writes all sites
+have.
 
-A vector says, for each incarnation, up to which number all its writes are
-there.
+A version vector maps each incarnation (writer name) to the sequence number up
+to which all of its writes are present.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -19,65 +20,74 @@ from glance_geo.db.records.entries import RecordEntries
 from glance_geo.db.records.local_state import wall_ms
 
 CHANGED = 'changed'
-"""Stands for all incarnations on an engine without numbers."""
+"""The only vector key on a backend that does not number writes."""
 ROUND = 'round'
-"""The note of the round that goes on, and of the last one that all were in."""
+"""Name of the local document with the current and last completed rounds."""
 
-# Nobody takes a vector of twice as many.
+# Half of the largest vector that peers accept.
 _ENTRIES_MAXIMUM = validation.INCARNATIONS_MAXIMUM // 2
-_SETTLED = 'settled'
-"""The note of the last numbers of incarnations that all sites have whole."""
-_SETTLED_MAXIMUM = 4000
+_PRUNED_DOCUMENT = 'settled'
+"""Name of the local document with the last numbers of pruned incarnations."""
+_MAX_PRUNED = 4000
 
 
 class RecordVectors(RecordEntries):
-    """Knows which writes are where.
+    """Record store layer that maintains the site's version vector.
 
-    :param fence_dir: for what must not be put back with the data
+    :param fence_dir: tmpfs directory for the file that detects database
+        rollbacks
     """
 
     def __init__(
-        self, engine: MetadataBackend, site: str, fence_dir: str | None = None
+        self, backend: MetadataBackend, site: str, fence_dir: str | None = None
     ):
-        super().__init__(engine, site)
+        super().__init__(backend, site)
         self._known_members: dict[str, tuple[Sequence[bytes], bool]] = {}
         self._writer = self._make_writer(fence_dir)
 
     def _make_writer(self, fence_dir: str | None) -> writers.Writer:
-        return writers.writer(
-            self.engine, self.site, self._ended, self._mourned, fence_dir
+        return writers.create_writer(
+            self.engine,
+            self.site,
+            self._ended,
+            self._needs_catch_up,
+            fence_dir,
         )
 
     @property
     def incarnation(self) -> str:
-        """The name under which writes are numbered here."""
+        """The writer name under which this site currently numbers its writes."""
         return self._writer.incarnation
 
-    # -- here -------------------------------------------------------------
+    # -- the local vector --
     def vector(self) -> Context:
-        """Return, for each incarnation, up to where its writes are here.
+        """Return this site's version vector: the last gapless write per
+        incarnation.
 
-        On an engine without numbers: where a follower may go on from.
+        On a backend that does not number writes, the vector holds only the
+        current time, from which a later poll for changes can resume.
         """
         if not self.numbered:
             return {CHANGED: wall_ms()}
-        # Another process may have found that the data began another
-        # generation: its numbers must not pass for those of the one before.
+        # Another process may have detected a new database generation, whose
+        # numbers must not be attributed to the previous incarnation.
         self._writer.refresh()
         name = self.incarnation
-        # The own number is read first: writes that come meanwhile are sent
-        # again, which costs little; the other order would lose them.
+        # Read the local number first. Concurrent writes are then sent twice,
+        # whereas the opposite order would lose them.
         own = self.engine.last_number()
-        # Whatever others say of it, what was given out is known here alone.
+        # Only this site is authoritative for its current incarnation.
         return Vector({**self.local_state.get('vector'), name: own})
 
     def advance(self, seen: Mapping[str, int]) -> None:
-        """Note that everything up to here has been absorbed."""
+        """Record that all writes covered by the version vector ``seen`` are
+        merged.
+        """
 
         def join(present: Context) -> Context:
             joined = vectors.join_vectors(present, seen)
             joined.pop(CHANGED, None)
-            self._keep_settled(
+            self._save_pruned(
                 {
                     name: present[name]
                     for name in present.keys() - joined.keys() - {CHANGED}
@@ -92,42 +102,51 @@ class RecordVectors(RecordEntries):
 
         self.local_state.change('vector', join)
 
-    def _keep_settled(self, gone: Context) -> None:
-        """Remember what all sites had of incarnations that leave the vector:
-        a site that was retired before may come back with more."""
-        if gone:
+    def _save_pruned(self, pruned: Context) -> None:
+        """Save the last numbers of incarnations that are pruned from the
+        vector, because a retired site may rejoin with later writes.
+        """
+        if pruned:
             self.local_state.change(
-                _SETTLED,
+                _PRUNED_DOCUMENT,
                 lambda present: dict(
-                    list({**present, **gone}.items())[-_SETTLED_MAXIMUM:]
+                    list({**present, **pruned}.items())[-_MAX_PRUNED:]
                 ),
             )
 
     def whole_vector(self) -> Context:
-        """Return the vector with what is known of settled incarnations, one
-        by one: for who has nothing, or is not a member any more."""
-        return Vector({**self.local_state.get(_SETTLED), **self.vector()})
+        """Return the version vector with a separate entry for each pruned
+        incarnation.
+
+        An empty or retired site needs this longer form to sync.
+        """
+        return Vector(
+            {**self.local_state.get(_PRUNED_DOCUMENT), **self.vector()}
+        )
 
     def _ended(self, incarnation: str, last: int) -> None:
-        """Note the last number of an incarnation that this site leaves."""
+        """Record the last sequence number of an incarnation of this site that
+        ends.
+        """
         self.local_state.change(
             'vector', lambda present: union(present, {incarnation: last})
         )
 
-    def _has_met(self) -> bool:
-        """Say whether this site ever took in what another one had."""
+    def _has_synced(self) -> bool:
+        """Return True if this site has ever synced writes from another site."""
         return any(
             not name.startswith(f'{self.site}.')
             for name in self.local_state.get('vector')
         )
 
-    def _mourned(self) -> bool:
-        """Say whether other sites may know what is missing here; called when
-        the data turned out to be an older copy."""
-        going = self.round('going')
+    def _needs_catch_up(self) -> bool:
+        """Return True if other sites may have writes that a rollback removed
+        here.
+        """
+        current_round = self.round('going')
         return not self.replicates and bool(
-            self._has_met()
-            or (going and going.entered - {self.site})
+            self._has_synced()
+            or (current_round and current_round.entered - {self.site})
             or any(
                 key != f'site/{self.site}'
                 for _, key in self.engine.scan(
@@ -136,24 +155,29 @@ class RecordVectors(RecordEntries):
             )
         )
 
-    # -- at other sites ---------------------------------------------------
-    def round(self, which: str) -> Round | None:
-        """Return a round as it is known here.
+    # -- other sites --
+    def round(self, slot: str) -> Round | None:
+        """Return a stability round from local state, or None if there is none.
 
-        :param which: ``going``, or ``done``: the last that all were in
+        :param slot: ``going`` for the current round, ``done`` for the last
+            completed one
         """
-        kept = self.local_state.get(ROUND).get(which)
+        document = self.local_state.get(ROUND).get(slot)
         return (
-            None if kept is None else stability_rounds.from_document(kept, {})
+            None
+            if document is None
+            else stability_rounds.from_document(document, {})
         )
 
     def stable_vector(
         self, sites: Collection[str] | None = None
     ) -> Context | None:
-        """Return the writes that every site has, where what all had written
-        when they said so is here; None if that is not known.
+        """Return the version vector of the writes that every member site has
+        applied.
 
-        :param sites: all that take part; None: by their records
+        :param sites: the member sites; None to read them from the site records
+        :returns: None until a stability round has included every member and
+            this site has applied all writes that were reported in that round
         """
         return stability_rounds.stable_vector(
             self.round('done'),
@@ -163,10 +187,12 @@ class RecordVectors(RecordEntries):
         )
 
     def sites(self) -> Iterator[Record]:
-        """Yield the records of all sites, for decisions that rest on having
-        all: one that the index lost is known by what it has.
+        """Yield the records of all sites.
 
-        :raises RecordCorrupt, RecordTooNew: one can't be read
+        A site that is missing from the index is still included if it reported
+        in the last completed stability round.
+
+        :raises RecordCorrupt, RecordTooNew: a record cannot be decoded
         """
         for key, entry in self._site_entries().items():
             yield self.read(key, entry)
@@ -175,42 +201,48 @@ class RecordVectors(RecordEntries):
         keys = {
             key for _, key in self.engine.scan(index_terms.kind_index('site'))
         }
-        done = self.round('done')
-        if done is not None:
-            keys |= {f'site/{name}' for name in done.entered}
+        completed_round = self.round('done')
+        if completed_round is not None:
+            keys |= {f'site/{name}' for name in completed_round.entered}
         return self.engine.get_many(sorted(keys))
 
     def _members(self) -> list[str]:
-        """Return the names of the sites that take part. It is asked with each
-        exchange: only records that changed since are read.
+        """Return the names of the member sites.
 
-        :raises RecordCorrupt, RecordTooNew: one can't be read
+        Every sync calls this, so only changed records are decoded.
+
+        :raises RecordCorrupt, RecordTooNew: a record cannot be decoded
         """
-        known = self._known_members
-        found: dict[str, tuple[Sequence[bytes], bool]] = {}
+        cached = self._known_members
+        membership: dict[str, tuple[Sequence[bytes], bool]] = {}
         for key, entry in self._site_entries().items():
-            values, takes_part = known.get(key, ((), False))
+            values, is_member = cached.get(key, ((), False))
             if values != entry.values:
                 site = self.read(key, entry)
-                takes_part = not resolved_values(site).get('retired')
-            found[key] = entry.values, takes_part
-        self._known_members = found
+                is_member = not resolved_values(site).get('retired')
+            membership[key] = entry.values, is_member
+        self._known_members = membership
         return [
             key.removeprefix('site/')
-            for key, (_, takes_part) in found.items()
-            if takes_part
+            for key, (_, is_member) in membership.items()
+            if is_member
         ]
 
     def is_passed(self, record: Record) -> bool:
-        """Say whether every site that takes part has a record as it is."""
-        passed = self.stable_vector()
-        return passed is not None and includes(passed, record.seen)
+        """Return True if every member site has this version of a record."""
+        stable = self.stable_vector()
+        return stable is not None and includes(stable, record.seen)
 
     def creation_is_passed(self, record: Record) -> bool:
-        """Say whether every site that takes part has heard of a record's
-        creation, and what they created before that is here."""
-        made = record.fields.get('created_at', {})
-        if not made:
+        """Return True if every member site has seen a record's creation.
+
+        In that case all records that those sites created earlier are also
+        present here.
+        """
+        creation_dots = record.fields.get('created_at', {})
+        if not creation_dots:
             return False
-        passed = self.stable_vector()
-        return passed is not None and all(covers(passed, dot) for dot in made)
+        stable = self.stable_vector()
+        return stable is not None and all(
+            covers(stable, dot) for dot in creation_dots
+        )

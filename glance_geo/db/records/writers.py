@@ -1,6 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a site's writes get their dots: on engines that number puts, and on
-engines that take every put and keep siblings."""
+"""Assigns dots (incarnation and sequence number) to a site's writes.
+
+``create_writer`` selects the implementation: ``NumberingWriter`` for backends
+that number writes, and ``SiblingWriter`` for those that keep concurrent
+values.
+"""
 
 from __future__ import annotations
 
@@ -27,143 +31,157 @@ _BATCH = 200
 
 
 class NumberingWriter:
-    """Writes of a site whose engine numbers them.
+    """Writes records to a backend that assigns sequence numbers.
 
-    All processes of the site write under one incarnation, which the engine
-    keeps beside the name of the data's generation: after a restore or a
-    failover the site writes under a new one, since its next numbers may be
-    used.
+    All processes of the site share one incarnation (writer name), which is
+    stored with the database's generation. A restore or failover starts a new
+    incarnation, because the next sequence numbers may already have been used.
 
-    :param ended: called with an incarnation that gives way to another, and
-        its last number
-    :param mourned: called when the data turns out to be an older copy; says
-        whether other sites may know what is missing
+    :param on_ended: called with the name and last number of an incarnation
+        that ends
+    :param fence: detects a rollback of the database
+    :param needs_catch_up: called after a rollback; returns whether other sites
+        may have the lost writes
     """
 
     numbered = True
 
     def __init__(
         self,
-        engine: MetadataBackend,
+        backend: MetadataBackend,
         site: str,
-        ended: Callable[[str, int], None],
+        on_ended: Callable[[str, int], None],
         fence: Fence,
-        mourned: Callable[[], bool] = lambda: False,
+        needs_catch_up: Callable[[], bool] = lambda: False,
     ):
-        self._engine = engine
+        self._backend = backend
         self._site = site
-        self._ended = ended
+        self._ended = on_ended
         self._fence = fence
-        self._mourned = mourned
+        self._needs_catch_up = needs_catch_up
         self._key = f'local/{site}/identity'
-        # Of the incarnations that are known to have been, the highest.
+        # The highest known incarnation ordinal.
         self._order = 0
-        #: whether the numbers that come next are known to be new
-        self._sure = False
+        #: whether the next sequence numbers are known to be unused
+        self._numbers_unused = False
         self.refresh()
         if not fence.is_of_this_boot():
             try:
                 self._begin_boot()
             except errors.BackendUnavailable as error:
-                # What is here can be read with nothing writable.
+                # Reads must still work if the backend is not writable.
                 LOG.error(
-                    'No write is taken before there is a new name for '
-                    'its number: %s',
+                    'Metadata writes are rejected until a new incarnation '
+                    '(writer name) can be stored: %s',
                     error,
                 )
                 return
-        self._sure = True
+        self._numbers_unused = True
 
     def _begin_boot(self) -> None:
-        """Number under a new name: while the host was down its disk may have
-        been put back, and nothing here would show it."""
-        last = self._engine.last_number()
+        """Start a new incarnation after a reboot, since the disk may have been
+        restored undetectably while the host was down.
+        """
+        last = self._backend.last_number()
         if last:
             self.renew()
         self._fence.note(last)
 
     @property
     def incarnation(self) -> str:
+        """The writer name under which the site currently numbers its writes."""
         return self._identity.incarnation
 
     @property
     def identity(self) -> Identity:
-        """What was known at the last ``refresh``."""
+        """The site's incarnation and catch-up state, as of the last
+        ``refresh``.
+        """
         return self._identity
 
     def refresh(self) -> None:
-        """Learn, or make, the incarnation of the data's present generation."""
+        """Reload the site's incarnation, or start a new one after a restore or
+        failover.
+
+        :raises BackendUnavailable: too many concurrent writes
+        """
         for _ in range(_ATTEMPTS):
-            # In this order: what is noted was visible before.
-            noted = self._fence.number()
-            generation = self._engine.generation()
-            entry = self._engine.get(self._key)
-            last = self._engine.last_number()
-            kept = self._kept(entry)
-            lost = noted > last
-            if kept is not None and kept.generation == generation:
+            # Read the fence first: its number is already visible in the
+            # backend.
+            fenced = self._fence.number()
+            generation = self._backend.generation()
+            entry = self._backend.get(self._key)
+            last = self._backend.last_number()
+            stored = self._decode_identity(entry)
+            lost = fenced > last
+            if stored is not None and stored.generation == generation:
                 if not lost:
-                    # One assignment: other threads are building writes.
-                    self._identity = kept
+                    # A single assignment, because other threads are preparing
+                    # writes.
+                    self._identity = stored
                     return
-                # What other processes have built is refused from now on.
-                self._engine.renew_generation()
-                generation = self._engine.generation()
-            behind = kept.behind if kept else ''
-            if lost and self._mourned():
-                behind = (
-                    f'its last write here has number {last}, and '
-                    f'{noted} was given out'
+                # Invalidate the writes that other processes have prepared.
+                self._backend.renew_generation()
+                generation = self._backend.generation()
+            stale_reason = stored.behind if stored else ''
+            if lost and self._needs_catch_up():
+                stale_reason = (
+                    f'the last stored write has number {last}, but number '
+                    f'{fenced} was already issued'
                 )
-            if self._put(kept, entry, generation, behind) and lost:
+            if self._put(stored, entry, generation, stale_reason) and lost:
                 LOG.warning(
-                    'Site %s: the metadata is an older copy: its last '
-                    'number is %d, and %d was given out',
+                    'Site %s: the metadata is an older copy: the last '
+                    'stored write has number %d, but number %d was already '
+                    'issued',
                     self._site,
                     last,
-                    noted,
+                    fenced,
                 )
-                # Nor may they go back once more unnoticed.
-                self._engine.skip(noted)
+                # Skip ahead, so that a second rollback is also detected.
+                self._backend.skip(fenced)
         raise errors.BackendUnavailable(
-            f'{self._key}: {_ATTEMPTS} writers got in between'
+            f'cannot refresh {self._key}: {_ATTEMPTS} attempts conflicted '
+            'with concurrent writers'
         )
 
-    def _kept(self, entry: Entry | None) -> Identity | None:
-        """Return what is noted; None, where nothing is or what is there
-        can't be read: then the site takes a fresh name."""
+    def _decode_identity(self, entry: Entry | None) -> Identity | None:
+        """Decode the stored identity; return None if it is absent or invalid."""
         if entry is None:
             return None
         try:
-            kept = Identity.decode(entry.values[0])
+            stored = Identity.decode(entry.values[0])
         except ValueError:
             return None
-        fits = re.fullmatch(
-            re.escape(self._site) + r'\.(\d+-)?[0-9a-f]{12}', kept.incarnation
+        is_valid = re.fullmatch(
+            re.escape(self._site) + r'\.(\d+-)?[0-9a-f]{12}',
+            stored.incarnation,
         )
-        return kept if fits else None
+        return stored if is_valid else None
 
     def _put(
         self,
-        kept: Identity | None,
+        stored: Identity | None,
         entry: Entry | None,
         generation: str,
-        behind: str,
+        stale_reason: str,
     ) -> bool:
-        """Begin an incarnation; False if somebody else was faster."""
-        if kept is not None:
-            # Up to its last number, what was written under the old name
-            # is here: other sites must hear of it in the vector.
-            self._ended(kept.incarnation, self._engine.last_number())
-        order = kept and topology.incarnation_order(kept.incarnation)
+        """Store a new incarnation; return False if another process did so
+        first.
+        """
+        if stored is not None:
+            # Keep the old incarnation in the version vector, so that other
+            # sites learn of its writes.
+            self._ended(stored.incarnation, self._backend.last_number())
+        order = stored and topology.incarnation_order(stored.incarnation)
         self._order = max(self._order, order or 0)
         fresh = Identity(
             topology.next_incarnation(self._site, self._order),
             generation,
-            behind,
+            stale_reason,
         )
         try:
-            self._engine.put(
+            self._backend.put(
                 self._key,
                 fresh.encode(),
                 entry.token if entry else None,
@@ -174,95 +192,109 @@ class NumberingWriter:
             return False
         return True
 
-    def renew(self, behind: str = '', after: int = 0) -> None:
-        """Number under a new name from now on.
+    def renew(self, stale_reason: str = '', after: int = 0) -> None:
+        """Start a new incarnation (writer name) for all further writes.
 
-        :param behind: why the site must take in what others have first
-        :param after: an order of incarnations that was reached
+        :param stale_reason: if not empty, block writes with this reason until
+            the site has caught up with a peer
+        :param after: the new incarnation's ordinal must be higher than this
         """
         self._order = max(self._order, after)
-        if behind:
+        if stale_reason:
             self._change(
-                lambda kept: dataclasses.replace(
-                    kept, behind=behind, insists=False
+                lambda stored: dataclasses.replace(
+                    stored, behind=stale_reason, insists=False
                 )
             )
-        self._engine.renew_generation()
+        self._backend.renew_generation()
         self.refresh()
 
     def _change(self, change: Callable[[Identity], Identity]) -> None:
         for _ in range(_ATTEMPTS):
             self.refresh()
-            entry = self._engine.get(self._key)
-            kept = self._kept(entry)
-            if entry is None or kept is None:
+            entry = self._backend.get(self._key)
+            stored = self._decode_identity(entry)
+            if entry is None or stored is None:
                 continue
-            changed = change(kept)
-            if changed == kept:
+            changed = change(stored)
+            if changed == stored:
                 return
             try:
-                self._engine.put(self._key, changed.encode(), entry.token, ())
+                self._backend.put(self._key, changed.encode(), entry.token, ())
             except errors.StaleToken:
                 continue
             self._identity = changed
             return
-        raise errors.BackendUnavailable(f'{self._key} is contended')
+        raise errors.BackendUnavailable(
+            f'cannot update {self._key}: too many concurrent writes'
+        )
 
     def insist(self) -> None:
-        """Write without what other sites have: an operator wants it."""
+        """Allow writes at a rolled-back site before it has caught up with a
+        peer.
+        """
         self._change(
-            lambda kept: dataclasses.replace(kept, insists=bool(kept.behind))
+            lambda stored: dataclasses.replace(
+                stored, insists=bool(stored.behind)
+            )
         )
 
     def mark_caught_up(self) -> None:
-        """What other sites have is here."""
+        """Record that the site has caught up with a peer, and allow writes."""
         self._change(
-            lambda kept: dataclasses.replace(kept, behind='', insists=False)
+            lambda stored: dataclasses.replace(
+                stored, behind='', insists=False
+            )
         )
 
     @contextmanager
     def writing(self, key: str) -> Iterator[None]:
+        """Return a no-op context manager: conditional writes need no lock."""
         yield
 
     def seen(self, key: str, record: Record | None) -> Record | None:
+        """Return ``record`` unchanged: reads from this backend are never
+        stale.
+        """
         return record
 
     def name(self) -> WriteName:
-        """Return the name under which the next write is built."""
+        """Return the incarnation and database generation for the next write."""
         identity = self._identity
         return WriteName(identity.incarnation, identity.generation)
 
     def check(self) -> None:
-        """Make sure that the site may write.
+        """Check that the site may write.
 
-        :raises SiteBehind: it must take in what other sites have first
+        :raises SiteStale: the site was rolled back and has not caught up yet
         """
-        if not self._sure:
+        if not self._numbers_unused:
             self._begin_boot()
-            self._sure = True
+            self._numbers_unused = True
         if self._identity.waits:
-            self.refresh()  # another process may have seen to it
+            self.refresh()  # another process may have caught up
         if self._identity.waits:
             raise errors.SiteStale(
                 f'site {self._site} has an older copy of its metadata '
-                f'({self._identity.behind}): it takes in what other sites '
-                f'have before it writes, and meanwhile what is here can be '
-                f'read. With no other site in reach, "glance-geo site '
-                f'resume" lets it write without'
+                f'({self._identity.behind}) and is read-only until it has '
+                'caught up with another site. If no other site is '
+                'reachable, run "glance-geo site resume" to allow writes'
             )
 
     def put(
         self, after: Record, entry: Entry | None, name: WriteName
     ) -> Record:
-        """Store a record after one write.
+        """Store a record and return it with the write's sequence number filled
+        in.
 
-        :param name: under which the write was built: in another generation of
-            the data its number would belong to no vector
-        :raises StaleToken: somebody else wrote, or it is another generation;
-            read and build again
+        :param entry: the backend entry on which the write is based, or None
+        :param name: the incarnation and database generation for which the
+            write was prepared
+        :raises StaleToken: the record or the generation has changed; read the
+            record again and retry
         """
-        noted = self._fence.number()
-        done = self._engine.put(
+        fenced = self._fence.number()
+        result = self._backend.put(
             after.key,
             codec.encode(after),
             entry.token if entry else None,
@@ -270,40 +302,42 @@ class NumberingWriter:
             numbered=True,
             generation=name.generation,
         )
-        if done.number > noted:
-            self._fence.note(done.number)
+        if result.number > fenced:
+            self._fence.note(result.number)
         else:
-            # Put back under a running process: this number was used. It is
-            # written anew under the next name, as all since.
-            self._again(name.incarnation, done.number - 1)
-        return assign_counter(after, name.incarnation, done.number)
+            # The database was restored while this process ran, so the number
+            # was reused. Renumber this and all later writes under a new
+            # incarnation.
+            self._recover_reused_numbers(name.incarnation, result.number - 1)
+        return assign_counter(after, name.incarnation, result.number)
 
-    def _again(self, incarnation: str, above: int) -> None:
-        """Number anew what was numbered twice."""
+    def _recover_reused_numbers(self, incarnation: str, above: int) -> None:
+        """Move writes with reused numbers to a new incarnation."""
         self.refresh()
         if self.incarnation == incarnation:
             self.renew()
         self.renumber(incarnation, above)
 
     def renumber(self, incarnation: str, above: int) -> None:
-        """Write anew, under the present name, what has numbers of another
-        one that were, or may have been, given out twice.
+        """Move writes whose sequence numbers may have been reused to the
+        current incarnation.
 
-        Peers count those numbers as seen: without this they would not take
-        what has them, and take what lacks them for a deletion.
+        Peers consider those numbers seen. Without renumbering, they would
+        ignore the new writes and treat missing ones as deletions.
 
-        :param above: the last number that was given out once
+        :param incarnation: the former incarnation (writer name) of the writes
+        :param above: the last number that is known to be unique
         """
         start = b'%016x' % (above + 1)
         index = index_terms.SEEN + incarnation
-        done = ''
+        last_key = ''
         while True:
-            page = self._engine.fetch(index, start, None, False, _BATCH)
+            page = self._backend.fetch(index, start, None, False, _BATCH)
             for _, key, entry in page:
                 self._renumber_one(key, entry, incarnation, above)
-            if len(page) < _BATCH or page[-1][1] == done:
+            if len(page) < _BATCH or page[-1][1] == last_key:
                 return
-            start, done = page[-1][0], page[-1][1]
+            start, last_key = page[-1][0], page[-1][1]
 
     def _renumber_one(
         self, key: str, entry: Entry | None, incarnation: str, above: int
@@ -314,7 +348,12 @@ class NumberingWriter:
             try:
                 record = codec.decode(entry.values[0], entry.stamp)
             except (errors.RecordCorrupt, errors.RecordTooNew) as error:
-                LOG.error('%s is not numbered anew: %s', key, error)
+                LOG.error(
+                    'Cannot renumber the writes of record %s after a '
+                    'rollback: %s',
+                    key,
+                    error,
+                )
                 return
             try:
                 while True:
@@ -325,42 +364,49 @@ class NumberingWriter:
                     if after is None:
                         return
                     record = self.put(after, entry, name)
-                    entry = self._engine.get(key)
+                    entry = self._backend.get(key)
                     if entry is None:
                         return
             except errors.StaleToken:
                 self.refresh()
-                entry = self._engine.get(key)
+                entry = self._backend.get(key)
         raise errors.BackendUnavailable(
-            f'{key}: {_ATTEMPTS} writers got in between'
+            f'cannot renumber {key}: {_ATTEMPTS} attempts conflicted with '
+            'concurrent writers'
         )
 
 
 Writer = NumberingWriter | SiblingWriter
 
 
-def writer(
-    engine: MetadataBackend,
+def create_writer(
+    backend: MetadataBackend,
     site: str,
-    ended: Callable[[str, int], None],
-    mourned: Callable[[], bool] = lambda: False,
-    folder: str | None = None,
+    on_ended: Callable[[str, int], None],
+    needs_catch_up: Callable[[], bool] = lambda: False,
+    directory: str | None = None,
 ) -> Writer:
-    """Return how writes to an engine get their dots.
+    """Create the writer that assigns sequence numbers for a metadata backend.
 
-    :param ended: called with an incarnation that gives way to another, and
-        its last number
-    :param mourned: says whether other sites may know what is missing
-    :param folder: for what must not be put back with the data
+    :param on_ended: called with the name and last number of an incarnation
+        (writer name) that ends
+    :param needs_catch_up: called after a rollback; returns whether other sites
+        may have the lost writes
+    :param directory: tmpfs directory for the file that detects database
+        rollbacks
     """
-    if Trait.SIBLINGS in engine.traits:
-        return SiblingWriter(engine, site)
-    place = (
+    if Trait.SIBLINGS in backend.traits:
+        return SiblingWriter(backend, site)
+    data_location = (
         None
-        if engine.data_location is None
-        else f'{site} {engine.data_location}'
+        if backend.data_location is None
+        else f'{site} {backend.data_location}'
     )
-    beside = None if engine.file is None else f'{engine.file}-number'
+    sidecar_path = None if backend.file is None else f'{backend.file}-number'
     return NumberingWriter(
-        engine, site, ended, Fence(place, beside, folder), mourned
+        backend,
+        site,
+        on_ended,
+        Fence(data_location, sidecar_path, directory),
+        needs_catch_up,
     )

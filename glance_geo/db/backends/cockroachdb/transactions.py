@@ -28,7 +28,7 @@ _T = TypeVar('_T')
 def _connected(url: sa.URL) -> sa.Engine:
     """Return a pool whose server is known: what SQLAlchemy asks a server
     first must not fall into a scope of one statement."""
-    engine = sa.create_engine(plugin.named(url))
+    engine = sa.create_engine(plugin.with_plugin(url))
     with call_context.within(call_context.CallContext()), engine.connect():
         return engine
 
@@ -65,16 +65,16 @@ class Transactions:
                     or error.connection_invalidated
                 )
                 if not again or time.monotonic() > deadline:
-                    events.tell(SQLEvent.FAILURE)
+                    events.emit(SQLEvent.FAILURE)
                     raise errors.BackendUnavailable(
                         error_translation.explain(error)
                     ) from error
             except (sa.exc.SQLAlchemyError, DBError) as error:
-                events.tell(SQLEvent.FAILURE)
+                events.emit(SQLEvent.FAILURE)
                 raise errors.BackendUnavailable(
                     error_translation.explain(error)
                 ) from error
-            events.tell(SQLEvent.RETRY)
+            events.emit(SQLEvent.RETRY)
             time.sleep(random.random() * pause)
             pause = min(2 * pause, _LONGEST_PAUSE)
 
