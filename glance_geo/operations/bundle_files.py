@@ -241,7 +241,7 @@ def read(directory: Path, signer: Signer) -> tuple[Bundle, Certificate]:
         if not all(isinstance(part, bytes) for part in envelope):
             raise ValueError('it is not a signed bundle')
         # Verify the signature before parsing the body.
-        signer_certificate = signer.who(
+        signer_certificate = signer.verify(
             _PURPOSE + body, Signed(certificate, signature)
         )
         return _parse_bundle(

@@ -32,7 +32,7 @@ from glance_geo.operations.missing_data import MissingChunks
 from glance_geo.operations.site_inventory import SiteInventory
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.pki.signing import Signer
-from glance_geo.replication.rpc.peer_server import sendable
+from glance_geo.replication.rpc.peer_server import encode_for_peer
 from glance_geo.store.chunks.check import StoreProblem
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.directory import disk_errors, sync_directory
@@ -302,7 +302,7 @@ class BundleBuilder:
 
         def encoded() -> Iterator[bytes]:
             nonlocal count
-            for frame in sendable(page.records, base):
+            for frame in encode_for_peer(page.records, base):
                 count += 1
                 progress('records', count, None)
                 yield frame

@@ -40,8 +40,8 @@ from glance_geo.replication.replicas.service import Storage
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.listeners import (
     LIMITS,
-    HintListener,
-    Serving,
+    LocalNotificationListener,
+    RunningServer,
     serve_local,
     serve_metrics,
     serve_page,
@@ -49,14 +49,14 @@ from glance_geo.replication.rpc.listeners import (
 )
 from glance_geo.replication.rpc.local import (
     LocalServer,
-    hint_path,
+    notification_path,
     retired_path,
 )
-from glance_geo.replication.rpc.local_actions import Actions
+from glance_geo.replication.rpc.local_actions import LocalActions
 from glance_geo.replication.rpc.node_clients import Connect
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.rpc.peer_server import PeerServer
-from glance_geo.replication.rpc.throttled_response import Giving
+from glance_geo.replication.rpc.throttled_response import ResponseThrottle
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.sync import claim_verification, home
 from glance_geo.replication.sync.gossip import Intervals
@@ -114,7 +114,7 @@ class Agent:
             rules.trash_days,
             location_keys,
             self._changed,
-            self._reached,
+            self._on_site_reachable,
         )
         self.syncs = self.exchange.syncs
         self.transfers = TransferService(
@@ -135,7 +135,7 @@ class Agent:
             site, records, self.status, self.storage.underway.holdings
         )
         self.storage.follower.noted = self.monitor.catalogue.note
-        self._forgetting = Worker(
+        self._tombstone_worker = Worker(
             'tombstones',
             self._run_maintenance,
             initial_delay=intervals.tombstones,
@@ -143,8 +143,8 @@ class Agent:
         self.peer_server = self._peer_server()
         self.actions = self._actions()
         self.local_server = self._local_server()
-        self._servers: dict[str, Serving] = {}
-        self._notifications: HintListener | None = None
+        self._servers: dict[str, RunningServer] = {}
+        self._notifications: LocalNotificationListener | None = None
         self._credentials: Credentials | None = None
         self._expiry: CertificateMonitor | None = None
 
@@ -173,14 +173,14 @@ class Agent:
             },
             exchange.digests,
             exchange.attested,
-            Giving(self.site, self.transfers.traffic.outgoing),
+            ResponseThrottle(self.site, self.transfers.traffic.outgoing),
             self.transfers.fetcher.seeding_logs,
         )
 
-    def _actions(self) -> Actions:
+    def _actions(self) -> LocalActions:
         """Create the handler of maintenance requests from glance-geo commands."""
         exchange, storage = self.exchange, self.storage
-        return Actions(
+        return LocalActions(
             self.site,
             self._records,
             self.syncs,
@@ -278,8 +278,8 @@ class Agent:
             self._servers['page'] = serve_page(
                 self.monitor.page(status_listen[0]), status_listen, limits
             )
-        self._notifications = HintListener(
-            hint_path(agent_socket),
+        self._notifications = LocalNotificationListener(
+            notification_path(agent_socket),
             self.exchange.written,
             lambda datagram: (
                 self.storage.reads.record_report(datagram)
@@ -297,7 +297,7 @@ class Agent:
         self.storage.start()
         self._estimate()  # gossip peers are chosen by distance
         self.exchange.start()
-        self._forgetting.start()
+        self._tombstone_worker.start()
         LOG.info(
             'Agent of node %s is listening on %s:%d; peers: %s',
             self.node,
@@ -316,7 +316,7 @@ class Agent:
         # shutdown.
         self.transfers.traffic.stop()
         self.storage.watching.stop()
-        self._forgetting.stop(0)
+        self._tombstone_worker.stop(0)
         if self._expiry is not None:
             self._expiry.stop()
         for serving in self._servers.values():
@@ -333,14 +333,14 @@ class Agent:
 
     # -- periodic maintenance ---------------------------------------------
     def _estimate(self) -> None:
-        self._forgetting.attempt(
+        self._tombstone_worker.attempt(
             'Estimating distances between sites',
             self.exchange.distances.estimate,
         )
 
     def _run_maintenance(self) -> float:
         self._estimate()
-        self._forgetting.attempt(
+        self._tombstone_worker.attempt(
             'Tombstone garbage collection', self._run_maintenance_tasks
         )
         return self._intervals.tombstones
@@ -348,7 +348,7 @@ class Agent:
     def _run_maintenance_tasks(self) -> None:
         self.contacts.standing.mark()
         self.transfers.traffic.reload_pauses()
-        self.peer_server.refusals.log_ended()
+        self.peer_server.rejections.log_ended()
         self.monitor.catalogue.review()
         self.storage.own_stores.tidy()
         self.exchange.site_work.once()
@@ -361,7 +361,7 @@ class Agent:
         """Wake the image watcher after local records have changed."""
         self.storage.follower.changed()
 
-    def _reached(self) -> None:
+    def _on_site_reachable(self) -> None:
         """Retry failed downloads, because a site has become reachable again."""
         self.chunks.retry_now()
         self.storage.swarm.retry_now()
@@ -393,7 +393,7 @@ class Agent:
             *self.exchange.workers,
             *self.storage.workers,
             *self.contacts.workers,
-            self._forgetting,
+            self._tombstone_worker,
             *([self._expiry.worker] if self._expiry is not None else []),
         ]
 
@@ -413,7 +413,7 @@ class Agent:
             **self.transfers.status(),
             **self.storage.status(),
             **self.monitor.status(),
-            'rejected_requests': self.peer_server.refusals.state(),
+            'rejected_requests': self.peer_server.rejections.state(),
             'chunks_sent': self.peer_server.chunks_sent,
             'servers': {
                 name: serving.state()

@@ -15,7 +15,7 @@ from glance_geo.replication.pki import certificates
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.rpc.peer_server import PEER_ENVIRON
-from glance_geo.replication.rpc.vector_cache import Heard
+from glance_geo.replication.rpc.vector_cache import PeerVectorCache
 
 Took = Callable[[str, bytes], None]
 
@@ -111,13 +111,13 @@ class InProcessPeer(PeerClient):
         self.bytes_received = self.frames_received = 0
         self.torn: int | None = None
         self._here, self._server = here, server
-        self._heard = Heard()
+        self._heard = PeerVectorCache()
         self._linked, self._rtt_samples = linked, took
         self._passed = passed
         self._shows = shows
         self.certificate, self.has_ended = None, False
         self._check_peer = lambda its: None
-        self._own = lambda: None
+        self._local_address = lambda: None
         self.node = None
 
     def close(self) -> None:

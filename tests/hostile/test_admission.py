@@ -72,7 +72,7 @@ def thief(sites, tmp_path):
         (made.keys / file).write_bytes(
             (sites['nantes'].keys / file).read_bytes()
         )
-    assert made.credentials.renew(immediately=True)
+    assert made.credentials.reload(immediately=True)
     yield made
     made.store.close()
 

@@ -70,7 +70,7 @@ def test_p4_a_site_that_has_just_started_is_audited(pair, monkeypatch):
     lose_and_heal(rennes, rennes.agent.syncs['paris'].upkeep)
     assert set(paths) == {'/v1/ranges', '/v1/digest', '/v1/states'}
     assert rennes.agent.syncs['paris'].attempt()
-    assert not paris.agent.peer_server.refusals.state()
+    assert not paris.agent.peer_server.rejections.state()
     assert not paris.serving.state()['rejected']
 
 

@@ -60,8 +60,8 @@ def test_p7_renewed_files_count_without_a_restart(pair, tmp_path, authority):
     before = peer(rennes).certificate
     copy(made_anew(paris, tmp_path, authority), paris, *FILES)
     # Seen once, they may still be being copied.
-    assert not paris.credentials.renew() and paris.credentials.renew()
-    assert not paris.credentials.renew()
+    assert not paris.credentials.reload() and paris.credentials.reload()
+    assert not paris.credentials.reload()
     peer(rennes).hint()
     assert peer(rennes).certificate.issued > before.issued
     peer(paris).hint()
@@ -121,13 +121,13 @@ def test_p3_files_that_do_not_fit_leave_the_old_ones_in_use(
     folder = made_anew(paris, tmp_path, authority)
     spoil(paris, folder)
     for _ in range(5):
-        assert not paris.credentials.renew()
+        assert not paris.credentials.reload()
     assert caplog.text.count('stay so') == 1
     for site in pair:
         site.connect([other for other in pair if other is not site])
         peer(site).hint()
     copy(folder, paris, *FILES)
-    assert paris.credentials.renew(immediately=True)
+    assert paris.credentials.reload(immediately=True)
     peer(rennes).hint()
     peer(paris).hint()
 
@@ -137,9 +137,9 @@ def test_a_missing_file_is_waited_for(pair):
     path = paris.keys / 'site.key'
     key = path.read_bytes()
     path.unlink()
-    assert not paris.credentials.renew(immediately=True)
+    assert not paris.credentials.reload(immediately=True)
     path.write_bytes(key)
-    assert not paris.credentials.renew(immediately=True)
+    assert not paris.credentials.reload(immediately=True)
     peer(paris).hint()
 
 
@@ -158,7 +158,7 @@ def test_p7_another_authority_and_no_moment_without_each_other(
     def each_in_turn(change):
         for site in pair:
             change(site)
-            assert site.credentials.renew(immediately=True)
+            assert site.credentials.reload(immediately=True)
             talk()
 
     identity.create_authority(new, replaces=authority)
@@ -198,7 +198,7 @@ def test_p7_an_authority_that_was_taken_out_is_trusted_no_more(
     )
     identity.remove_replaced_ca(new, force=True)
     copy(new, paris, 'ca.crt')
-    assert paris.credentials.renew(immediately=True)
+    assert paris.credentials.reload(immediately=True)
     with pytest.raises(errors.Unreachable):
         peer(rennes).hint()
     with pytest.raises(errors.Unreachable, match='ca_file here'):
@@ -287,7 +287,7 @@ def test_p9_what_ends_soon_is_said_once_a_day(pair, tmp_path, caplog):
         overwrite=True,
         days=12,
     )
-    assert rennes.credentials.renew(immediately=True)
+    assert rennes.credentials.reload(immediately=True)
     peer(paris).hint()
     watch = expiry.CertificateMonitor(paris.credentials, lambda: [peer(paris)])
     watch.start()
@@ -334,7 +334,7 @@ def test_records_go_on_while_certificates_change(pair, tmp_path, authority):
     for number in range(5):
         site = pair[number % 2]
         copy(made_anew(site, tmp_path, authority), site, *FILES)
-        assert site.credentials.renew(immediately=True)
+        assert site.credentials.reload(immediately=True)
         paris.records.create(
             'image', f'{number}{IMAGE[1:]}', lambda present: {'name': 'x'}
         )

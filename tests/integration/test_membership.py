@@ -281,7 +281,7 @@ def test_agents_audit_and_forget_by_themselves(sites):
     create(sites['paris'], 'i', name='x')
     for site in sites.values():
         site.run()
-        site.agent._forgetting.start()
+        site.agent._tombstone_worker.start()
     try:
         wait(
             lambda: all(

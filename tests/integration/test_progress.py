@@ -529,7 +529,7 @@ def test_p9_a_pull_that_failed_half_way_is_told_alike_everywhere(
         assert 'site paris is unreachable' in table and 'of 8.6 MiB' in table
     # When it is there again, the rest comes, and everybody hears of it.
     left[0] = 1 << 30
-    rennes.agent._reached()
+    rennes.agent._on_site_reachable()
     for site in half[0]:
         wait(lambda s=site: at(s, 'rennes').progress.state is State.COMPLETE)
     assert at(paris, 'rennes').progress.source == 'paris'

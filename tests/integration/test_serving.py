@@ -17,7 +17,7 @@ from glance_geo.replication.rpc import transport as rpc_transport
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.listeners import serve_local, serve_metrics
 from glance_geo.replication.rpc.local import LocalAgent
-from glance_geo.replication.rpc.rejection_counters import Refusals
+from glance_geo.replication.rpc.rejection_counters import RejectionCounters
 from tests.support.agents import Site, wait
 
 
@@ -128,7 +128,9 @@ def test_p5_a_short_request_is_sent_at_once():
             came.append(asking.recv(4096))
             asking.sendall(b'HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n')
 
-    transport = rpc_transport.Transport(None, rpc_transport.Turn(), 1, 0.0)
+    transport = rpc_transport.Transport(
+        None, rpc_transport.RequestTimers(), 1, 0.0
+    )
     with socket.create_server(('127.0.0.1', 0)) as listener:
         threading.Thread(target=answer, daemon=True).start()
         url = f'http://127.0.0.1:{listener.getsockname()[1]}/'
@@ -155,7 +157,7 @@ def test_p9_refusals_are_said_once_when_they_begin_and_once_when_they_end(
     caplog,
 ):
     now = [1000.0]
-    refusals = Refusals('Connections to peers', lambda: now[0])
+    refusals = RejectionCounters('Connections to peers', lambda: now[0])
     with caplog.at_level(logging.INFO):
         for _ in range(100):
             refusals.note('192.0.2.1', 'no TLS handshake')
@@ -173,7 +175,7 @@ def test_p9_refusals_are_said_once_when_they_begin_and_once_when_they_end(
 
 
 def test_refusals_of_many_addresses_stay_bounded(caplog):
-    refusals = Refusals('Connections to peers')
+    refusals = RejectionCounters('Connections to peers')
     for number in range(10_000):
         refusals.note(f'192.0.{number // 256}.{number % 256}', 'silent')
     told = refusals.state()

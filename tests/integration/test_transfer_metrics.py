@@ -9,8 +9,8 @@ from prometheus_client import generate_latest
 
 from glance_geo.core import errors
 from glance_geo.replication.monitoring.metrics import StatusCollector
-from glance_geo.replication.rpc.listeners import HintListener
-from glance_geo.replication.rpc.local import LocalAgent, hint_path
+from glance_geo.replication.rpc.listeners import LocalNotificationListener
+from glance_geo.replication.rpc.local import LocalAgent, notification_path
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait
 
@@ -33,8 +33,8 @@ def test_p9_metrics_tell_what_readers_found_and_waited_for(sites, tmp_path):
     read(rennes, manifest)
     path = str(tmp_path / 'agent.sock')
     hints = []
-    listener = HintListener(
-        hint_path(path),
+    listener = LocalNotificationListener(
+        notification_path(path),
         lambda: hints.append(1),
         rennes.agent.storage.reads.record_report,
     )

@@ -265,7 +265,7 @@ def test_a_record_too_long_to_be_sent_holds_up_no_other(monkeypatch):
     monkeypatch.setattr(framing, 'RECORD_MAXIMUM', 2000)
     sent = [
         codec.decode_frame(frame)
-        for frame in peer_server.sendable(
+        for frame in peer_server.encode_for_peer(
             paris.newer(rennes.vector()), rennes.vector()
         )
     ]

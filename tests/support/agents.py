@@ -129,7 +129,7 @@ class Site:
             self.credentials.client,
             5.0,
             check=functools.partial(admission.check_peer, self.records),
-            own=self.address,
+            local_address=self.address,
         )
 
     def renew_keys(self):
@@ -142,7 +142,7 @@ class Site:
             ['127.0.0.1'],
             overwrite=True,
         )
-        assert self.credentials.renew(immediately=True)
+        assert self.credentials.reload(immediately=True)
 
     def serve(self, port=0):
         # Bound before the agents know each other's ports.

@@ -10,7 +10,7 @@ from tests.hostile import members
 def tells(liar, *frames, vector=lambda honest: honest):
     """Let a site send some records more, and another vector at the end. It
     tells whole vectors, never differences."""
-    told = liar.agent.peer_server._told
+    told = liar.agent.peer_server._sent_vectors
     asked = type(told).asked
     told.asked = lambda document: (asked(told, document)[0], False)
 

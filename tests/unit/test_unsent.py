@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from glance_geo.replication.rpc.send_buffer import Unsent
+from glance_geo.replication.rpc.send_buffer import SendBufferTuner
 
 STEP = 16 * 1024
 
@@ -30,7 +30,7 @@ def test_a_fast_connection_has_something_to_send_and_a_slow_one_no_queue(
     connected,
 ):
     now = [0.0]
-    unsent = Unsent(connected, lambda: now[0])
+    unsent = SendBufferTuner(connected, lambda: now[0])
 
     def allowed():
         return connected.getsockopt(
@@ -49,5 +49,5 @@ def test_a_fast_connection_has_something_to_send_and_a_slow_one_no_queue(
 
 def test_it_is_bounded(connected):
     now = [0.0]
-    unsent = Unsent(connected, lambda: now[0])
+    unsent = SendBufferTuner(connected, lambda: now[0])
     assert send(unsent, now, 1e9, 1) <= 1 << 20

@@ -54,7 +54,7 @@ class SimulatedSigner(Signer):
             _noise(self._site.encode() + text, _SIGNATURE_BYTES),
         )
 
-    def who(self, text: bytes, signed: Signed) -> Certificate:
+    def verify(self, text: bytes, signed: Signed) -> Certificate:
         site = signed.certificate[:16].decode().strip()
         assert SimulatedSigner(site).sign(text) == signed
         return Certificate(site, site, 1, 1 << 60)
@@ -181,7 +181,7 @@ class Node:
         """Know how far all others are, as after hours; of its partners also
         what they have, and that they know of the same round."""
         self.presence.join()
-        self._server._told.remember(vector)
+        self._server._sent_vectors.remember(vector)
         for site, sync in self.syncs.items():
             sync.peer.rtt = 2 * self._network.latency(self.site, site)
         self.syncs._choose()

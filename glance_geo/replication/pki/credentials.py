@@ -129,7 +129,7 @@ class Credentials:
             'trusted_cas': self._state.trusted,
         }
 
-    def renew(self, immediately: bool = False) -> bool:
+    def reload(self, immediately: bool = False) -> bool:
         """Reload the certificate, key and CA files if they changed and are
         valid.
 

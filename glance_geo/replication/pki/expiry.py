@@ -61,7 +61,7 @@ class CertificateMonitor:
     ):
         self._credentials = credentials
         self._peers = peers
-        self._told = float('-inf')
+        self._last_check = float('-inf')
         self._complete = False
         self.worker = Worker('certificates', self._run)
 
@@ -84,10 +84,10 @@ class CertificateMonitor:
         immediately, self._complete = self._complete, False
         self.worker.attempt(
             'Reloading the certificate files',
-            lambda: self._credentials.renew(immediately),
+            lambda: self._credentials.reload(immediately),
         )
-        if time.monotonic() - self._told >= _DAY_SECONDS:
-            self._told = time.monotonic()
+        if time.monotonic() - self._last_check >= _DAY_SECONDS:
+            self._last_check = time.monotonic()
             self.worker.attempt(
                 'Checking certificate expiry', self._warn_about_expiry
             )

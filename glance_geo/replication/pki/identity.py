@@ -184,7 +184,7 @@ class _Authority:
     """
 
     def __init__(self, directory: Path):
-        self.folder = directory
+        self.directory = directory
         try:
             self.trusted = (directory / 'ca.crt').read_bytes()
             self.key: Any = serialization.load_pem_private_key(
@@ -228,9 +228,9 @@ class _Authority:
         ca_expiry = self.certificate.not_valid_after_utc
         if ca_expiry <= now:
             raise errors.ConfigurationInvalid(
-                f'the authority in {self.folder} ended {ca_expiry:%Y-%m-%d}: make '
+                f'the authority in {self.directory} ended {ca_expiry:%Y-%m-%d}: make '
                 f'another one with "glance-geo ca init --replaces '
-                f'{self.folder}"'
+                f'{self.directory}"'
             )
         names: list[x509.GeneralName] = [
             x509.UniformResourceIdentifier(
@@ -286,7 +286,7 @@ class _Authority:
         certificate as issued.
         """
         pair = self.sign(site, node, addresses, days)
-        issued.save_issued(self.folder, pair[0])
+        issued.save_issued(self.directory, pair[0])
         return pair
 
 

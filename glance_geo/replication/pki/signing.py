@@ -78,7 +78,7 @@ class Signer:
             self._certificate, self._key.sign(_PURPOSE + text, _ALGORITHM)
         )
 
-    def who(self, text: bytes, signed: Signed) -> Certificate:
+    def verify(self, text: bytes, signed: Signed) -> Certificate:
         """Verify the signature of a message, and return the signing node's
         certificate.
 

@@ -26,7 +26,7 @@ from glance_geo.replication.rpc.deadlines import (
 )
 from glance_geo.replication.rpc.fair_pool import FairThreadPool
 from glance_geo.replication.rpc.peer_server import PEER_ENVIRON
-from glance_geo.replication.rpc.send_buffer import Unsent
+from glance_geo.replication.rpc.send_buffer import SendBufferTuner
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
@@ -73,7 +73,7 @@ class Connection(httputil.HTTPServerConnectionDelegate):
         self.ended: asyncio.Future[Any] = server.loop.create_future()
         self.watch = _Watchdog(self)
         # Only the local Unix socket has no address; all others are TCP.
-        self.unsent = Unsent(stream.socket) if address else None
+        self.unsent = SendBufferTuner(stream.socket) if address else None
 
     async def begin(self) -> None:
         """Apply the connection limits, complete any TLS handshake, and start
@@ -102,7 +102,7 @@ class Connection(httputil.HTTPServerConnectionDelegate):
         except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
             return False  # the client left, like a monitor or port scan
         except ssl.SSLError as error:
-            self.server.refusals.note(
+            self.server.rejections.note(
                 self.who, self._describe_tls_error(error)
             )
             return False
@@ -158,7 +158,7 @@ class Connection(httputil.HTTPServerConnectionDelegate):
         """Close the connection, and record the rejection of its client with a
         reason.
         """
-        self.server.refusals.note(self.who, reason)
+        self.server.rejections.note(self.who, reason)
         if self.busy and not self.stream.closed():
             # Discard unsent data. Otherwise the kernel keeps retransmitting it
             # for about 15 minutes.
@@ -286,7 +286,7 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
         elif _length(headers) > route.body_maximum:
             self._rejection = 413, 'Request Entity Too Large'
         elif not self._server.begin_request(client, route.pool.name):
-            self._server.refusals.note(client, TOO_MANY_REQUESTS)
+            self._server.rejections.note(client, TOO_MANY_REQUESTS)
             self._rejection = 503, 'Service Unavailable'
         else:
             self._pool = route.pool
@@ -358,7 +358,7 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
             if response is not None and pool is not None:
                 pool.submit(self._connection.who, response.close)
 
-    def _call(self) -> wsgi_call.Answer:
+    def _call(self) -> wsgi_call.WSGIResponse:
         if self._connection.ended.done():
             # The client has left, so free the thread for other requests.
             raise iostream.StreamClosedError
@@ -370,7 +370,9 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
             'https' if self._connection.certificate else 'http',
         )
         environ[PEER_ENVIRON] = self._connection.certificate
-        return wsgi_call.Answer(self._server.service.application, environ)
+        return wsgi_call.WSGIResponse(
+            self._server.service.application, environ
+        )
 
     async def _work(self, work: Callable[[], Any]) -> Any:
         assert self._pool is not None
@@ -378,7 +380,7 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
             self._pool.submit(self._connection.who, work)
         )
 
-    async def _send(self, response: wsgi_call.Answer) -> None:
+    async def _send(self, response: wsgi_call.WSGIResponse) -> None:
         watch = self._connection.watch
         watch.begin(self._response_policy, SLOW_READER)
         if self._connection.unsent is not None:
@@ -399,7 +401,7 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
         while True:
             for offset in range(0, len(piece), SLICE):
                 await self._write(response, piece[offset : offset + SLICE])
-            if response.is_whole:
+            if response.is_complete:
                 break
             # Time spent producing the next piece is not charged to the client.
             watch.end()
@@ -410,7 +412,9 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
         watch.end()
         self._finish()
 
-    async def _write(self, response: wsgi_call.Answer, part: bytes) -> None:
+    async def _write(
+        self, response: wsgi_call.WSGIResponse, part: bytes
+    ) -> None:
         """Write part of a response as soon as the bandwidth limit allows."""
         while seconds := response.wait(len(part)):
             # Time spent throttling is not charged to the client.

@@ -104,7 +104,7 @@ class PeerHTTPClient:
         self.label = f'site {site}'
         self._timeout = timeout
         self._pace = pace
-        self._timers = transport.Turn()
+        self._timers = transport.RequestTimers()
         # Separate pools, so that image data never blocks metadata requests.
         self._http = self._client(tls, _METADATA_CONNECTIONS)
         self._bits = self._client(tls, _DATA_CONNECTIONS)
@@ -170,12 +170,12 @@ class PeerHTTPClient:
         address = self.address
         try:
             with (
-                self._timers.of(self._pace, self._timeout),
+                self._timers.limit_request(self._pace, self._timeout),
                 http.stream(
                     'POST', path, content=framing.pack(message)
                 ) as response,
             ):
-                self._timers.answered(self._pace)
+                self._timers.begin_body(self._pace)
                 self._check(response)
                 self.clock_ahead = clock_skew.offset_seconds(
                     response.headers.get(clock_skew.HEADER), time.time()

@@ -29,7 +29,7 @@ from glance_geo.replication.rpc.connection import (
 from glance_geo.replication.rpc.connection_limiter import ConnectionLimiter
 from glance_geo.replication.rpc.fair_pool import FairThreadPool
 from glance_geo.replication.rpc.limits import Limits
-from glance_geo.replication.rpc.rejection_counters import Refusals
+from glance_geo.replication.rpc.rejection_counters import RejectionCounters
 
 NO_FILES = 'this host has no file descriptors left'
 
@@ -84,7 +84,7 @@ class HTTPServer:
         self.service = service
         self.address = listener.getsockname()
         self.limiter = ConnectionLimiter(service.limits)
-        self.refusals = Refusals(f'Connections to {service.name}')
+        self.rejections = RejectionCounters(f'Connections to {service.name}')
         self.parameters = http1connection.HTTP1ConnectionParameters(
             header_timeout=service.idle,
             max_header_size=_HEADERS_MAXIMUM,
@@ -107,7 +107,7 @@ class HTTPServer:
 
     def state(self) -> dict[str, Any]:
         """Return the connection counts and the list of rejected clients."""
-        return {**self.limiter.state(), 'rejected': self.refusals.state()}
+        return {**self.limiter.state(), 'rejected': self.rejections.state()}
 
     def stop(self) -> None:
         """Close the listener and all connections, waiting up to 5 seconds for
@@ -138,7 +138,7 @@ class HTTPServer:
         task.add_done_callback(self._tasks.discard)
 
     def _log_ended(self) -> None:
-        self.refusals.log_ended()
+        self.rejections.log_ended()
         self.loop.call_later(_ENDED_SECONDS, self._log_ended)
 
     # -- connections ------------------------------------------------------
@@ -161,7 +161,7 @@ class HTTPServer:
         """Stop accepting connections briefly, because file descriptors ran
         out.
         """
-        self.refusals.note(self.service.name, NO_FILES)
+        self.rejections.note(self.service.name, NO_FILES)
         self.loop.remove_reader(self._listener)
 
         def resume() -> None:

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the agent serves: other nodes, this node's processes, metrics."""
+"""Binds the agent's sockets, and starts a server on each.
+
+There are servers for other nodes, for local processes, for metrics and for the
+status page.
+"""
 
 import contextlib
 import dataclasses
@@ -25,48 +29,54 @@ LOG = logging.getLogger(__name__)
 
 LIMITS = Limits()
 IDLE_SECONDS = 75.0
-# Hundreds of peers may come at once, after a cut; the kernel has its own
-# bound (net.core.somaxconn).
+# Hundreds of peers may reconnect at once after a network partition. The kernel
+# applies its own limit (net.core.somaxconn).
 _BACKLOG = 1024
 _CLAIM_THREADS = 16
-_WORK_THREADS = 4
-_TELL_THREADS = 4
+_MAINTENANCE_THREADS = 4
+_STATUS_THREADS = 4
 _PAGE_CONNECTIONS = 128
 
 
-class Serving:
-    """A server, its lanes, and what it says of itself."""
+class RunningServer:
+    """A running HTTP server together with its thread pools."""
 
     def __init__(
         self,
         service: Service,
         listener: socket.socket,
-        lanes: Iterable[FairThreadPool],
+        pools: Iterable[FairThreadPool],
     ):
-        self._lanes = list(lanes)
+        self._pools = list(pools)
         self._congestion_control = _congestion_control(listener)
         self._server = HTTPServer(service, listener)
 
     @property
     def address(self) -> Any:
+        """The socket address on which the server listens."""
         return self._server.address
 
     def state(self) -> dict[str, Any]:
-        """Return what ``glance-geo status`` shows of it."""
+        """Return connection, rejection and thread pool statistics for the
+        status report.
+        """
         return {
             **self._server.state(),
-            'thread_pools': {lane.name: lane.state() for lane in self._lanes},
+            'thread_pools': {pool.name: pool.state() for pool in self._pools},
             'congestion_control': self._congestion_control,
         }
 
     def stop(self) -> None:
+        """Stop the server, and cancel the queued jobs of its thread pools."""
         self._server.stop()
-        for lane in self._lanes:
-            lane.stop()
+        for pool in self._pools:
+            pool.stop()
 
 
 def _congestion_control(listener: socket.socket) -> str | None:
-    """Return how what is sent is fitted to the links; None: over none."""
+    """Return the socket's TCP congestion control algorithm; None for a Unix
+    socket.
+    """
     if listener.family == socket.AF_UNIX:
         return None
     name = listener.getsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, 16)
@@ -74,16 +84,16 @@ def _congestion_control(listener: socket.socket) -> str | None:
 
 
 def _listen(option: str, address: tuple[str, int]) -> socket.socket:
-    """Bind an address.
+    """Create a listening TCP socket for the address in the named option.
 
-    :raises ConfigurationInvalid: that is not possible
+    :raises ConfigurationInvalid: the address cannot be bound
     """
     try:
-        family, *_, found = socket.getaddrinfo(
+        family, *_, sockaddr = socket.getaddrinfo(
             *address, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )[0]
         return socket.create_server(
-            found[:2],
+            sockaddr[:2],
             family=family,
             backlog=_BACKLOG,
             dualstack_ipv6=address[0] == '::',
@@ -101,35 +111,42 @@ def serve_peers(
     timeout: float,
     limits: Limits = LIMITS,
     admission: Admission | None = None,
-) -> Serving:
-    """Serve other nodes: metadata and bits have lanes of their own.
+) -> RunningServer:
+    """Start the TLS server for other nodes, and return it.
 
-    :param admission: knows whose certificates are revoked, and who is where
-    :raises ConfigurationInvalid: the address can't be bound
+    Metadata and image data use separate thread pools, and one site can use at
+    most half of each.
+
+    :param application: the WSGI application that handles peer requests
+    :param timeout: idle connections stay open for this many seconds, but at
+        least 75
+    :param admission: identifies sites by certificate and address, and knows
+        revoked certificates
+    :raises ConfigurationInvalid: the address cannot be bound
     """
-    limits = _fitting(limits)
+    limits = _cap_connections(limits)
     metadata = FairThreadPool(
         'metadata',
         limits.metadata_threads,
         max(1, limits.metadata_threads // 2),
     )
-    bits = FairThreadPool(
+    data = FairThreadPool(
         'data', limits.data_threads, max(1, limits.data_threads // 2)
     )
     listener = _listen('listen', address)
-    with contextlib.suppress(OSError):  # not every kernel has it, or lets us
-        # Others take each lost packet for a sign that the link is full.
-        # Connections have it from the socket that takes them.
+    with contextlib.suppress(OSError):  # BBR may be missing or not permitted
+        # Use BBR, because other algorithms treat every lost packet as
+        # congestion. Accepted connections inherit the setting.
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b'bbr')
 
     def route(path: str) -> Route | None:
         if path not in BODY_MAXIMA:
             return None
         return Route(
-            bits if path in framing.DATA_PATHS else metadata, BODY_MAXIMA[path]
+            data if path in framing.DATA_PATHS else metadata, BODY_MAXIMA[path]
         )
 
-    return Serving(
+    return RunningServer(
         Service(
             'peers',
             application,
@@ -141,127 +158,130 @@ def serve_peers(
             admission,
         ),
         listener,
-        (metadata, bits),
+        (metadata, data),
     )
 
 
-def _fitting(limits: Limits) -> Limits:
-    """Return limits that leave some of this process's file descriptors to
-    everything else that it does."""
+def _cap_connections(limits: Limits) -> Limits:
+    """Cap the connection limit at three quarters of the file descriptor limit."""
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    most = files * 3 // 4
-    if limits.connections <= most:
+    max_connections = files * 3 // 4
+    if limits.connections <= max_connections:
         return limits
     LOG.warning(
-        'This process may have %d file descriptors: it takes %d '
-        'connections, not %d; raise LimitNOFILE',
+        'This process is limited to %d file descriptors, so it accepts only '
+        '%d connections instead of %d; raise LimitNOFILE in the service unit',
         files,
-        most,
+        max_connections,
         limits.connections,
     )
-    return dataclasses.replace(limits, connections=most)
+    return dataclasses.replace(limits, connections=max_connections)
 
 
 def serve_local(
     application: Any, path: str, limits: Limits = LIMITS
-) -> Serving:
-    """Serve this node's processes: what waits for other sites, and what takes
-    long, in lanes of its own.
+) -> RunningServer:
+    """Start the Unix socket server for glance-api and commands, and return it.
 
-    :raises ConfigurationInvalid: another agent runs, or the path is unusable
+    Requests that wait for other sites or take long use separate thread pools,
+    so that they cannot block status requests.
+
+    :raises ConfigurationInvalid: another agent is running, or the socket
+        cannot be created at ``path``
     """
-    lanes = {
+    pools = {
         '/fetch': FairThreadPool('fetch', limits.local_fetches),
         '/claim': FairThreadPool('claim', _CLAIM_THREADS),
-        '/room': FairThreadPool('space', _WORK_THREADS),
-        '/audit': FairThreadPool('maintenance', _WORK_THREADS),
+        '/room': FairThreadPool('space', _MAINTENANCE_THREADS),
+        '/audit': FairThreadPool('maintenance', _MAINTENANCE_THREADS),
     }
-    lanes['/collect'] = lanes['/compact'] = lanes['/pins'] = lanes['/audit']
-    lanes['/reach'] = lanes['/leave'] = FairThreadPool('sites', _CLAIM_THREADS)
-    lanes['/holdings'] = lanes['/latest'] = lanes['/reach']
-    tell = FairThreadPool('status', _TELL_THREADS)
+    pools['/collect'] = pools['/compact'] = pools['/pins'] = pools['/audit']
+    pools['/reach'] = pools['/leave'] = FairThreadPool('sites', _CLAIM_THREADS)
+    pools['/holdings'] = pools['/latest'] = pools['/reach']
+    status_pool = FairThreadPool('status', _STATUS_THREADS)
     try:
         ownership.make_directory(os.path.dirname(path))
         _remove_stale(path)
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         listener.bind(path)
-        # Whoever may enter the folder may connect.
+        # The permissions of the directory control who can connect.
         os.chmod(path, 0o660)
         listener.listen(_BACKLOG)
     except OSError as error:
         raise errors.ConfigurationInvalid(
             f'[glance_geo] agent_socket {path}: {error}'
         ) from error
-    return Serving(
+    return RunningServer(
         Service(
             'local',
             application,
-            lambda called: Route(
-                lanes.get(called, tell), framing.REQUEST_MAXIMUM
+            lambda request_path: Route(
+                pools.get(request_path, status_pool), framing.REQUEST_MAXIMUM
             ),
             dataclasses.replace(
                 limits, connections_per_site=limits.connections
             ),
         ),
         listener,
-        {*lanes.values(), tell},
+        {*pools.values(), status_pool},
     )
 
 
 def serve_metrics(
     application: Any, address: tuple[str, int], limits: Limits = LIMITS
-) -> Serving:
-    """Serve metrics to whoever asks.
+) -> RunningServer:
+    """Start the metrics server (plain HTTP, no authentication), and return it.
 
-    :raises ConfigurationInvalid: the address can't be bound
+    :raises ConfigurationInvalid: the address cannot be bound
     """
-    return _serve_openly(
+    return _serve_plain_http(
         'metrics', application, _listen('metrics_listen', address), limits
     )
 
 
 def serve_page(
     application: Any, address: tuple[str, int], limits: Limits = LIMITS
-) -> Serving:
-    """Serve the status page to whoever asks.
+) -> RunningServer:
+    """Start the status page server (plain HTTP, no authentication), and return
+    it.
 
-    :raises ConfigurationInvalid: the address can't be bound
+    :raises ConfigurationInvalid: the address cannot be bound
     """
-    # Behind a proxy all browsers have one address, so the bound of an address
-    # is that of all.
+    # Behind a proxy all browsers share one address, so the per-address limit
+    # equals the total limit.
     limits = dataclasses.replace(
         limits,
         handshakes_per_address=_PAGE_CONNECTIONS,
         connections=_PAGE_CONNECTIONS,
     )
-    return _serve_openly(
+    return _serve_plain_http(
         'page', application, _listen('status_listen', address), limits
     )
 
 
-def _serve_openly(
+def _serve_plain_http(
     name: str, application: Any, listener: socket.socket, limits: Limits
-) -> Serving:
-    """Serve without TLS. Health checks wait for no other request."""
-    lane, checks = (
-        FairThreadPool(name, _TELL_THREADS),
+) -> RunningServer:
+    """Start a plain HTTP server with a dedicated thread for health checks."""
+    pool, checks = (
+        FairThreadPool(name, _STATUS_THREADS),
         FairThreadPool('healthz', 1),
     )
-    return Serving(
+    return RunningServer(
         Service(
             name,
             application,
-            lambda path: Route(checks if path == '/healthz' else lane, 0),
+            lambda path: Route(checks if path == '/healthz' else pool, 0),
             limits,
             idle=limits.request_timeout,
         ),
         listener,
-        (lane, checks),
+        (pool, checks),
     )
 
 
 def _remove_stale(path: str) -> None:
-    """Remove the socket that an agent left behind; refuse a live one's."""
+    """Remove a stale agent socket; raise ConfigurationInvalid if it is in use."""
     if not os.path.exists(path):
         return
     probe = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -271,24 +291,28 @@ def _remove_stale(path: str) -> None:
         os.unlink(path)
     else:
         raise errors.ConfigurationInvalid(
-            f'[glance_geo] agent_socket {path}: another agent serves it'
+            f'[glance_geo] agent_socket {path}: another agent is already '
+            'listening on this socket; stop it first'
         )
     finally:
         probe.close()
 
 
-class HintListener:
-    """Takes the hints of this node's glance-api processes.
+class LocalNotificationListener:
+    """Receives datagrams from this node's glance-api processes in a background
+    thread.
 
-    :param hinted: called when records changed
-    :param told: given each datagram; says whether it was anything else
+    :param path: path of the Unix datagram socket to create
+    :param on_change: called for each notification that records have changed
+    :param handle_report: called first with each datagram; returns True if it
+        was a statistics report and not a change notification
     """
 
     def __init__(
         self,
         path: str,
-        hinted: Callable[[], object],
-        told: Callable[[bytes], bool],
+        on_change: Callable[[], object],
+        handle_report: Callable[[bytes], bool],
     ):
         if os.path.exists(path):
             os.unlink(path)
@@ -296,8 +320,8 @@ class HintListener:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._socket.bind(path)
         os.chmod(path, 0o660)
-        self._hinted = hinted
-        self._told = told
+        self._on_change = on_change
+        self._handle_report = handle_report
         self._stopped = False
         threading.Thread(target=self._run, name='hints', daemon=True).start()
 
@@ -309,10 +333,11 @@ class HintListener:
                 return
             if self._stopped:
                 return
-            if not self._told(datagram):
-                self._hinted()
+            if not self._handle_report(datagram):
+                self._on_change()
 
     def stop(self) -> None:
+        """Stop the receiving thread and remove the socket."""
         self._stopped = True
         # Closing the socket alone does not wake a thread blocked in recv().
         with contextlib.suppress(OSError):  # already closed

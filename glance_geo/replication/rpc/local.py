@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Between glance-api and the agent of one node, over a Unix socket.
+"""RPC between glance-api and the agent of the same node, over a Unix socket.
 
-``LocalAgent`` is glance-api's side (a ``ChunkSource`` and a ``NodeAgent``),
-``LocalServer`` the agent's. The folder of the socket says who may connect.
+``LocalAgent`` is the client in glance-api (a ``ChunkSource`` and a
+``NodeAgent``), and ``LocalServer`` is the application in the agent. The
+permissions of the socket's directory control who can connect.
 """
 
 import logging
@@ -28,15 +29,15 @@ from glance_geo.replication.transfer import read_stats
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
-# A fetch over a slow link takes long; the agent has its own time limits.
-_ANSWER_SECONDS = 3600.0
+# A download over a slow link takes long, and the agent has its own timeouts.
+_RESPONSE_SECONDS = 3600.0
 _CONNECT_SECONDS = 5.0
-_AGAIN_SECONDS = 0.25
-# Chunks that are not kept come in it.
-_ANSWER_MAXIMUM = 256 * 1024 * 1024
+_RETRY_SECONDS = 0.25
+# Large, because chunks that are not stored are returned in the response.
+_RESPONSE_MAXIMUM = 256 * 1024 * 1024
 _ERROR = 'x-geo-error'
-# What a read may meet beside bits that nobody gives.
-_OF_READS = (
+# Errors that a read passes on unchanged.
+_READ_ERRORS = (
     errors.PlacementForbidden,
     errors.ImageDataUnavailable,
     errors.BackendUnavailable,
@@ -47,41 +48,49 @@ _OF_READS = (
 )
 
 
-def hint_path(agent_socket: str) -> str:
-    """Return the datagram socket on which the agent takes hints."""
+def notification_path(agent_socket: str) -> str:
+    """Return the path of the datagram socket on which the agent receives
+    notifications.
+    """
     return f'{agent_socket}.hint'
 
 
 def retired_path(agent_socket: str) -> str:
-    """Return the file that says that this site was retired."""
+    """Return the path of the marker file that exists while this site is
+    retired.
+    """
     return f'{agent_socket}.retired'
 
 
 class LocalAgent:
-    """The node's agent, as glance-api sees it. Safe for several threads.
+    """The client through which glance-api and commands call the local agent.
+    Thread-safe.
 
-    :param patience: seconds for which a read that has begun waits for an agent
-        that does not run, as while it is started again
-    :param timeout: seconds for which an answer is waited for
+    :param agent_socket: path of the agent's Unix socket
+    :param stall_timeout: seconds that a download in progress waits for an
+        unavailable agent, for example during a restart
+    :param timeout: seconds to wait for a response
     """
 
     def __init__(
         self,
         agent_socket: str,
-        patience: float = 30.0,
-        timeout: float = _ANSWER_SECONDS,
+        stall_timeout: float = 30.0,
+        timeout: float = _RESPONSE_SECONDS,
     ):
         self._timeout = timeout
         self._path = agent_socket
-        self._patience = patience
+        self._stall_timeout = stall_timeout
         self._pid = 0
         self._http: httpx.Client | None = None
-        self._hints: socket.socket | None = None
+        self._notification_socket: socket.socket | None = None
 
-    def _transport(self, keeps: bool) -> httpx.HTTPTransport:
+    def _transport(self, keep_alive: bool) -> httpx.HTTPTransport:
         return httpx.HTTPTransport(
             uds=self._path,
-            limits=httpx.Limits(max_keepalive_connections=20 if keeps else 0),
+            limits=httpx.Limits(
+                max_keepalive_connections=20 if keep_alive else 0
+            ),
         )
 
     def _after_fork(self) -> None:
@@ -92,48 +101,61 @@ class LocalAgent:
                 transport=ReconnectingTransport(self._transport),
                 timeout=httpx.Timeout(self._timeout, connect=_CONNECT_SECONDS),
             )
-            self._hints = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-            self._hints.setblocking(False)
+            self._notification_socket = socket.socket(
+                socket.AF_UNIX, socket.SOCK_DGRAM
+            )
+            self._notification_socket.setblocking(False)
             self._pid = os.getpid()
 
     def changed(self) -> None:
-        """Hint that records changed; never blocks, never fails."""
+        """Notify the agent that metadata records have changed. Never blocks or
+        fails.
+        """
         self._send(b'.')
 
     def was_read(self, here: int, missing: int) -> None:
-        """Tell what a read found here; never blocks, never fails.
+        """Report the cache hits and misses of a read to the agent. Never
+        blocks or fails.
 
-        :param here: how many chunks; ``missing``: how many it asked for
+        :param here: number of chunks that were stored on this node
+        :param missing: number of chunks that had to be requested from the
+            agent
         """
         self._send(read_stats.encode_read_report(here, missing))
 
     def sql_event(self, event: SQLEvent) -> None:
-        """Have a trouble with the database counted; never blocks, never
-        fails."""
+        """Report a database problem to the agent's metrics. Never blocks or
+        fails.
+        """
         self._send(event.encode())
 
     def _send(self, datagram: bytes) -> None:
         self._after_fork()
-        assert self._hints is not None
+        assert self._notification_socket is not None
         try:
-            self._hints.sendto(datagram, hint_path(self._path))
+            self._notification_socket.sendto(
+                datagram, notification_path(self._path)
+            )
         except OSError:
-            pass  # no agent, or it has hints enough: it will look anyway
+            pass  # the agent is down or busy, and also polls
 
     def check_member(self) -> None:
-        """Refuse if this site was retired; never asks anybody.
+        """Check that this site has not been retired, using only a local marker
+        file.
 
-        :raises SiteRetired: saying what to do
+        :raises SiteRetired: the site is retired; the message says what to do
         """
         try:
             with open(retired_path(self._path), encoding='utf-8') as file:
                 text = file.read()
         except OSError:
-            return  # the agent has heard of nothing
+            return  # no marker, so no known retirement
         raise errors.SiteRetired(text)
 
     def runs(self) -> bool:
-        """Say whether an agent is there, also one that has no time."""
+        """Return True if an agent is listening on the socket, even if it is
+        overloaded.
+        """
         with socket.socket(socket.AF_UNIX) as probe:
             probe.settimeout(_CONNECT_SECONDS)
             try:
@@ -142,42 +164,50 @@ class LocalAgent:
                 return isinstance(error, TimeoutError | BlockingIOError)
         return True
 
-    def call(self, path: str, document: dict[str, Any]) -> Any:
-        """Call the agent. Every call may be repeated.
+    def call(self, path: str, message: dict[str, Any]) -> Any:
+        """Send a request to the local agent, and return the decoded response.
 
-        :raises AgentAbsent: none answers; other errors are the agent's own,
-            as it met them
+        All requests are idempotent. An error that occurs in the agent is
+        raised here with the same class.
+
+        :param path: request path, such as ``/status``
+        :raises AgentUnavailable: the agent does not respond
         """
         self._after_fork()
         assert self._http is not None
         try:
-            answer = self._http.post(path, content=framing.pack(document))
+            response = self._http.post(path, content=framing.pack(message))
         except httpx.TransportError as error:
             raise errors.AgentUnavailable(
-                f'glance-geo-agent does not answer on {self._path}: {error}'
+                f'glance-geo-agent does not respond on {self._path}: {error}'
             ) from error
-        if answer.status_code == 200:
-            return framing.unpack(answer.content, _ANSWER_MAXIMUM)
-        if _ERROR not in answer.headers:  # no call was answered
-            raise errors.AgentUnavailable(answer.text.strip())
-        # One of an agent of another release may have a name unknown here.
-        kind = errors.class_by_name(answer.headers[_ERROR]) or errors.GeoError
-        raise kind(*framing.unpack(answer.content))
+        if response.status_code == 200:
+            return framing.unpack(response.content, _RESPONSE_MAXIMUM)
+        if _ERROR not in response.headers:  # rejected by the HTTP server
+            raise errors.AgentUnavailable(response.text.strip())
+        # An agent of another release may send an unknown error class.
+        error_class = (
+            errors.class_by_name(response.headers[_ERROR]) or errors.GeoError
+        )
+        raise error_class(*framing.unpack(response.content))
 
-    def _call_patiently(
-        self, path: str, document: dict[str, Any], patience: float
+    def _call_with_retry(
+        self, path: str, message: dict[str, Any], retry_seconds: float
     ) -> Any:
-        """Call the agent, again for some seconds if none answers."""
-        until = float('inf')
+        """Call the agent, retrying for ``retry_seconds`` while it is
+        unavailable.
+        """
+        deadline = float('inf')
         while True:
             try:
-                return self.call(path, document)
+                return self.call(path, message)
             except errors.AgentUnavailable:
-                # The agent may have worked on the call for long when it ended.
-                until = min(until, time.monotonic() + patience)
-                if time.monotonic() >= until:
+                # Count from the first failure: the agent may have worked on
+                # the request for a long time before it stopped.
+                deadline = min(deadline, time.monotonic() + retry_seconds)
+                if time.monotonic() >= deadline:
                     raise
-            time.sleep(_AGAIN_SECONDS)
+            time.sleep(_RETRY_SECONDS)
 
     def ensure(
         self,
@@ -188,9 +218,11 @@ class LocalAgent:
         priority: Priority = Priority.READ,
         reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
-        waits = bool(names) and reading is not None and reading.has_begun
+        should_retry = (
+            bool(names) and reading is not None and reading.has_begun
+        )
         try:
-            answer = self._call_patiently(
+            response = self._call_with_retry(
                 '/fetch',
                 {
                     'image': image_id,
@@ -200,22 +232,22 @@ class LocalAgent:
                     'purpose': int(priority),
                     'reading': reading,
                 },
-                self._patience if waits else 0.0,
+                self._stall_timeout if should_retry else 0.0,
             )
         except errors.AgentUnavailable as error:
             raise errors.ImageDataUnavailable(
-                f'image {image_id}: {len(names)} chunks are not at this '
-                f'node, and {error}',
-                'no agent runs at this site',
+                f'image {image_id}: {len(names)} chunks are not stored on '
+                f'this node, and {error}',
+                'no agent is running at this site',
             ) from error
-        except _OF_READS:
+        except _READ_ERRORS:
             raise
         except errors.GeoError as error:
             raise errors.ImageDataUnavailable(
-                f'image {image_id}: {len(names)} chunks are not at this '
-                f'node, and its agent did not get them: {error}'
+                f'image {image_id}: {len(names)} chunks are not stored on '
+                f'this node, and its agent could not download them: {error}'
             ) from error
-        chunks: Mapping[bytes, bytes] = answer.get('chunks', {})
+        chunks: Mapping[bytes, bytes] = response.get('chunks', {})
         return chunks
 
     def claim_home(self, image_id: str) -> None:
@@ -225,15 +257,20 @@ class LocalAgent:
             raise errors.HomeUnreachable(str(error)) from error
 
 
-def _work(path: str, image: str) -> str:
-    """Return what the log calls something that glance-api asked for."""
+def _activity_name(path: str, image: str) -> str:
+    """Return the name under which a request from glance-api is logged."""
     return f'{path.strip("/").capitalize()} for glance-api, image {image}'
 
 
 class LocalServer:
-    """What the agent does for its node's glance-api and commands.
+    """The agent's WSGI application for requests from the local glance-api and
+    commands.
 
-    :param answers: path -> what answers it, for calls of other parts
+    :param source: downloads the chunks that a read is missing
+    :param claim: makes this site the home site of an image, given its ID
+    :param status: returns the agent's status report
+    :param act: handles every path that has no other handler
+    :param handlers: additional request handlers, by path
     """
 
     def __init__(
@@ -242,7 +279,7 @@ class LocalServer:
         claim: Callable[[str], None],
         status: Callable[[], dict[str, Any]],
         act: Callable[[str], dict[str, Any]],
-        answers: Mapping[
+        handlers: Mapping[
             str, Callable[[dict[str, Any]], dict[str, Any]]
         ] = MappingProxyType({}),
     ):
@@ -250,24 +287,26 @@ class LocalServer:
         self._claim = claim
         self._status = status
         self._act = act
-        self._answers = answers
+        self._handlers = handlers
 
     @webob.dec.wsgify
     def __call__(self, request: webob.Request) -> webob.Response:
         try:
-            document = framing.unpack(request.body)
-            answer = self._answer(request.path_info, document)
-            if image := document.get('image'):
-                INCIDENTS.succeeded(_work(request.path_info, image))
+            message = framing.unpack(request.body)
+            result = self._dispatch(request.path_info, message)
+            if image := message.get('image'):
+                INCIDENTS.succeeded(_activity_name(request.path_info, image))
             return webob.Response(
-                framing.pack(answer),
+                framing.pack(result),
                 charset=None,
                 content_type='application/octet-stream',
             )
         except errors.GeoError as error:
-            # Whoever asked for something else shows the answer.
-            if image := document.get('image'):
-                INCIDENTS.failed(_work(request.path_info, image), error)
+            # Log only image requests: commands show errors themselves.
+            if image := message.get('image'):
+                INCIDENTS.failed(
+                    _activity_name(request.path_info, image), error
+                )
             response = webob.Response(
                 framing.pack([str(error), error.plain]),
                 status=409,
@@ -277,26 +316,26 @@ class LocalServer:
             response.headers[_ERROR] = type(error).__name__
             return response
 
-    def _answer(self, path: str, document: dict[str, Any]) -> Any:
+    def _dispatch(self, path: str, message: dict[str, Any]) -> Any:
         if path == '/fetch':
-            reading = document.get('reading')
+            reading = message.get('reading')
             return {
                 'chunks': dict(
                     self._source.ensure(
-                        document['image'],
-                        document['manifest'],
-                        document['names'],
-                        document.get('kept', True),
-                        Priority.from_wire(document.get('purpose')),
+                        message['image'],
+                        message['manifest'],
+                        message['names'],
+                        message.get('kept', True),
+                        Priority.from_wire(message.get('purpose')),
                         reading and ReadPosition(*reading),
                     )
                 )
             }
         if path == '/claim':
-            self._claim(document['image'])
+            self._claim(message['image'])
             return {}
         if path == '/status':
             return self._status()
-        if path in self._answers:
-            return self._answers[path](document)
+        if path in self._handlers:
+            return self._handlers[path](message)
         return self._act(path)

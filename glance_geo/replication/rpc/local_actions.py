@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a command may have the agent of its node do, by the local socket."""
+"""Maintenance actions that commands request from the agent over its local
+socket.
+"""
 
 import dataclasses
 from typing import Any
@@ -16,65 +18,69 @@ from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.sync.index_check import IndexWatch
 
 
-class Actions:
-    """Does at once what the agent otherwise does now and then. Each may be
-    repeated, and answers when it is done."""
+class LocalActions:
+    """Runs agent maintenance on demand, such as sync, garbage collection or
+    drain.
+
+    Each action is idempotent, and is selected by its request path.
+    """
 
     def __init__(
         self,
         site: str,
-        log: SiteRecords,
+        records: SiteRecords,
         syncs: PeerSyncs,
         index: IndexWatch,
         location_keys: SiteKeys,
         chunks: ChunkBackend,
         evictor: Evictor,
-        swarm: IPFSBackend,
-        departure: DrainController,
-        reach: LivenessMonitor,
+        ipfs: IPFSBackend,
+        drain: DrainController,
+        prober: LivenessMonitor,
     ):
         self._site = site
-        self._log = log
+        self._records = records
         self._syncs = syncs
         self._index = index
         self._location_keys = location_keys
         self._chunks = chunks
         self._evictor = evictor
-        self._swarm = swarm
-        self._departure = departure
-        self._reach = reach
+        self._ipfs = ipfs
+        self._drain_controller = drain
+        self._prober = prober
         self._steps: dict[str, progress_context.Step] = {}
         self._actions = {
-            '/headway': self._headway,
+            '/headway': self._progress,
             '/sync': self._sync,
             '/audit': self._audit,
-            '/collect': self._collect,
-            '/pins': self._tidy_pins,
-            '/room': self._make_room,
+            '/collect': self._collect_garbage,
+            '/pins': self._collect_pins,
+            '/room': self._free_space,
             '/compact': self._compact,
-            '/reach': self._look,
+            '/reach': self._probe_sites,
             '/drain': self._drain,
-            '/drained': self._drained,
-            '/stay': self._stay,
+            '/drained': self._drain_status,
+            '/stay': self._cancel_drain,
             '/leave': self._leave,
         }
 
     def act(self, path: str) -> dict[str, Any]:
-        """Do what a path names; return what came of it.
+        """Run the action for a request path, such as ``/audit``, and return
+        its result.
 
-        :raises PeerMisbehaved: there is no such call
+        :raises PeerMisbehaved: no action has this path
         """
         if path not in self._actions:
-            raise errors.PeerMisbehaved(f'no call {path}')
+            raise errors.PeerMisbehaved(f'unknown request path {path}')
         try:
             with progress_context.watch(
-                lambda at: self._steps.update({path: at})
+                lambda step: self._steps.update({path: step})
             ):
                 return self._actions[path]()
         finally:
             self._steps.pop(path, None)
 
-    def _headway(self) -> dict[str, Any]:
+    def _progress(self) -> dict[str, Any]:
         return dict(self._steps)
 
     def _sync(self) -> dict[str, Any]:
@@ -87,50 +93,51 @@ class Actions:
 
     def _audit_index(self) -> dict[str, Any]:
         try:
-            done = self._index.check()
+            result = self._index.check()
         except errors.GeoError as error:
             return {'error': str(error)}
         return {
-            'compared': done.entries,
-            'merged': len(done.missing_entries),
-            'dropped': len(done.orphans),
-            'unreadable': len(self._log.unreadable),
+            'compared': result.entries,
+            'merged': len(result.missing_entries),
+            'dropped': len(result.orphans),
+            'unreadable': len(self._records.unreadable),
         }
 
-    def _collect(self) -> dict[str, Any]:
+    def _collect_garbage(self) -> dict[str, Any]:
         return {
             **dataclasses.asdict(self._chunks.maintenance.collect()),
             'kept': dict(self._evictor.retained),
         }
 
-    def _tidy_pins(self) -> dict[str, Any]:
-        self._swarm.reconcile()
+    def _collect_pins(self) -> dict[str, Any]:
+        self._ipfs.reconcile()
         return {}
 
-    def _make_room(self) -> dict[str, Any]:
+    def _free_space(self) -> dict[str, Any]:
         return {'made': self._chunks.maintenance.make_room()}
 
-    def _look(self) -> dict[str, Any]:
+    def _probe_sites(self) -> dict[str, Any]:
         return {
-            site: found._asdict() for site, found in self._reach.look().items()
+            site: result._asdict()
+            for site, result in self._prober.look().items()
         }
 
     def _drain(self) -> dict[str, Any]:
-        self._departure.begin()
+        self._drain_controller.begin()
         return {}
 
-    def _drained(self) -> dict[str, Any]:
+    def _drain_status(self) -> dict[str, Any]:
         return {
-            'drain': self._departure.status(),
-            'draining': self._departure.is_draining,
+            'drain': self._drain_controller.status(),
+            'draining': self._drain_controller.is_draining,
         }
 
-    def _stay(self) -> dict[str, Any]:
-        self._departure.cancel()
+    def _cancel_drain(self) -> dict[str, Any]:
+        self._drain_controller.cancel()
         return {}
 
     def _leave(self) -> dict[str, Any]:
-        return {'released_by': self._departure.leave()}
+        return {'released_by': self._drain_controller.leave()}
 
     def _compact(self) -> dict[str, Any]:
         return dataclasses.asdict(self._chunks.maintenance.compact(0.0))

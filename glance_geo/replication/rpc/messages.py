@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Parts of the peers' API that its calls share: what a request's document has,
-and the forms of answers."""
+"""Validates the fields of requests from peers, and builds the responses."""
 
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -17,73 +16,100 @@ _ID_MAXIMUM = 64
 _BASES_MAXIMUM = 4
 
 
-def text(document: dict[str, Any], key: str) -> str:
-    """Return an id that a document has.
+def text(message: dict[str, Any], key: str) -> str:
+    """Return a required string field of a peer's request, such as an image ID.
 
-    :raises PeerMisbehaved: it has none; as the next ones
+    :raises PeerMisbehaved: the field is missing, or is not a string of 1 to 64
+        characters
     """
-    value = document.get(key)
+    value = message.get(key)
     if not isinstance(value, str) or not 0 < len(value) <= _ID_MAXIMUM:
-        raise errors.PeerMisbehaved(f'{key} is missing or malformed')
+        raise errors.PeerMisbehaved(
+            f'the request field {key} is missing or malformed'
+        )
     return value
 
 
-def name(document: dict[str, Any], key: str) -> bytes:
-    """Return the name of a chunk or manifest."""
-    return names({key: [document.get(key)]}, key)[0]
+def name(message: dict[str, Any], key: str) -> bytes:
+    """Return a required request field that contains one chunk or manifest
+    hash.
+
+    :raises PeerMisbehaved: the field is missing or malformed
+    """
+    return names({key: [message.get(key)]}, key)[0]
 
 
-def names(document: dict[str, Any], key: str) -> list[bytes]:
-    """Return a list of names."""
-    value = document.get(key)
+def names(message: dict[str, Any], key: str) -> list[bytes]:
+    """Return a required request field that contains a list of chunk hashes.
+
+    :raises PeerMisbehaved: the field is missing, malformed or too long
+    """
+    value = message.get(key)
     if (
         not isinstance(value, list)
         or len(value) > NAMES_MAXIMUM
         or any(not isinstance(n, bytes) or len(n) != NAME_BYTES for n in value)
     ):
-        raise errors.PeerMisbehaved(f'{key} is missing or malformed')
+        raise errors.PeerMisbehaved(
+            f'the request field {key} is missing or malformed'
+        )
     return value
 
 
-def texts(document: dict[str, Any], key: str) -> set[str]:
-    """Return some names of nodes; none, if the document has none."""
-    value = document.get(key, [])
+def texts(message: dict[str, Any], key: str) -> set[str]:
+    """Return a request field that lists strings, as a set; empty if it is
+    absent.
+
+    :raises PeerMisbehaved: the field is malformed or too long
+    """
+    value = message.get(key, [])
     if (
         not isinstance(value, list)
         or len(value) > NAMES_MAXIMUM
-        or any(not isinstance(each, str) for each in value)
+        or any(not isinstance(item, str) for item in value)
     ):
-        raise errors.PeerMisbehaved(f'{key} is malformed')
+        raise errors.PeerMisbehaved(f'the request field {key} is malformed')
     return set(value)
 
 
-def bases(document: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return (``image``, ``manifest``) of each image by which others may be
-    told."""
-    value = document.get('bases')
+def bases(message: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the images that a chunk request offers as bases for delta
+    encoding.
+
+    :returns: up to four dictionaries with the keys ``image`` and ``manifest``,
+        whose values are not yet validated
+    :raises PeerMisbehaved: the ``bases`` field is missing or malformed
+    """
+    value = message.get('bases')
     if (
         not isinstance(value, list)
         or len(value) > _BASES_MAXIMUM
-        or any(not isinstance(each, list) or len(each) != 2 for each in value)
+        or any(not isinstance(item, list) or len(item) != 2 for item in value)
     ):
-        raise errors.PeerMisbehaved('bases are malformed')
+        raise errors.PeerMisbehaved(
+            'the delta bases in the request are malformed'
+        )
     return [
         {'image': image, 'manifest': manifest} for image, manifest in value
     ]
 
 
-def number(document: dict[str, Any], key: str) -> int:
-    """Return a number that is not negative; 0, if the document has none."""
-    value = document.get(key, 0)
+def number(message: dict[str, Any], key: str) -> int:
+    """Return a non-negative integer field of a peer's request; 0 if it is
+    absent.
+
+    :raises PeerMisbehaved: the field has another type or is negative
+    """
+    value = message.get(key, 0)
     if type(value) is not int or value < 0:
-        raise errors.PeerMisbehaved(f'{key} is malformed')
+        raise errors.PeerMisbehaved(f'the request field {key} is malformed')
     return value
 
 
-def packed(document: Any) -> webob.Response:
-    """Return an answer that is one document."""
+def packed(message: Any) -> webob.Response:
+    """Return an HTTP response whose body is one MessagePack message."""
     return webob.Response(
-        framing.pack(document),
+        framing.pack(message),
         charset=None,
         content_type='application/octet-stream',
     )
@@ -95,7 +121,13 @@ def streamed(
     level: int = framing.LEVEL,
     size: int | None = None,
 ) -> webob.Response:
-    """Return an answer of frames; see ``wire.frames``."""
+    """Return an HTTP response that streams items as zstd-compressed frames.
+
+    :param last: the final frame, or a function that returns it after all items
+        are sent
+    :param level: zstd compression level
+    :param size: approximate total size of the items in bytes, if known
+    """
     response = webob.Response(
         content_type='application/octet-stream', charset=None
     )

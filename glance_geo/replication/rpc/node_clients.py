@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Asking single nodes of sites that have several: for bits, which are at one
-node and not at another."""
+"""RPC clients for individual nodes of sites that have several nodes.
+
+Any node of a site can serve metadata, but image data must be requested from
+the node that stores it.
+"""
 
 import threading
 from collections.abc import Callable, Mapping
@@ -10,76 +13,85 @@ from glance_geo.core.topology import Address, NodeName
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.worker import Worker
 
-_GATHER_SECONDS = 0.05
+_DEBOUNCE_SECONDS = 0.05
 _RETRY_SECONDS = 2.0
 
 Connect = Callable[[str, Address], PeerClient]
-"""Returns a client of a site's agent at an address."""
+"""A function that creates a client for the agent of a site at an address."""
 
 
 class NodeClients:
-    """Clients of nodes, made when they are needed first. Safe for several
-    threads.
+    """Creates and caches RPC clients for individual nodes. Thread-safe.
 
-    :param node: this one
-    :param own: returns the nodes of its site
-    :param others: returns the nodes of another site
-    :param connect: makes the clients; None: no single node is asked
+    It also sends change notifications to the other nodes of the local site.
+
+    :param node: name of this node
+    :param local_nodes: returns the nodes of this site
+    :param remote_nodes: returns the node addresses of another site
+    :param connect: creates a client; None disables clients for individual
+        nodes
     """
 
     def __init__(
         self,
         site: str,
         node: NodeName,
-        own: Callable[[], Mapping[NodeName, Node]],
-        others: Callable[[str], Mapping[NodeName, Address | None]],
+        local_nodes: Callable[[], Mapping[NodeName, Node]],
+        remote_nodes: Callable[[str], Mapping[NodeName, Address | None]],
         connect: Connect | None,
     ):
         self._site = site
         self._node = node
-        self._own = own
-        self._others = others
+        self._local_nodes = local_nodes
+        self._remote_nodes = remote_nodes
         self._connect = connect
         self._lock = threading.Lock()
-        self._made: dict[NodeName, PeerClient] = {}
-        self.worker = Worker('same-site', self._hint, debounce=_GATHER_SECONDS)
+        self._clients: dict[NodeName, PeerClient] = {}
+        self.worker = Worker(
+            'same-site', self._notify, debounce=_DEBOUNCE_SECONDS
+        )
 
     def hint_soon(self) -> None:
-        """Records came here: let the other nodes of this site know."""
+        """Schedule a notification to this site's other nodes that new records
+        have arrived.
+        """
         self.worker.wake()
 
-    def _hint(self) -> float | None:
+    def _notify(self) -> float | None:
         self.worker.errors.clear()
         for node, peer in self.beside().items():
-            self.worker.attempt(f'Hint for node {node}', peer.hint)
+            self.worker.attempt(f'Notifying node {node}', peer.hint)
         # A node counts as unreachable until a call to it succeeds.
         return _RETRY_SECONDS if self.worker.errors else None
 
     def beside(self) -> dict[NodeName, PeerClient]:
-        """Return the other nodes of this site that run."""
-        known = self._own()
-        own = known[self._node].address
-        return self._reached(
+        """Return clients for the other nodes of this site, except those known
+        to be down.
+        """
+        nodes = self._local_nodes()
+        local_address = nodes[self._node].address
+        return self._clients_for(
             self._site,
             {
-                node: its.address
-                for node, its in known.items()
-                if its.runs is not False
-                and its.address != own
+                node: info.address
+                for node, info in nodes.items()
+                if info.runs is not False
+                and info.address != local_address
                 and node != self._node
             },
         )
 
     def of(self, peer: PeerClient) -> dict[NodeName, PeerClient]:
-        """Return the nodes of another site.
+        """Return a client for each node of another site, by node name.
 
-        :param peer: asks the site; it is also the client of its only node
+        :param peer: the client for the site as a whole, which is reused if the
+            site has only one node
         """
-        nodes = self._others(peer.site)
-        found = self._reached(peer.site, nodes) if len(nodes) > 1 else {}
-        return found or {next(iter(nodes)): peer}
+        nodes = self._remote_nodes(peer.site)
+        clients = self._clients_for(peer.site, nodes) if len(nodes) > 1 else {}
+        return clients or {next(iter(nodes)): peer}
 
-    def _reached(
+    def _clients_for(
         self, site: str, nodes: Mapping[NodeName, Address | None]
     ) -> dict[NodeName, PeerClient]:
         if self._connect is None:
@@ -94,19 +106,20 @@ class NodeClients:
         self, site: str, node: NodeName, address: Address, connect: Connect
     ) -> PeerClient:
         with self._lock:
-            found = self._made.get(node)
-            if found is not None and found.address == str(address):
-                return found
-            made = connect(site, address)
-            made.node, made.others = node, tuple
-            made.label = f'node {node}'
-            self._made[node] = made
-        if found is not None:
-            found.close()
-        return made
+            cached = self._clients.get(node)
+            if cached is not None and cached.address == str(address):
+                return cached
+            client = connect(site, address)
+            client.node, client.others = node, tuple
+            client.label = f'node {node}'
+            self._clients[node] = client
+        if cached is not None:
+            cached.close()
+        return client
 
     def close(self) -> None:
+        """Stop sending notifications, and close all cached clients."""
         self.worker.stop(0)
         with self._lock:
-            for client in self._made.values():
+            for client in self._clients.values():
                 client.close()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Asking another node's agent."""
+"""The client side of the peer protocol, with one method for each RPC."""
 
 import contextlib
 import math
@@ -29,19 +29,21 @@ from glance_geo.replication.rpc.http_client import (
     TEXT_MAXIMUM,
     PeerHTTPClient,
 )
-from glance_geo.replication.rpc.vector_cache import Heard
+from glance_geo.replication.rpc.vector_cache import PeerVectorCache
 
-# What is left of the weight of earlier measurements of the rate with each.
-_KEPT = 0.7
-# A transfer says something of a link's speed from so many bytes on.
+# Factor by which each new rate sample reduces the weight of earlier ones.
+_RATE_DECAY = 0.7
+# Smaller transfers (in bytes) are too short to measure the link's rate.
 _MEASURABLE = 256 * 1024
 
 
 class PeerClient(PeerHTTPClient):
-    """Asks one other node. Every call may be repeated.
+    """An RPC client for the agent of one peer. All requests are idempotent.
 
-    :param own: returns where this site is reached; None: nobody is told
-    :ivar rate: smoothed bytes per second of transfers; None before the first
+    :param local_address: returns the address that this site advertises to the
+        peer, or None for none
+    :ivar rate: smoothed download rate in bytes per second; None before the
+        first measurement
     """
 
     def __init__(
@@ -52,79 +54,88 @@ class PeerClient(PeerHTTPClient):
         tls: TLS,
         timeout: float,
         pace: MinimumRatePolicy = DEFAULT_RATE_POLICY,
-        check: Callable[[Certificate], object] = lambda its: None,
-        own: Callable[[], Address | None] = lambda: None,
+        check: Callable[[Certificate], object] = lambda certificate: None,
+        local_address: Callable[[], Address | None] = lambda: None,
     ):
         super().__init__(site, host, port, tls, timeout, pace, check)
-        self._own = own
-        self._heard = Heard()
+        self._local_address = local_address
+        self._heard = PeerVectorCache()
         self.rate: float | None = None
         self._measured_seconds = 0.0
 
     @property
     def vector(self) -> Context | None:
-        """What the node had when it told last; None: nothing is known."""
+        """The version vector that the peer reported last, or None if it is
+        unknown.
+        """
         return self._heard.vector
 
     def hint(self, news: Context | None = None) -> None:
-        """Tell the node that there is something new here.
+        """Notify the peer that this node has new records to pull.
 
-        :param news: all that is; None: it has to look itself
+        :param news: version vector of all the new writes; None makes the peer
+            check for itself
         """
         with self._request(
             '/v1/hint', {'news': news} if news else {}
-        ) as answer:
-            # To its end, or the connection can't be used again.
-            self._body(answer, TEXT_MAXIMUM)
+        ) as response:
+            # Read to the end, or the connection cannot be reused.
+            self._body(response, TEXT_MAXIMUM)
 
     @contextmanager
     def records(
         self,
         vector: dict[str, int],
         bootstrap: bool | str = False,
-        **going_on: Any,
+        **continuation: Any,
     ) -> Iterator[framing.FrameReader]:
-        """Ask for the records that are newer than a vector, or for a page
-        of them.
+        """Request one page of the records that have writes newer than a
+        version vector.
 
-        The frames are encoded records; the last one is the node's vector, or
-        what ``pages.Page.end`` returns.
+        The context manager yields a reader whose frames are encoded records.
+        Its final frame is the page trailer, which contains the peer's version
+        vector.
 
-        :param bootstrap: this site begins anew, retired or not;
-            ``wire.FETCH``: it will
-        :param going_on: ``marked``, as the page before said
+        :param bootstrap: True if this site is reinitializing, even if it was
+            retired; ``framing.FETCH`` if it is about to
+        :param continuation: extra request fields, such as the ``marked``
+            position from the previous page
         """
-        rest = {'bootstrap': bootstrap, **going_on}
-        own = self._own()
-        if own is not None:
-            rest['address'] = str(own)
+        extra_fields = {'bootstrap': bootstrap, **continuation}
+        address = self._local_address()
+        if address is not None:
+            extra_fields['address'] = str(address)
         with contextlib.ExitStack() as stack:
             try:
                 frames = stack.enter_context(
-                    self._records({**self._heard.question(vector), **rest})
+                    self._records(
+                        {**self._heard.question(vector), **extra_fields}
+                    )
                 )
             except errors.VectorNotCached:
                 if self._heard.vector is None:
                     raise
                 self._heard.vector = None
                 frames = stack.enter_context(
-                    self._records({**self._heard.question(vector), **rest})
+                    self._records(
+                        {**self._heard.question(vector), **extra_fields}
+                    )
                 )
             yield frames
             if frames.last is not None:
-                theirs, _, _, knows_differences = (
+                peer_vector, _, _, supports_deltas = (
                     validation.parse_page_trailer(
                         framing.unpack(frames.last), vector
                     )
                 )
-                self._heard.vector = theirs if knows_differences else None
+                self._heard.vector = peer_vector if supports_deltas else None
 
     def _records(
-        self, document: dict[str, Any]
+        self, message: dict[str, Any]
     ) -> AbstractContextManager[framing.FrameReader]:
         return self._frames(
             '/v1/records',
-            document,
+            message,
             framing.RECORD_MAXIMUM,
             framing.RECORD_SKIP_LIMIT,
             framing.FRAMES_MAXIMUM,
@@ -132,7 +143,9 @@ class PeerClient(PeerHTTPClient):
 
     @contextmanager
     def states(self, keys: Sequence[str]) -> Iterator[framing.FrameReader]:
-        """Ask for records by their keys; the frames are encoded records."""
+        """Request records by key; yield a reader whose frames are the encoded
+        records.
+        """
         with self._frames(
             '/v1/states',
             {'keys': list(keys)},
@@ -142,51 +155,73 @@ class PeerClient(PeerHTTPClient):
             frames.max_frames = len(keys)
             yield frames
 
-    def digest(self, document: dict[str, Any]) -> dict[str, Any]:
-        """Ask what ``audit.answer`` answers."""
-        return self.ask('/v1/digest', document)
+    def digest(self, message: dict[str, Any]) -> dict[str, Any]:
+        """Request a summary of the peer's records, to compare them with the
+        local ones.
+
+        ``anti_entropy.answer`` defines the fields of the request and the
+        response.
+        """
+        return self.ask('/v1/digest', message)
 
     def ranges(self, sums: Mapping[str, bytes]) -> object:
-        """Ask what ``ranges.answer`` answers of some ranges; None: the node
-        has not read its records yet.
+        """Compare Merkle ranges of records with the peer, for anti-entropy.
 
-        :param sums: of the parts of each range here
+        :param sums: the local checksums of the subranges of each range
+        :returns: the peer's unvalidated reply (see ``merkle_ranges``), or None
+            if it has not scanned its records yet
         """
         return self.ask('/v1/ranges', {'ranges': dict(sums)}).get('ranges')
 
-    def round(self, mine: Round | None) -> Round | None:
-        """Exchange what is known of the present round."""
+    def round(self, local_round: Round | None) -> Round | None:
+        """Send the local state of the current stability round, and return the
+        peer's.
+
+        A stability round determines which writes every site has applied, so
+        that tombstones can be garbage-collected. None means that there is no
+        round.
+        """
         base = self._heard.vector or {}
         try:
-            answer = self._round(mine, base)
+            response = self._round(local_round, base)
         except errors.VectorNotCached:
             base = {}
-            answer = self._round(mine, base)
-        found = answer.get('round')
+            response = self._round(local_round, base)
+        peer_round = response.get('round')
         return (
             None
-            if found is None
-            else stability_rounds.from_document(found, base)
+            if peer_round is None
+            else stability_rounds.from_document(peer_round, base)
         )
 
-    def _round(self, mine: Round | None, base: Context) -> dict[str, Any]:
+    def _round(
+        self, local_round: Round | None, base: Context
+    ) -> dict[str, Any]:
         return self.ask(
             '/v1/round',
             {
                 'base': vectors.digest(base) if base else None,
                 'round': None
-                if mine is None
-                else stability_rounds.to_document(mine, base),
+                if local_round is None
+                else stability_rounds.to_document(local_round, base),
             },
         )
 
-    def ask(self, path: str, document: dict[str, Any]) -> dict[str, Any]:
-        """Make a call whose answer is one map."""
-        with self._request(path, document) as answer:
-            found = framing.unpack(self._body(answer), framing.RECORD_MAXIMUM)
-        if not isinstance(found, dict):
-            raise errors.PeerMisbehaved(f'{path}: the answer is no map')
-        return found
+    def ask(self, path: str, message: dict[str, Any]) -> dict[str, Any]:
+        """Send a request to a path on the peer, and return the response as a
+        dictionary.
+
+        :raises PeerMisbehaved: the response is not a MessagePack map
+        """
+        with self._request(path, message) as response:
+            result = framing.unpack(
+                self._body(response), framing.RECORD_MAXIMUM
+            )
+        if not isinstance(result, dict):
+            raise errors.PeerMisbehaved(
+                f"{path}: the peer's response is not a map"
+            )
+        return result
 
     @contextmanager
     def chunks(
@@ -196,23 +231,26 @@ class PeerClient(PeerHTTPClient):
         names: Sequence[bytes],
         priority: Priority = Priority.READ,
     ) -> Iterator[framing.FrameReader | DeltaFrameReader]:
-        """Ask for chunks of an image.
+        """Request chunks of an image, and yield an iterator over their data.
 
-        There is one frame per name, in order; an empty one says that the
-        node does not give it.
+        There is one item per name, in order. An empty item means that the peer
+        did not send that chunk.
 
-        :raises BaseMissing: the rest has to be asked for without ``bases``
+        :param names: hashes of the chunks
+        :raises DeltaBaseMissing: a delta cannot be decoded; request the
+            remaining chunks without delta bases
         """
         bases: Sequence[DeltaBase] = ()
-        asked: dict[str, Any] = {
+        request: dict[str, Any] = {
             'image': image,
             'manifest': manifest,
             'purpose': int(priority),
         }
         if isinstance(names, PositionedNames):
             if not names.once:
-                # It fetches the image too, and gives it to several.
-                asked['level'] = min(
+                # The peer is downloading the image too and serves several
+                # nodes, so limit its compression effort.
+                request['level'] = min(
                     framing.LEVEL, framing.level_for(self.rate)
                 )
             if (self.rate or math.inf) < framing.DELTA_RATE_THRESHOLD:
@@ -223,12 +261,14 @@ class PeerClient(PeerHTTPClient):
             )
         else:
             path, selection = framing.CHUNKS, {'names': list(names)}
-        with self._give(path, {**asked, **selection}, len(names)) as frames:
+        with self._request_chunks(
+            path, {**request, **selection}, len(names)
+        ) as frames:
             yield DeltaFrameReader(frames, bases) if bases else frames
             if frames.last is not None and frames.count < len(names):
                 raise errors.PeerMisbehaved(
-                    f'{self.label} told of {frames.count} chunks where '
-                    f'{len(names)} were asked for'
+                    f'{self.label} returned {frames.count} chunks, but '
+                    f'{len(names)} were requested'
                 )
             if isinstance(names, PositionedNames) and frames.last:
                 names.on_swarm_info(
@@ -237,73 +277,91 @@ class PeerClient(PeerHTTPClient):
 
     @contextmanager
     def first_request(
-        self, asked: FirstRequest
+        self, request: FirstRequest
     ) -> Iterator[framing.FrameReader]:
-        """Ask for what a read needs to begin."""
-        with self._give(
+        """Request the manifest and the first chunks of a byte range in one
+        round trip.
+
+        The context manager yields a reader over the frames of the response.
+        """
+        with self._request_chunks(
             framing.PARTS,
             {
-                'image': asked.image,
-                'manifest': asked.manifest,
-                'start': asked.start,
-                'stop': asked.stop,
-                'most': asked.limit,
-                'purpose': int(asked.priority),
+                'image': request.image,
+                'manifest': request.manifest,
+                'start': request.start,
+                'stop': request.stop,
+                'most': request.limit,
+                'purpose': int(request.priority),
             },
-            asked.limit + 2,
+            request.limit + 2,
         ) as frames:
             yield frames
             if frames.last:
-                asked.on_swarm_size(
+                request.on_swarm_size(
                     chunk_positions.parse_swarm_size(frames.last)
                 )
 
     @contextmanager
-    def _give(
-        self, path: str, document: dict[str, Any], most: int
+    def _request_chunks(
+        self, path: str, message: dict[str, Any], max_frames: int
     ) -> Iterator[framing.FrameReader]:
         with self._frames(
             path,
-            {'level': framing.level_for(self.rate), **document},
+            {'level': framing.level_for(self.rate), **message},
             framing.BLOB_MAXIMUM,
         ) as frames:
-            frames.max_frames = most
-            began, before = time.monotonic(), self.bytes_received
+            frames.max_frames = max_frames
+            started_at, before = time.monotonic(), self.bytes_received
             yield frames
             self._measure(
                 self.bytes_received - before,
-                time.monotonic() - began,
-                'bases' in document,
+                time.monotonic() - started_at,
+                'bases' in message,
             )
 
-    def _measure(self, received: int, seconds: float, is_least: bool) -> None:
-        """Learn from a transfer how many bytes a second the link carries.
+    def _measure(
+        self, received: int, seconds: float, is_lower_bound: bool
+    ) -> None:
+        """Update the estimate of the link's rate from a finished transfer.
 
-        Each counts by how long it took: a short one finds bytes that have
-        waited in the kernel, and seems faster than the link is.
+        Samples are weighted by duration, because a short transfer reads bytes
+        that the kernel had buffered and so overestimates the rate.
 
-        :param is_least: it may carry more than what was made of chunks
+        :param is_lower_bound: the transfer used deltas and may not have filled
+            the link, so it cannot lower the estimate
         """
         if received >= _MEASURABLE and seconds > 0:
             with self._lock:
-                rate, before = received / seconds, self.rate or 0.0
-                if is_least:
-                    rate = max(rate, before)
-                total = _KEPT * self._measured_seconds + seconds
-                self.rate = before + (rate - before) * seconds / total
+                rate, previous = received / seconds, self.rate or 0.0
+                if is_lower_bound:
+                    rate = max(rate, previous)
+                total = _RATE_DECAY * self._measured_seconds + seconds
+                self.rate = previous + (rate - previous) * seconds / total
                 self._measured_seconds = total
 
     def keep(self, image: str, manifest: bytes) -> None:
-        """Ask the node to promise that it keeps an image's copy."""
+        """Request a lease: the peer's commitment to keep its replica of an
+        image for a time.
+
+        :raises PeerRefused: the peer does not grant the lease
+        """
         self.ask('/v1/keep', {'image': image, 'manifest': manifest})
 
     def standing(self) -> bytes:
-        """Ask for this site's own encoded record, as the node has it; also
-        answered where this site was retired."""
-        with self._request('/v1/standing', {}) as answer:
-            return self._body(answer)
+        """Return the peer's copy of this site's membership record, encoded.
+
+        The peer responds even if this site has been retired.
+        """
+        with self._request('/v1/standing', {}) as response:
+            return self._body(response)
 
     def claim_home(self, image: str) -> bytes:
-        """Ask an image's home to hand over; return the encoded record."""
-        with self._request('/v1/home', {'image': image}) as answer:
-            return self._body(answer)
+        """Ask an image's home site to transfer that role to this site.
+
+        The home site accepts the image's upload.
+
+        :returns: the encoded image record
+        """
+        with self._request('/v1/home', {'image': image}) as response:
+            return self._body(response)

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answering other nodes: the peers' API, a WebOb application.
+"""The server side of the peer protocol, as a WebOb application.
 
-The caller's site comes from its certificate. Chunks are given only as parts
-of an image that lives, whose record lists their manifest, and whose placement
-allows the caller's site to hold it.
+The caller's site is taken from its certificate. A chunk is served only as part
+of an image that is not deleted, whose record lists the requested manifest, and
+whose placement policy allows the caller's site to store it.
 """
 
 import functools
@@ -35,9 +35,9 @@ from glance_geo.replication.placement import drain
 from glance_geo.replication.replicas import leases, remote_progress, shards
 from glance_geo.replication.rpc import clock_skew, framing, messages
 from glance_geo.replication.rpc.chunk_handlers import ChunkHandlers
-from glance_geo.replication.rpc.rejection_counters import Refusals
-from glance_geo.replication.rpc.throttled_response import Giving
-from glance_geo.replication.rpc.vector_cache import Told
+from glance_geo.replication.rpc.rejection_counters import RejectionCounters
+from glance_geo.replication.rpc.throttled_response import ResponseThrottle
+from glance_geo.replication.rpc.vector_cache import SentVectorCache
 from glance_geo.replication.sync import anti_entropy, home, merkle_ranges
 from glance_geo.replication.sync.attestations import Attestations, Latest
 from glance_geo.replication.sync.digest_cache import OwnDigests
@@ -47,17 +47,17 @@ LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
 
 PEER_ENVIRON = 'glance_geo.peer_certificate'
-# What a site may ask that was admitted again: to begin anew. What each may ask
-# that has a certificate: its own record, from which it learns that it must.
-_OF_BOOTSTRAP = ('/v1/records', '/v1/digest')
-_STANDING = '/v1/standing'
+# A readmitted site may use the bootstrap paths to reinitialize. Any site with
+# a certificate may request its own record, which shows whether it must.
+_BOOTSTRAP_PATHS = ('/v1/records', '/v1/digest')
+_SITE_RECORD_PATH = '/v1/standing'
 BITS = framing.CHUNKS
-# The longest request of each call.
+# Maximum request body size in bytes, by path.
 BODY_MAXIMA = {
     '/v1/hint': 1024,
     '/v1/home': 4096,
     '/v1/keep': 4096,
-    _STANDING: 1024,
+    _SITE_RECORD_PATH: 1024,
     invitations.CALL: 1024,
     liveness.CALL: 64 * 1024,
     drain.CALL: framing.REQUEST_MAXIMUM,
@@ -74,14 +74,17 @@ BODY_MAXIMA = {
 }
 
 
-def sendable(
-    found: Iterable[Record | Unreadable], than: dict[str, int]
+def encode_for_peer(
+    records: Iterable[Record | Unreadable], peer_vector: dict[str, int]
 ) -> Iterator[bytes]:
-    """Yield records as they are sent; word of those that are too long.
+    """Encode records for sending to a peer.
 
-    :param than: what the other site has seen
+    A record above the size limit is logged, and replaced by one ``Unreadable``
+    placeholder for each write that the peer has not seen.
+
+    :param peer_vector: version vector of the writes that the peer already has
     """
-    for record in found:
+    for record in records:
         encoded = codec.encode(record)
         if len(encoded) <= framing.RECORD_MAXIMUM:
             yield encoded
@@ -89,86 +92,90 @@ def sendable(
         assert isinstance(record, Record)
         INCIDENTS.failed(
             f'Sending {record.key}',
-            f'its {len(encoded)} bytes are too many',
+            f'the record is too large to replicate ({len(encoded)} bytes)',
             logging.ERROR,
         )
         for name, counter in record.seen.items():
-            if counter > than.get(name, 0):
+            if counter > peer_vector.get(name, 0):
                 yield codec.encode(
                     Unreadable(
                         record.key,
-                        f'it has {len(encoded)} bytes',
+                        f'the record is too large ({len(encoded)} bytes)',
                         (name, counter),
                     )
                 )
 
 
-Answer = Callable[[str, dict[str, Any]], dict[str, Any]]
-"""Answers a call of a site, given its name and what it sent."""
+PeerHandler = Callable[[str, dict[str, Any]], dict[str, Any]]
+"""A request handler: takes the caller's site and its message, and returns the
+response.
+"""
 
 
-def _nobody(caller: Certificate) -> dict[str, Any]:
-    raise errors.PeerRefused('nobody is invited here')
+def _reject_join(caller: Certificate) -> dict[str, Any]:
+    raise errors.PeerRefused('this node has no open invitations')
 
 
 class PeerServer:
-    """The peers' API of one node.
+    """The WSGI application that authorizes and handles RPCs from other nodes.
 
-    :param hinted: called with a site's name when it hints, and the writes that
-        it has to tell; None: it does not say which
-    :param asked: called with a site's name when it pulls records, what it has,
-        and where it says that it is reached
-    :param promise: promises (site, image, manifest) to keep a copy
-    :param admission: says who may call
-    :param joins: lets a site in that was invited, and returns what it
-        gets
-    :param answers: path -> what answers it, for calls of other parts
-    :param digests: of this site's records; None: it is audited without
-    :param attested: what sites have signed; None: no attestations are sent
-    :param giving: says when chunks go out; None: at once
-    :param ledgers: of what comes to this node; None: nothing does
-    :ivar refusals: of calls that no site makes
+    :param on_notification: called with the caller's site and its new writes
+        (None if unspecified) for each change notification
+    :param grant_lease: called with (site, image, manifest) to commit to
+        keeping a replica
+    :param admission: decides which sites may call
+    :param on_pull: called with the caller's site, version vector and
+        advertised address when it pulls records
+    :param joins: admits an invited site, and returns the response for it
+    :param handlers: additional request handlers, by path
+    :param digests: checksums of the local records; None disables Merkle range
+        comparison
+    :param attested: statements signed by sites; None sends no attestations
+    :param throttle: applies bandwidth limits to chunk responses; None means
+        unlimited
+    :param seeding_logs: record which chunks were sent to which node
+    :ivar rejections: counts malformed requests and rejected attempts to join
     """
 
     def __init__(
         self,
         site: str,
-        log: SiteRecords,
+        records: SiteRecords,
         store: LocalChunks,
-        hinted: Callable[[str, Context | None], None],
-        promise: Callable[[str, str, bytes], None],
+        on_notification: Callable[[str, Context | None], None],
+        grant_lease: Callable[[str, str, bytes], None],
         admission: Admission,
-        asked: Callable[[str, Context, Address | None], None] = (
+        on_pull: Callable[[str, Context, Address | None], None] = (
             lambda site, vector, address: None
         ),
-        joins: Callable[[Certificate], dict[str, Any]] = _nobody,
-        answers: Mapping[str, Answer] = MappingProxyType({}),
+        joins: Callable[[Certificate], dict[str, Any]] = _reject_join,
+        handlers: Mapping[str, PeerHandler] = MappingProxyType({}),
         digests: OwnDigests | None = None,
         attested: Attestations | None = None,
-        giving: Giving | None = None,
-        ledgers: SeedingLogs | None = None,
+        throttle: ResponseThrottle | None = None,
+        seeding_logs: SeedingLogs | None = None,
     ):
-        self.refusals = Refusals('Calls')
+        self.rejections = RejectionCounters('Calls')
         self._attested = attested or Attestations(site)
         self._site = site
-        self._log = log
+        self._records = records
         self._store = store
-        self._hinted = hinted
-        self._asked = asked
+        self._on_notification = on_notification
+        self._asked = on_pull
         self._digests = digests
         self._bits = ChunkHandlers(
-            site, log, store, ledgers or SeedingLogs(node_name(site))
+            site, records, store, seeding_logs or SeedingLogs(node_name(site))
         )
-        self._told = Told()
-        paced = giving.paced if giving else lambda call: call
-        self._promise = promise
+        self._sent_vectors = SentVectorCache()
+        paced = throttle.wrap if throttle else lambda call: call
+        self._grant_lease = grant_lease
         self._admission = admission
         self._joins = joins
         self._calls: dict[
             str, Callable[[str, dict[str, Any]], webob.Response]
         ] = {
             '/v1/hint': self._hint,
-            '/v1/records': self._records,
+            '/v1/records': self._serve_records,
             BITS: paced(self._bits.named),
             framing.PARTS: paced(self._bits.serve_by_position),
             '/v1/home': self._home,
@@ -177,16 +184,16 @@ class PeerServer:
             '/v1/round': self._round,
             '/v1/states': self._states,
             '/v1/keep': self._keep,
-            _STANDING: self._standing,
+            _SITE_RECORD_PATH: self._site_record,
             **{
-                path: functools.partial(self._answer, answer)
-                for path, answer in answers.items()
+                path: functools.partial(self._call_handler, handler)
+                for path, handler in handlers.items()
             },
         }
 
     @property
     def chunks_sent(self) -> int:
-        """How many chunks other nodes were given."""
+        """The total number of chunks sent to other nodes."""
         return self._bits.sent
 
     @webob.dec.wsgify
@@ -198,7 +205,9 @@ class PeerServer:
             )
             call = self._calls.get(request.path_info)
             if call is None and request.path_info != invitations.CALL:
-                raise webob.exc.HTTPNotFound(f'no call {request.path_info}')
+                raise webob.exc.HTTPNotFound(
+                    f'unknown request path {request.path_info}'
+                )
             if request.method != 'POST':
                 raise webob.exc.HTTPMethodNotAllowed()
             if (
@@ -206,188 +215,203 @@ class PeerServer:
                 or request.content_length > framing.REQUEST_MAXIMUM
             ):
                 raise webob.exc.HTTPRequestEntityTooLarge()
-            document = framing.unpack(request.body)
-            if not isinstance(document, dict):
-                raise errors.PeerMisbehaved('body is no map')
+            message = framing.unpack(request.body)
+            if not isinstance(message, dict):
+                raise errors.PeerMisbehaved('the request body is not a map')
             if call is None:
-                return self._let_in(caller)
+                return self._admit_invited(caller)
             certificates.check_member(caller)
-            if request.path_info != _STANDING:
+            if request.path_info != _SITE_RECORD_PATH:
                 self._admission.check(
                     caller,
-                    document.get('bootstrap') in (True, framing.FETCH)
-                    and request.path_info in _OF_BOOTSTRAP,
+                    message.get('bootstrap') in (True, framing.FETCH)
+                    and request.path_info in _BOOTSTRAP_PATHS,
                 )
-            answer: webob.Response = call(
+            response: webob.Response = call(
                 node_name(caller.site, caller.node)
                 if request.path_info == framing.PARTS
                 else caller.site,
-                document,
+                message,
             )
-            INCIDENTS.succeeded(f'Call {request.path_info}')
-            answer.headers[clock_skew.HEADER] = clock_skew.format_date(
+            INCIDENTS.succeeded(f'Request {request.path_info}')
+            response.headers[clock_skew.HEADER] = clock_skew.format_date(
                 time.time()
             )
-            return answer
+            return response
         except errors.PeerMisbehaved as error:
             if caller is not None:
-                self.refusals.note(
+                self.rejections.note(
                     caller.site, shorten(f'{request.path_info}: {error}')
                 )
-            answer = webob.exc.HTTPBadRequest(str(error))
+            response = webob.exc.HTTPBadRequest(str(error))
         except errors.SiteRetired as error:
-            answer = webob.exc.HTTPGone(str(error))
+            response = webob.exc.HTTPGone(str(error))
         except errors.VectorNotCached as error:
-            answer = webob.exc.HTTPConflict(str(error))
+            response = webob.exc.HTTPConflict(str(error))
         except (errors.PeerRefused, errors.PlacementForbidden) as error:
-            answer = webob.exc.HTTPForbidden(str(error))
+            response = webob.exc.HTTPForbidden(str(error))
         except webob.exc.HTTPException as error:
-            answer = error
+            response = error
         except errors.GeoError as error:
-            INCIDENTS.failed(f'Call {request.path_info}', error)
-            answer = webob.exc.HTTPServiceUnavailable(str(error))
+            INCIDENTS.failed(f'Request {request.path_info}', error)
+            response = webob.exc.HTTPServiceUnavailable(str(error))
         plain = webob.Response(
-            status=answer.status, charset='utf-8', content_type='text/plain'
+            status=response.status, charset='utf-8', content_type='text/plain'
         )
-        plain.text = f'{getattr(answer, "detail", "") or answer.status}\n'
+        plain.text = f'{getattr(response, "detail", "") or response.status}\n'
         return plain
 
-    def _let_in(self, caller: Certificate) -> webob.Response:
+    def _admit_invited(self, caller: Certificate) -> webob.Response:
         try:
             return messages.packed(self._joins(caller))
         except errors.PeerRefused as error:
-            # Somebody may have another one's token.
-            self.refusals.note(
+            # The caller may be using a stolen token.
+            self.rejections.note(
                 caller.site, shorten(f'{invitations.CALL}: {error}')
             )
             raise
 
-    def _answer(
-        self, answer: Answer, peer: str, document: dict[str, Any]
+    def _call_handler(
+        self, handler: PeerHandler, peer: str, message: dict[str, Any]
     ) -> webob.Response:
-        return messages.packed(answer(peer, document))
+        return messages.packed(handler(peer, message))
 
-    def _digest(self, peer: str, document: dict[str, Any]) -> webob.Response:
-        found = anti_entropy.answer(self._log, document)
-        if document.get('latest'):
-            name = found['incarnation']
-            latest = Latest(name, found['vector'][name] or 0)
-            found['attested'] = self._attested.own(latest)
-        return messages.packed(found)
+    def _digest(self, peer: str, message: dict[str, Any]) -> webob.Response:
+        response = anti_entropy.answer(self._records, message)
+        if message.get('latest'):
+            name = response['incarnation']
+            latest = Latest(name, response['vector'][name] or 0)
+            response['attested'] = self._attested.own(latest)
+        return messages.packed(response)
 
-    def _ranges(self, peer: str, document: dict[str, Any]) -> webob.Response:
-        return messages.packed(merkle_ranges.answer(self._digests, document))
+    def _ranges(self, peer: str, message: dict[str, Any]) -> webob.Response:
+        return messages.packed(merkle_ranges.answer(self._digests, message))
 
-    def _round(self, peer: str, document: dict[str, Any]) -> webob.Response:
-        base = document.get('base')
-        shared = {} if base is None else self._told.recall(base)
-        theirs = document.get('round')
-        found = self._log.join_round(
+    def _round(self, peer: str, message: dict[str, Any]) -> webob.Response:
+        base = message.get('base')
+        shared = {} if base is None else self._sent_vectors.recall(base)
+        peer_round = message.get('round')
+        local_round = self._records.join_round(
             None
-            if theirs is None
-            else stability_rounds.from_document(theirs, shared),
+            if peer_round is None
+            else stability_rounds.from_document(peer_round, shared),
             peer,
         )
         return messages.packed(
             {
                 'round': (
                     None
-                    if found is None
-                    else stability_rounds.to_document(found, shared)
+                    if local_round is None
+                    else stability_rounds.to_document(local_round, shared)
                 )
             }
         )
 
-    def _states(self, peer: str, document: dict[str, Any]) -> webob.Response:
+    def _states(self, peer: str, message: dict[str, Any]) -> webob.Response:
         keys = validation.parse_keys(
-            document.get('keys'), messages.NAMES_MAXIMUM
+            message.get('keys'), messages.NAMES_MAXIMUM
         )
-        return messages.streamed(sendable(self._log.states(keys), {}), b'')
+        return messages.streamed(
+            encode_for_peer(self._records.states(keys), {}), b''
+        )
 
-    def _hint(self, peer: str, document: dict[str, Any]) -> webob.Response:
-        news = document.get('news')
-        self._hinted(
+    def _hint(self, peer: str, message: dict[str, Any]) -> webob.Response:
+        news = message.get('news')
+        self._on_notification(
             peer, None if news is None else validation.parse_vector(news)
         )
         return webob.Response(status=204)
 
-    def _records(self, peer: str, document: dict[str, Any]) -> webob.Response:
-        vector, knows_differences = self._told.asked(document)
+    def _serve_records(
+        self, peer: str, message: dict[str, Any]
+    ) -> webob.Response:
+        vector, supports_deltas = self._sent_vectors.decode_request(message)
         self._asked(
-            peer, vector, topology.parse_address(document.get('address'))
+            peer, vector, topology.parse_address(message.get('address'))
         )
-        if document.get('bootstrap') in (True, framing.FETCH):
-            self._help_to_begin(peer, document['bootstrap'] == framing.FETCH)
-        page = self._page(peer, vector, document)
-        self._told.remember(page.vector)
-        shown: Iterable[bytes] = ()
-        if document.get('attested') is True:
-            shown = self._attested.frames(
-                self._log.incarnation, page.vector, vector
+        if message.get('bootstrap') in (True, framing.FETCH):
+            self._allow_bootstrap(peer, message['bootstrap'] == framing.FETCH)
+        page = self._page(peer, vector, message)
+        self._sent_vectors.remember(page.vector)
+        attestations: Iterable[bytes] = ()
+        if message.get('attested') is True:
+            attestations = self._attested.frames(
+                self._records.incarnation, page.vector, vector
             )
         return messages.streamed(
-            itertools.chain(shown, sendable(page.records, vector)),
+            itertools.chain(
+                attestations, encode_for_peer(page.records, vector)
+            ),
             lambda: framing.pack(
                 page.delta_trailer(vector)
-                if knows_differences
+                if supports_deltas
                 else page.trailer()
             ),
         )
 
     def _page(
-        self, peer: str, vector: Context, document: dict[str, Any]
+        self, peer: str, vector: Context, message: dict[str, Any]
     ) -> RecordPage:
-        """Return what is newer here than a peer's vector."""
-        mine = self._log.vector()
-        # A replicating engine has brought the records already.
-        if self._log.replicates:
-            return RecordPage(mine)
-        if vector != mine:
-            self._log.detect_rollback(vector, peer)
-        # Who is new here can't know what is long gone.
-        marked = document.get(
-            'marked', None if vector.keys() & mine.keys() else b''
+        """Return one page of the local records that are newer than a peer's
+        vector.
+        """
+        local_vector = self._records.vector()
+        # The metadata backend replicates the records itself.
+        if self._records.replicates:
+            return RecordPage(local_vector)
+        if vector != local_vector:
+            self._records.detect_rollback(vector, peer)
+        # A new site also needs the deletion markers of records deleted long
+        # ago.
+        marked = message.get(
+            'marked', None if vector.keys() & local_vector.keys() else b''
         )
-        return self._log.newer_page(
+        return self._records.newer_page(
             vector,
             framing.PAGE,
             None if marked is None else validation.parse_position(marked),
         )
 
-    def _help_to_begin(self, peer: str, fetches: bool) -> None:
-        """Let a site begin anew from here.
+    def _allow_bootstrap(self, peer: str, fetch_only: bool) -> None:
+        """Allow a site to reinitialize from this site's records.
 
-        :param fetches: it still has what it had, and takes part again later
-        :raises SiteBehind: what is here is an older copy itself
+        :param fetch_only: the site still has its old records, and rejoins
+            later
+        :raises SiteStale: this site's own metadata is stale
         """
-        if self._log.stale_reason:
+        if self._records.stale_reason:
             raise errors.SiteStale(
                 f'the metadata of site {self._site} is an older copy '
-                f'({self._log.stale_reason}), and nobody begins anew from that: '
-                f'use another site, or wait until it has synced in'
+                f'({self._records.stale_reason}), so no site can be '
+                'reinitialized from it: use another site, or wait until '
+                'this one has caught up'
             )
-        if not fetches:
-            membership.reinstate(self._log, peer)
+        if not fetch_only:
+            membership.reinstate(self._records, peer)
 
-    def _keep(self, peer: str, document: dict[str, Any]) -> webob.Response:
-        image = messages.text(document, 'image')
-        manifest = messages.name(document, 'manifest')
-        self._promise(peer, image, manifest)
+    def _keep(self, peer: str, message: dict[str, Any]) -> webob.Response:
+        image = messages.text(message, 'image')
+        manifest = messages.name(message, 'manifest')
+        self._grant_lease(peer, image, manifest)
         return messages.packed({})
 
-    def _standing(self, peer: str, document: dict[str, Any]) -> webob.Response:
-        record = self._log.get('site', peer)
+    def _site_record(
+        self, peer: str, message: dict[str, Any]
+    ) -> webob.Response:
+        record = self._records.get('site', peer)
         if record is None:
-            raise webob.exc.HTTPNotFound(f'no site {peer} is known')
+            raise webob.exc.HTTPNotFound(
+                f'site {peer} is not known to this site'
+            )
         return webob.Response(
             codec.encode(record),
             charset=None,
             content_type='application/octet-stream',
         )
 
-    def _home(self, peer: str, document: dict[str, Any]) -> webob.Response:
-        image = messages.text(document, 'image')
-        record = home.hand_over(self._log, self._site, image, peer)
+    def _home(self, peer: str, message: dict[str, Any]) -> webob.Response:
+        image = messages.text(message, 'image')
+        record = home.hand_over(self._records, self._site, image, peer)
         return webob.Response(
             codec.encode(record),
             charset=None,

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What was refused or cut off, of whom and why: counted, and logged once when
-it begins and once when it ends."""
+"""Counts rejected connections and requests by client and reason.
+
+A series of rejections is logged once when it begins and once when it ends.
+"""
 
 import dataclasses
 import logging
@@ -14,82 +16,92 @@ from glance_geo import logs
 LOG = logging.getLogger(__name__)
 
 _QUIET_SECONDS = 60.0
-# Whoever comes from ever new addresses must not fill the memory with them.
-_KEPT = 256
+# Limit the entries, so that a client with many addresses cannot exhaust
+# memory.
+_MAX_ENTRIES = 256
 _OTHERS = 'others'
 
 
 @dataclasses.dataclass
-class _Refused:
+class _RejectionCount:
     count: int
     began: float
     last: float
 
-    def goes_on(self, now: float) -> bool:
+    def is_ongoing(self, now: float) -> bool:
         return now - self.last < _QUIET_SECONDS
 
 
-class Refusals:
-    """Counts refusals. Safe for several threads.
+class RejectionCounters:
+    """Counts and logs rejected connections or requests by client and reason.
+    Thread-safe.
 
-    :param what: whose connections they are, for the log
+    :param label: prefix of the log messages, such as ``Requests``
+    :param clock: returns the time in seconds since 1970
     """
 
-    def __init__(self, what: str, clock: Callable[[], float] = time.time):
-        self._what = what
+    def __init__(self, label: str, clock: Callable[[], float] = time.time):
+        self._label = label
         self._clock = clock
         self._lock = threading.Lock()
-        self._found: dict[tuple[str, str], _Refused] = {}
+        self._entries: dict[tuple[str, str], _RejectionCount] = {}
         self._incidents = logs.Incidents(LOG, clock)
 
-    def _work(self, who: str) -> str:
-        return f'{self._what} of {who}'
+    def _activity_name(self, client: str) -> str:
+        return f'{self._label} from {client}'
 
-    def note(self, who: str, why: str) -> None:
-        """Note that somebody was refused.
+    def note(self, client: str, reason: str) -> None:
+        """Count one rejection, and log it unless it repeats a recent one.
 
-        :param who: a site or an address
+        :param client: a site name or an IP address
         """
         now = self._clock()
         with self._lock:
-            key = (who, why)
-            if key not in self._found and len(self._found) >= _KEPT:
-                key = (_OTHERS, why)
-            found = self._found.setdefault(key, _Refused(0, now, now))
-            if not found.goes_on(now):
-                found.began = now
-            found.count += 1
-            found.last = now
+            key = (client, reason)
+            if key not in self._entries and len(self._entries) >= _MAX_ENTRIES:
+                key = (_OTHERS, reason)
+            entry = self._entries.setdefault(key, _RejectionCount(0, now, now))
+            if not entry.is_ongoing(now):
+                entry.began = now
+            entry.count += 1
+            entry.last = now
         self._incidents.failed(
-            self._work(key[0]), f'refused or cut off: {why}'
+            self._activity_name(key[0]), f'rejected or disconnected: {reason}'
         )
 
     def log_ended(self) -> None:
-        """Say of what did not happen again for a while that it ended."""
+        """Log the recovery of each client that has had no rejection for 60
+        seconds.
+        """
         now = self._clock()
         with self._lock:
-            going_on = {
-                who
-                for (who, _), found in self._found.items()
-                if found.goes_on(now)
+            ongoing = {
+                client
+                for (client, _), entry in self._entries.items()
+                if entry.is_ongoing(now)
             }
-            over = {who for who, _ in self._found} - going_on
-        for who in over:
-            self._incidents.succeeded(self._work(who))
+            recovered = {client for client, _ in self._entries} - ongoing
+        for client in recovered:
+            self._incidents.succeeded(self._activity_name(client))
 
     def state(self) -> list[dict[str, Any]]:
-        """Return what was refused since the start, the newest first."""
+        """Return the rejection counts by client and reason, most recent first.
+
+        ``since`` and ``last`` are in seconds since 1970.
+        """
         now = self._clock()
         with self._lock:
-            found = sorted(self._found.items(), key=lambda item: -item[1].last)
+            entry = sorted(
+                self._entries.items(), key=lambda item: -item[1].last
+            )
             return [
                 {
-                    'client': who,
-                    'reason': why,
-                    'count': its.count,
-                    'since': int(its.began),
-                    'last': int(its.last),
-                    'ongoing': its.goes_on(now),
+                    'client': client,
+                    'reason': reason,
+                    'count': entry.count,
+                    'since': int(entry.began),
+                    'last': int(entry.last),
+                    'ongoing': entry.is_ongoing(now),
                 }
-                for (who, why), its in found
+                for (client, reason), entry in entry
             ]

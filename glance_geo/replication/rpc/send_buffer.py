@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How much of an answer the kernel takes before it can send it."""
+"""Adapts the amount of unsent data that the kernel buffers for a TCP
+connection.
+"""
 
 import fcntl
 import socket
@@ -8,59 +10,65 @@ import termios
 import time
 from collections.abc import Callable
 
-_LEAST = 32 * 1024
-_MOST = 1024 * 1024
+_MIN_BYTES = 32 * 1024
+_MAX_BYTES = 1024 * 1024
 _SECONDS = 0.25
 
 
-class Unsent:
-    """Of one connection: as much as went in the last quarter of a second.
+class SendBufferTuner:
+    """Limits a socket's unsent data to about 0.25 seconds at its current
+    sending rate.
 
-    With more, an honest slow link would seem to stand still, as the kernel
-    says that it takes more once half of it is left. With less, a fast one has
-    nothing to send now and then. BBR takes that for the end of what there is,
-    never learns what the link carries, and sends almost three times that: a
-    fifth of it was lost.
+    The limit is set with TCP_NOTSENT_LOWAT. With a larger buffer, a slow link
+    would appear stalled, because the socket only becomes writable when half of
+    the buffer has drained. With a smaller one, a fast link would sometimes run
+    out of data. BBR then treats the flow as limited by the application, never
+    learns the link's capacity, and sends almost three times too fast: a fifth
+    of the data was lost in measurements.
 
-    :param connected: over TCP
-    :param clock: in seconds
+    :param sock: a connected TCP socket
+    :param clock: returns a monotonic time in seconds
     """
 
     def __init__(
-        self,
-        connected: socket.socket,
-        clock: Callable[[], float] = time.monotonic,
+        self, sock: socket.socket, clock: Callable[[], float] = time.monotonic
     ):
-        self._socket = connected
+        self._socket = sock
         self._clock = clock
-        self._allow(_LEAST)
+        self._set_limit(_MIN_BYTES)
         self.begin()
 
     def begin(self) -> None:
-        """An answer begins: nothing went while there was none."""
-        self._since, self._went = self._clock(), 0
+        """Restart the rate measurement for a new response, to exclude idle
+        time.
+        """
+        self._since, self._sent_bytes = self._clock(), 0
 
     def went(self, length: int) -> None:
-        """The kernel took some bytes."""
-        self._went += length
+        """Record that the kernel accepted ``length`` bytes, and adjust the
+        buffer limit.
+        """
+        self._sent_bytes += length
         now = self._clock()
         if now - self._since >= _SECONDS:
-            rate = self._went / (now - self._since)
-            most = min(_MOST, max(_LEAST, int(rate * _SECONDS)))
-            if most != self.bytes:
-                self._allow(most)
-            self._since, self._went = now, 0
+            rate = self._sent_bytes / (now - self._since)
+            limit = min(_MAX_BYTES, max(_MIN_BYTES, int(rate * _SECONDS)))
+            if limit != self.bytes:
+                self._set_limit(limit)
+            self._since, self._sent_bytes = now, 0
 
     @property
     def queued(self) -> int:
-        """How many bytes the kernel took that the other end has not yet."""
+        """The number of bytes in the kernel's send queue that the peer has not
+        acknowledged.
+        """
         if self._socket.fileno() < 0:
-            return 0  # it was closed
-        found = fcntl.ioctl(self._socket, termios.TIOCOUTQ, bytes(4))
-        return int.from_bytes(found, sys.byteorder)
+            return 0  # the socket is closed
+        result = fcntl.ioctl(self._socket, termios.TIOCOUTQ, bytes(4))
+        return int.from_bytes(result, sys.byteorder)
 
-    def _allow(self, most: int) -> None:
-        self.bytes = most
+    def _set_limit(self, limit: int) -> None:
+        self.bytes = limit
         self._socket.setsockopt(
-            socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, most
+            socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, limit
         )

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Giving chunks to other sites no faster than their links' budgets have it.
+"""Applies bandwidth limits to responses that send chunks to other sites.
 
-An answer says itself when its next bytes may go out. The server waits for that
-without a thread, and whoever takes the answer without an error.
+The response body reports when its next bytes may be sent. The server waits
+without occupying a thread, and does not count the delay against the client.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -19,35 +19,36 @@ Call = Callable[[str, dict[str, Any]], webob.Response]
 
 
 @runtime_checkable
-class Paced(Protocol):
-    """A body whose bytes wait for their turn."""
+class ThrottledBody(Protocol):
+    """A WSGI response body that is subject to a bandwidth limit."""
 
     def wait(self, length: int) -> float:
-        """Return in how many seconds to ask again whether so many of its
-        bytes may go; 0: they go now.
+        """Request permission to send ``length`` bytes, without blocking.
 
-        :raises TransferPaused: no more are to go
+        :returns: 0 if the bytes may be sent now, or else the seconds to wait
+            before calling again
+        :raises TransferPaused: an operator has paused the transfer
         """
 
 
-class _PacedBody:
-    """An answer's body, as its link lets it go.
+class _RateLimitedBody:
+    """A response body that acquires bandwidth from a rate limiter.
 
-    :param check: raises TransferPaused if the operator has stopped it
+    :param check: raises TransferPaused if an operator has paused the transfer
     """
 
     def __init__(
         self,
         body: Iterable[bytes],
-        flow: RateLimiter,
+        limiter: RateLimiter,
         site: str,
         priority: Priority,
         check: Callable[[], None],
     ):
         self._body = body
-        self._flow = flow
+        self._limiter = limiter
         self._check = check
-        self._claim = flow.create_ticket(site, priority)
+        self._ticket = limiter.create_ticket(site, priority)
         self._granted = 0
 
     def __iter__(self) -> Iterator[bytes]:
@@ -56,56 +57,64 @@ class _PacedBody:
     def wait(self, length: int) -> float:
         self._check()
         while self._granted < length:
-            more, seconds = self._flow.try_acquire(
-                self._claim, length - self._granted
+            more, seconds = self._limiter.try_acquire(
+                self._ticket, length - self._granted
             )
             if not more:
-                self._flow.record_wait(self._claim, seconds)
+                self._limiter.record_wait(self._ticket, seconds)
                 return seconds
             self._granted += more
-        self._flow.record_bytes(self._claim, length, length)
+        self._limiter.record_bytes(self._ticket, length, length)
         self._granted -= length
         return 0.0
 
     def close(self) -> None:
-        self._flow.record_bytes(self._claim, 0, self._granted)
-        self._flow.release(self._claim)
+        self._limiter.record_bytes(self._ticket, 0, self._granted)
+        self._limiter.release(self._ticket)
         close = getattr(self._body, 'close', None)
         if close is not None:
             close()
 
 
-class Giving:
-    """What a node gives to other sites.
+class ResponseThrottle:
+    """Applies bandwidth limits and operator pauses to the chunks sent to other
+    sites.
 
-    :param site: its own, whose nodes are no link apart
+    :param site: name of the local site, whose nodes are exempt
     """
 
-    def __init__(self, site: str, flow: RateLimiter):
+    def __init__(self, site: str, limiter: RateLimiter):
         self._site = site
-        self._flow = flow
+        self._limiter = limiter
 
-    def paced(self, call: Call) -> Call:
-        """Return a call that gives chunks of an image as its link lets it."""
+    def wrap(self, call: Call) -> Call:
+        """Wrap a chunk request handler so that its responses obey the
+        bandwidth limit.
 
-        def answer(caller: str, document: dict[str, Any]) -> webob.Response:
+        The wrapper raises ``PeerRefused`` if an operator has paused the
+        transfer.
+        """
+
+        def answer(caller: str, message: dict[str, Any]) -> webob.Response:
             peer = site_of(caller)
             if peer == self._site:
-                return call(caller, document)
+                return call(caller, message)
 
             def check() -> None:
-                self._flow.pauses.check(peer, str(document.get('image')))
+                self._limiter.pauses.check(peer, str(message.get('image')))
 
             try:
                 check()
             except errors.TransferPaused as error:
-                raise errors.PeerRefused(f'{error} there') from error
-            response = call(caller, document)
-            response.app_iter = _PacedBody(
+                raise errors.PeerRefused(
+                    f'{error} at the sending site'
+                ) from error
+            response = call(caller, message)
+            response.app_iter = _RateLimitedBody(
                 response.app_iter,
-                self._flow,
+                self._limiter,
                 peer,
-                Priority.from_wire(document.get('purpose')),
+                Priority.from_wire(message.get('purpose')),
                 check,
             )
             return response

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client's connections, which wait no longer than patience has it.
+"""An httpx transport that enforces a minimum transfer rate on each request.
 
-httpx limits each read and write, not an exchange: a node that drips its
-headers, sends interim answers for ever, or takes a request a byte a second,
-would hold a caller for days. These connections count every wait against the
-patience of the exchange that their thread is in.
+httpx limits each read and write, but not a complete request. A peer that
+trickles its headers, sends interim responses for ever, or reads one byte per
+second could block a caller for days. These connections charge every wait to
+the time allowance of the calling thread's current request.
 """
 
 import contextlib
@@ -27,13 +27,13 @@ from glance_geo.replication.rpc.deadlines import (
     TimeAllowance,
 )
 
-_SLOW = 'it is too slow'
-_ENDLESS = 'it does not come to an end'
-# Bytes of a request that are not held back.
-_MUCH = 16 * 1024
-# httpcore wants one for each pool; connections are made by that of the node.
+_SLOW = 'the peer is too slow'
+_ENDLESS = 'the request exceeded its total time limit (rpc_timeout)'
+# Request data is buffered until it exceeds this many bytes.
+_BUFFER_BYTES = 16 * 1024
+# httpcore requires a context for each pool, but the node's own is used.
 _UNUSED = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-# httpcore says what went wrong in its own errors, httpx in its.
+# Maps httpcore exceptions to their httpx equivalents.
 _KINDS = (
     (httpcore.PoolTimeout, httpx.PoolTimeout),
     (httpcore.ConnectTimeout, httpx.ConnectTimeout),
@@ -44,82 +44,96 @@ _KINDS = (
 )
 
 
-class Turn(threading.local):
-    """The exchange that a thread is in.
+class RequestTimers(threading.local):
+    """The time limits of the HTTP request that the current thread is making.
 
-    :ivar asking: the patience while the request is sent
-    :ivar answering: while the answer comes
-    :ivar ends: when it has to be over, however fast it is
-    :ivar sent: when the request was: not before there was a connection
+    :ivar send_allowance: time left for sending the request
+    :ivar receive_allowance: time left for receiving the response
+    :ivar deadline: monotonic time at which the request fails, regardless of
+        its rate
+    :ivar sent: monotonic time at which the request was written, after
+        connecting
     """
 
-    asking = answering = TimeAllowance(MinimumRatePolicy())
-    ends = float('inf')
+    send_allowance = receive_allowance = TimeAllowance(MinimumRatePolicy())
+    deadline = float('inf')
     sent = 0.0
 
     @contextlib.contextmanager
-    def of(
-        self, pace: MinimumRatePolicy, answer_within: float
+    def limit_request(
+        self, pace: MinimumRatePolicy, response_timeout: float
     ) -> Iterator[None]:
-        """Begin an exchange, whose answer must begin within some seconds."""
-        before = self.asking, self.answering, self.ends
+        """Apply a minimum-rate policy to the request made inside this context.
+
+        :param response_timeout: seconds within which the response must begin
+        """
+        previous = self.send_allowance, self.receive_allowance, self.deadline
         self.sent = time.monotonic()
-        self.ends = self.sent + pace.limit
-        self.asking = TimeAllowance(pace)
-        self.answering = TimeAllowance(pace.fixed_timeout(answer_within))
+        self.deadline = self.sent + pace.limit
+        self.send_allowance = TimeAllowance(pace)
+        self.receive_allowance = TimeAllowance(
+            pace.fixed_timeout(response_timeout)
+        )
         try:
             yield
         finally:
-            self.asking, self.answering, self.ends = before
+            self.send_allowance, self.receive_allowance, self.deadline = (
+                previous
+            )
 
-    def answered(self, pace: MinimumRatePolicy) -> None:
-        """The answer has begun; now its body is waited for."""
-        self.answering = TimeAllowance(pace)
+    def begin_body(self, pace: MinimumRatePolicy) -> None:
+        """Switch from the fixed header timeout to the minimum-rate policy for
+        the body.
+        """
+        self.receive_allowance = TimeAllowance(pace)
 
 
-class _Link(httpcore.NetworkStream):
-    """One connection."""
+class _TimedStream(httpcore.NetworkStream):
+    """A connection that charges its waits to the current request's allowance."""
 
-    def __init__(self, made: socket.socket, turn: Turn, tls: TLS):
-        self._socket = made
-        self._turn = turn
+    def __init__(self, sock: socket.socket, timers: RequestTimers, tls: TLS):
+        self._socket = sock
+        self._timers = timers
         self._tls = tls
         self._unsent = b''
 
     def _wait(
         self,
-        patience: TimeAllowance,
+        allowance: TimeAllowance,
         timeout: float | None,
         step: Callable[[], Any],
         length: Callable[[Any], int],
         kinds: tuple[type[Exception], type[Exception]],
     ) -> Any:
-        late, failed = kinds
-        began = time.monotonic()
-        if not patience.left:
-            raise late(_SLOW)
-        if began > self._turn.ends:
-            raise late(_ENDLESS)
+        timeout_error, io_error = kinds
+        started_at = time.monotonic()
+        if not allowance.left:
+            raise timeout_error(_SLOW)
+        if started_at > self._timers.deadline:
+            raise timeout_error(_ENDLESS)
         self._socket.settimeout(
-            patience.left if timeout is None else min(timeout, patience.left)
+            allowance.left if timeout is None else min(timeout, allowance.left)
         )
         try:
-            done = step()
+            result = step()
         except TimeoutError as error:
-            patience.waited(time.monotonic() - began)
-            raise late(str(error) if patience.left else _SLOW) from error
+            allowance.waited(time.monotonic() - started_at)
+            raise timeout_error(
+                str(error) if allowance.left else _SLOW
+            ) from error
         except OSError as error:
-            raise failed(tls_errors.explain(error)) from error
-        patience.waited(time.monotonic() - began, length(done))
-        return done
+            raise io_error(tls_errors.explain(error)) from error
+        allowance.waited(time.monotonic() - started_at, length(result))
+        return result
 
     def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
         if self._unsent:
-            # Whoever refuses a request may have answered before it was sent.
+            # A server that rejects a request may respond before reading all of
+            # it.
             with contextlib.suppress(httpcore.WriteError):
                 self._send(timeout)
         data: bytes = self._wait(
-            self._turn.answering,
+            self._timers.receive_allowance,
             timeout,
             lambda: self._socket.recv(max_bytes),
             len,
@@ -128,23 +142,23 @@ class _Link(httpcore.NetworkStream):
         return data
 
     def write(self, buffer: bytes, timeout: float | None = None) -> None:
-        """Send something, if it is much; else when an answer is waited for.
+        """Buffer data until there is enough to send, or until the next read.
 
-        httpcore writes headers and body one after the other: each would be a
-        packet, and so would what acknowledges it.
+        httpcore writes headers and body separately. Without buffering, each
+        would need its own packet and acknowledgement.
         """
         self._unsent += buffer
-        if len(self._unsent) > _MUCH:
+        if len(self._unsent) > _BUFFER_BYTES:
             self._send(timeout)
 
     def _send(self, timeout: float | None) -> None:
         left, self._unsent = memoryview(self._unsent), b''
         while left:
-            # A thread that waits for a processor after sending would take a
-            # far site for a near one.
-            self._turn.sent = time.monotonic()
+            # Take the time before sending. If the thread were descheduled
+            # after sending, a distant site would appear close.
+            self._timers.sent = time.monotonic()
             sent = self._wait(
-                self._turn.asking,
+                self._timers.send_allowance,
                 timeout,
                 functools.partial(self._socket.send, left),
                 int,
@@ -161,15 +175,15 @@ class _Link(httpcore.NetworkStream):
         server_hostname: str | None = None,
         timeout: float | None = None,
     ) -> httpcore.NetworkStream:
-        # The handshake as a whole ends within the timeout.
+        # The timeout applies to the entire handshake.
         self._socket.settimeout(timeout)
         try:
-            # Not the pool's context: that stays the same for ever.
-            return _Link(
+            # Ignore the pool's context, which is never reloaded.
+            return _TimedStream(
                 self._tls.wrap_socket(
                     self._socket, server_hostname=server_hostname
                 ),
-                self._turn,
+                self._timers,
                 self._tls,
             )
         except TimeoutError as error:
@@ -185,7 +199,7 @@ class _Link(httpcore.NetworkStream):
         if info == 'socket':
             return self._socket
         if info == 'is_readable':
-            # So the pool finds out which of those that it kept are of no use.
+            # The pool discards idle connections that are reported as readable.
             return _is_readable(self._socket) or (
                 isinstance(self._socket, ssl.SSLSocket)
                 and identity.is_superseded(self._socket)
@@ -193,16 +207,18 @@ class _Link(httpcore.NetworkStream):
         return None
 
 
-def _is_readable(connected: socket.socket) -> bool:
-    """Say whether something came that nobody asked for, as an end does."""
+def _is_readable(sock: socket.socket) -> bool:
+    """Return True if an idle socket has unexpected data, or was closed by the
+    peer.
+    """
     poll = select.poll()
-    poll.register(connected.fileno(), select.POLLIN)
+    poll.register(sock.fileno(), select.POLLIN)
     return bool(poll.poll(0))
 
 
-class _Links(httpcore.NetworkBackend):
-    def __init__(self, turn: Turn, tls: TLS):
-        self._turn = turn
+class _TimedBackend(httpcore.NetworkBackend):
+    def __init__(self, timers: RequestTimers, tls: TLS):
+        self._timers = timers
         self._tls = tls
 
     def connect_tcp(
@@ -214,29 +230,36 @@ class _Links(httpcore.NetworkBackend):
         socket_options: Iterable[Any] | None = None,
     ) -> httpcore.NetworkStream:
         try:
-            made = socket.create_connection((host, port), timeout)
-            made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            sock = socket.create_connection((host, port), timeout)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         except TimeoutError as error:
             raise httpcore.ConnectTimeout(str(error)) from error
         except OSError as error:
             raise httpcore.ConnectError(str(error)) from error
-        return _Link(made, self._turn, self._tls)
+        return _TimedStream(sock, self._timers, self._tls)
 
 
 class Transport(httpx.BaseTransport):
-    """What httpx's own transport does, over such connections.
+    """An httpx transport with a TLS connection pool that aborts requests to
+    slow peers.
 
-    :param connections: how many there may be at once
+    :param timers: the time limits of each thread's current request
+    :param connections: maximum number of concurrent connections
+    :param keepalive: seconds for which an idle connection is kept
     """
 
     def __init__(
-        self, tls: TLS, turn: Turn, connections: int, keepalive: float
+        self,
+        tls: TLS,
+        timers: RequestTimers,
+        connections: int,
+        keepalive: float,
     ):
         self._pool = httpcore.ConnectionPool(
             ssl_context=_UNUSED,
             max_connections=connections,
             keepalive_expiry=keepalive,
-            network_backend=_Links(turn, tls),
+            network_backend=_TimedBackend(timers, tls),
         )
 
     def close(self) -> None:
@@ -244,7 +267,7 @@ class Transport(httpx.BaseTransport):
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         with _translated():
-            answer = self._pool.handle_request(
+            response = self._pool.handle_request(
                 httpcore.Request(
                     request.method,
                     httpcore.URL(
@@ -259,10 +282,10 @@ class Transport(httpx.BaseTransport):
                 )
             )
         return httpx.Response(
-            answer.status,
-            headers=answer.headers,
-            stream=_Body(answer.stream),
-            extensions=answer.extensions,
+            response.status,
+            headers=response.headers,
+            stream=_Body(response.stream),
+            extensions=response.extensions,
         )
 
 
@@ -287,5 +310,9 @@ def _translated() -> Iterator[None]:
         httpcore.NetworkError,
         httpcore.ProtocolError,
     ) as error:
-        kind = next(kind for known, kind in _KINDS if isinstance(error, known))
+        kind = next(
+            kind
+            for core_class, kind in _KINDS
+            if isinstance(error, core_class)
+        )
         raise kind(str(error)) from error

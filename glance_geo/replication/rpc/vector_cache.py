@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What two nodes told each other of their vectors, so that they need to tell
-only what changed since.
+"""Caches exchanged version vectors, so that requests only need to carry
+changes.
 
-A request for records names the vector that its caller has. Most of it is what
-the other node itself said at the end of its last answer: the caller names that
-by its digest, and the entries that differ from it.
+A request for records contains the caller's version vector. Most entries equal
+those of the vector that the server sent in its last response. The caller
+therefore sends the digest of that vector, and only the entries that differ.
 """
 
 import threading
@@ -15,15 +15,16 @@ from glance_geo.core import errors
 from glance_geo.core.records import validation, vectors
 from glance_geo.core.records.record import Context
 
-# Each of the callers of the last while was told one of these.
-_REMEMBERED = 64
+# Number of recently sent vectors that the server caches, for all callers.
+_MAX_CACHED = 64
 _DIGEST_BYTES = 16
 
 
-class Heard:
-    """What one peer told last, as this node remembers it.
+class PeerVectorCache:
+    """The client's cache of the version vector that one peer reported last.
 
-    :ivar vector: None: nothing, or its answer had the full vector
+    :ivar vector: the cached vector; None if there is none, or if the peer does
+        not support deltas
     """
 
     def __init__(self) -> None:
@@ -31,7 +32,11 @@ class Heard:
         self._digested: tuple[Context | None, bytes] = (None, b'')
 
     def question(self, vector: Context) -> dict[str, Any]:
-        """Return the part of a request that names this node's vector."""
+        """Return the request fields that encode the local version vector.
+
+        The vector is sent as a delta against the peer's cached vector if there
+        is one, or else in full.
+        """
         base = self.vector
         if base is None:
             return {'vector': vector, 'differences': True}
@@ -42,55 +47,68 @@ class Heard:
         return {'base': digest, 'changed': vectors.difference(vector, base)}
 
 
-class Told:
-    """The vectors that this node told its callers. Safe for threads."""
+class SentVectorCache:
+    """The server's cache of version vectors that it recently sent to peers.
+    Thread-safe.
+
+    A peer can refer to a cached vector by its digest instead of sending it in
+    full.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._vectors: OrderedDict[bytes, Context] = OrderedDict()
 
     def remember(self, vector: Context) -> None:
-        """Note what a caller is told."""
+        """Cache a version vector that is being sent to a peer, evicting the
+        oldest if full.
+        """
         with self._lock:
             if vector == next(reversed(self._vectors.values()), None):
-                return  # as mostly
+                return  # the common case
         name = vectors.digest(vector)
         with self._lock:
             self._vectors[name] = vector
             self._vectors.move_to_end(name)
-            while len(self._vectors) > _REMEMBERED:
+            while len(self._vectors) > _MAX_CACHED:
                 self._vectors.popitem(last=False)
 
-    def asked(self, document: dict[str, Any]) -> tuple[Context, bool]:
-        """Return the vector that a request names, and whether its caller
-        understands differences.
+    def decode_request(self, message: dict[str, Any]) -> tuple[Context, bool]:
+        """Decode the caller's version vector from a request for records.
 
-        :raises VectorForgotten: it must be named in full
-        :raises PeerMisbehaved: it is malformed
+        :returns: the vector, and whether the caller supports delta-encoded
+            vectors
+        :raises VectorNotCached: the base of the delta is unknown, so the
+            caller must send the full vector
+        :raises PeerMisbehaved: the request is malformed
         """
-        base = document.get('base')
+        base = message.get('base')
         if base is None:
             return (
-                validation.parse_vector(document.get('vector')),
-                document.get('differences') is True,
+                validation.parse_vector(message.get('vector')),
+                message.get('differences') is True,
             )
         return (
             validation.parse_vector_delta(
-                self.recall(base), document.get('changed')
+                self.recall(base), message.get('changed')
             ),
             True,
         )
 
     def recall(self, digest: object) -> Context:
-        """Return the vector that a caller was told.
+        """Return the cached version vector that has the given digest.
 
-        :raises VectorForgotten: it must be named in full
-        :raises PeerMisbehaved: this is no digest
+        :raises VectorNotCached: the vector is not cached, so the caller must
+            send it in full
+        :raises PeerMisbehaved: the digest is malformed
         """
         if not isinstance(digest, bytes) or len(digest) != _DIGEST_BYTES:
-            raise errors.PeerMisbehaved('base is malformed')
+            raise errors.PeerMisbehaved('the request field base is malformed')
         with self._lock:
-            told = self._vectors.get(digest)
-        if told is None:
-            raise errors.VectorNotCached('the vector is to be named in full')
-        return told
+            vector = self._vectors.get(digest)
+        if vector is None:
+            raise errors.VectorNotCached(
+                'the base version vector is not cached: send the vector in '
+                'full'
+            )
+        return vector

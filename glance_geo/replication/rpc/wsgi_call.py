@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One call of a WSGI application, taken a piece at a time."""
+"""Calls a WSGI application, and reads its response body piece by piece."""
 
 import io
 from collections.abc import Callable, Iterator
@@ -8,10 +8,10 @@ from urllib.parse import unquote_to_bytes
 
 from tornado import httputil
 
-from glance_geo.replication.rpc.throttled_response import Paced
+from glance_geo.replication.rpc.throttled_response import ThrottledBody
 
-# So much of an answer is made at a time: enough that going to and fro between
-# threads costs little beside it.
+# Bytes of a response produced at a time, enough to make the cost of switching
+# threads negligible.
 _PIECE = 256 * 1024
 _BODILESS = 204, 304
 
@@ -23,9 +23,13 @@ def environ(
     address: str,
     scheme: str,
 ) -> dict[str, Any]:
-    """Return what a WSGI application is called with."""
+    """Build the WSGI environment (PEP 3333) for an HTTP request.
+
+    :param address: the client's address
+    :param scheme: ``http`` or ``https``
+    """
     path, _, query = start.path.partition('?')
-    found: dict[str, Any] = {
+    variables: dict[str, Any] = {
         'REQUEST_METHOD': start.method,
         'SCRIPT_NAME': '',
         'PATH_INFO': unquote_to_bytes(path).decode('latin-1'),
@@ -46,34 +50,46 @@ def environ(
     for name, value in headers.get_all():
         key = name.upper().replace('-', '_')
         if key == 'CONTENT_TYPE':
-            found[key] = value
+            variables[key] = value
         elif key != 'CONTENT_LENGTH':
-            found[f'HTTP_{key}'] = value
-    return found
+            variables[f'HTTP_{key}'] = value
+    return variables
 
 
 class Live:
-    """A body that is sent as it happens. It never blocks: it yields an empty
-    piece while there is nothing to send, and is asked again a moment later."""
+    """Marks a WSGI response body as an event stream, whose pieces are sent at
+    once.
+
+    Such a body must never block. It yields an empty piece when it has nothing
+    to send, and the server polls it again shortly.
+    """
 
 
-class Answer:
-    """What an application answers. Each step is work for a lane.
+class WSGIResponse:
+    """Calls a WSGI application, and provides its response in pieces of about
+    256 KiB.
+
+    The constructor and ``more`` run application code, so call them in a worker
+    thread.
 
     :ivar first: the first piece of the body
-    :ivar is_live: whether the body is ``Live``
-    :ivar is_whole: whether no piece follows those that were taken
+    :ivar is_live: whether the body is an event stream (``Live``)
+    :ivar is_complete: whether the last piece has been read
     """
 
     def __init__(
-        self, application: Callable[..., Any], called_with: dict[str, Any]
+        self, application: Callable[..., Any], wsgi_environ: dict[str, Any]
     ):
-        self._said: tuple[str, list[tuple[str, str]]] | None = None
-        self.is_whole = False
-        self._items = application(called_with, self._start)
+        self._status_and_headers: tuple[str, list[tuple[str, str]]] | None = (
+            None
+        )
+        self.is_complete = False
+        self._items = application(wsgi_environ, self._start)
         self.is_live = isinstance(self._items, Live)
-        # Checking for a protocol takes longer than sending a slice does.
-        self._paced = self._items if isinstance(self._items, Paced) else None
+        # Check once: a protocol check takes longer than sending a slice.
+        self._throttled = (
+            self._items if isinstance(self._items, ThrottledBody) else None
+        )
         self._pieces: Iterator[bytes] = iter(self._items)
         try:
             self.first = self.more()
@@ -84,28 +100,31 @@ class Answer:
     def _start(
         self, status: str, headers: list[tuple[str, str]], exc_info: Any = None
     ) -> None:
-        self._said = status, headers
+        self._status_and_headers = status, headers
 
     @property
     def start(self) -> httputil.ResponseStartLine:
-        assert self._said is not None
-        code, _, reason = self._said[0].partition(' ')
+        """The HTTP status line of the response."""
+        assert self._status_and_headers is not None
+        code, _, reason = self._status_and_headers[0].partition(' ')
         return httputil.ResponseStartLine('HTTP/1.1', int(code), reason)
 
     @property
     def headers(self) -> httputil.HTTPHeaders:
-        """The headers; to be asked for before ``more`` is."""
-        assert self._said is not None
-        found = httputil.HTTPHeaders()
-        for name, value in self._said[1]:
-            found.add(name, value)
-        if self.is_whole and self.start.code not in _BODILESS:
-            # In chunks, an end would follow what is there already.
-            found.setdefault('Content-Length', str(len(self.first)))
-        return found
+        """The response headers. Read them before calling ``more``."""
+        assert self._status_and_headers is not None
+        headers = httputil.HTTPHeaders()
+        for name, value in self._status_and_headers[1]:
+            headers.add(name, value)
+        if self.is_complete and self.start.code not in _BODILESS:
+            # Avoid chunked encoding, which would need a separate terminator.
+            headers.setdefault('Content-Length', str(len(self.first)))
+        return headers
 
     def more(self) -> bytes:
-        """Return the next piece of the body."""
+        """Produce the next piece of the body, and set ``is_complete`` after
+        the last one.
+        """
         parts, length = [], 0
         for part in self._pieces:
             parts.append(part)
@@ -113,15 +132,20 @@ class Answer:
             if length >= _PIECE or self.is_live:
                 break
         else:
-            self.is_whole = True
+            self.is_complete = True
         return b''.join(parts)
 
     def wait(self, length: int) -> float:
-        """Return in how many seconds to ask again whether so many bytes may
-        go out; 0: they go now."""
-        return 0.0 if self._paced is None else self._paced.wait(length)
+        """Request permission from the bandwidth limit to send ``length``
+        bytes.
+
+        :returns: 0 if the bytes may be sent now, or else the seconds to wait
+            before calling again
+        """
+        return 0.0 if self._throttled is None else self._throttled.wait(length)
 
     def close(self) -> None:
+        """Close the application's response iterable, as WSGI requires."""
         close = getattr(self._items, 'close', None)
         if close is not None:
             close()

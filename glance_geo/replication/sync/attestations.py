@@ -111,7 +111,7 @@ class Attestations:
         ):
             return
         try:
-            its = signer.who(_text(latest), signed)
+            its = signer.verify(_text(latest), signed)
             if its.site != site:
                 return
             self._check(its)
