@@ -283,7 +283,7 @@ class Agent:
             self.exchange.written,
             lambda datagram: (
                 self.storage.reads.record_report(datagram)
-                or self.monitor.take(datagram)
+                or self.monitor.count_sql_event(datagram)
             ),
         )
         self.contacts.standing.marker = Path(retired_path(agent_socket))
@@ -349,7 +349,7 @@ class Agent:
         self.contacts.standing.mark()
         self.transfers.traffic.reload_pauses()
         self.peer_server.rejections.log_ended()
-        self.monitor.catalogue.review()
+        self.monitor.catalogue.recheck_conflicts()
         self.storage.own_stores.tidy()
         self.exchange.site_work.once()
         if self.storage.departure.progress is None:

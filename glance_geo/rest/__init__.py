@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The HTTP API /v2/geo, in glance-api: it renders operations as JSON.
+"""The /v2/geo HTTP API, which runs in glance-api and exposes operations.
 
-- ``middleware`` takes requests, and finds each among the ``routes``; ``calls``
-  is what a handler gets, and ``refusals``, what it may answer instead
-- ``policies``: who may ask what; ``schemas``: what JSON schemas are made of
-- ``glance_images``: Glance itself says which images a caller may see
-- handlers: ``sites``, ``images``, ``placement``, ``barriers``, ``transfers``,
-  ``conflicts`` and the trash, ``events``
+- ``middleware``: validates requests and dispatches them to the ``routes``
+- ``calls``: the request object that handlers receive
+- ``errors``: error responses
+- ``policies``: authorization rules
+- ``schemas``: helpers that build JSON schemas
+- ``glance_images``: image access through Glance, with the caller's permissions
+- ``sites``, ``images``, ``placement``, ``barriers``, ``transfers``,
+  ``conflicts``, ``events``: the request handlers
 """

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Write barriers: a client waits until its change is at another site."""
+"""Write barriers, which let a client wait until a change is replicated."""
 
 from glance_geo.operations import barriers
 from glance_geo.rest import policies
 from glance_geo.rest.calls import Call, Document, Routes
-from glance_geo.rest.errors import Refused
+from glance_geo.rest.errors import ApiError
 from glance_geo.rest.schemas import HERE, IMAGE, all_of, flag, some_of, text
 
 ROUTES = Routes()
@@ -20,9 +20,10 @@ _VERSION = text(
     all_of(image=IMAGE, version=_VERSION),
 )
 def show_version(call: Call) -> Document:
-    """Show the version of an image.
+    """Show a token that identifies the current version of an image's metadata.
 
-    Ask at the site where you changed the image, its tags or its members.
+    Send this request to the site where you changed the image, its tags or its
+    members. Then pass the token to the arrival check of another site.
     """
     return {
         'image': call.image.id,
@@ -52,33 +53,41 @@ def show_version(call: Call) -> Document:
     },
 )
 def check_arrival(call: Call) -> Document:
-    """Ask whether a change has arrived.
+    """Check whether a change to an image has been replicated to this site.
 
-    Send one of the two fields. This changes nothing and does not wait: poll.
-    An image that the caller may not see is like one that has not arrived. Only
-    its project and administrators are told of a deletion.
+    Send either ``version`` or ``deleted``. The request changes nothing and
+    returns immediately, so poll until ``arrived`` is true. An image that is
+    not visible to the caller is reported as not arrived. A deletion is
+    reported only to the image's project and to administrators.
     """
     arrived = _is_deleted(call) if 'deleted' in call.body else _has_seen(call)
-    return {'image': call.named, 'site': call.site.name, 'arrived': arrived}
+    return {
+        'image': call.path_argument,
+        'site': call.site.name,
+        'arrived': arrived,
+    }
 
 
 def _is_deleted(call: Call) -> bool:
     records, context = call.site.records, call.context
     if context.is_admin:
-        return barriers.is_deleted(records, call.named, None)
+        return barriers.is_deleted(records, call.path_argument, None)
     return bool(context.owner) and barriers.is_deleted(
-        records, call.named, context.owner
+        records, call.path_argument, context.owner
     )
 
 
 def _has_seen(call: Call) -> bool:
     try:
-        wanted = barriers.decode_version(call.body['version'], call.named)
+        writes = barriers.decode_version(
+            call.body['version'], call.path_argument
+        )
     except ValueError as error:
-        raise Refused(
+        raise ApiError(
             400,
-            f'This is no version of image {call.named}. Send it as GET '
-            f'/v2/geo/images/{call.named}/version gave it.',
+            f'The token is not a valid version of image {call.path_argument}. Send '
+            f'the value that GET /v2/geo/images/{call.path_argument}/version '
+            'returned.',
         ) from error
-    image = call.find(call.named)
-    return image is not None and barriers.has_arrived(image.record, wanted)
+    image = call.find(call.path_argument)
+    return image is not None and barriers.has_arrived(image.record, writes)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a handler is, and what it gets."""
+"""Route definitions, and the request object that API handlers receive."""
 
 import dataclasses
 import functools
@@ -15,8 +15,8 @@ from glance_geo.db.api import DataAPI
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations.trash import IsLocal
 from glance_geo.rest import policies, schemas
-from glance_geo.rest.errors import Refused
-from glance_geo.rest.glance_images import GlanceImages, Shown
+from glance_geo.rest.errors import ApiError
+from glance_geo.rest.glance_images import GlanceImages, ImageDocument
 from glance_geo.rest.policies import Rule
 from glance_geo.rest.schemas import Schema
 
@@ -26,18 +26,19 @@ Document = dict[str, Any]
 
 @dataclasses.dataclass(frozen=True)
 class Site:
-    """The site that answers.
+    """The local site's services, as used by the ``/v2/geo`` request handlers.
 
-    :ivar known: sites that may have no record yet
-    :ivar patient_agent: the same agent, for calls that wait for other sites
-    :ivar data_api: None: metadata is in Glance's own database
+    :ivar known: names of configured sites, which may have no site record yet
+    :ivar slow_agent: an agent client with a long timeout, for calls that wait
+        for other sites
+    :ivar data_api: None if the metadata is in Glance's own database
     """
 
     name: str
     known: Set[str]
     records: RecordStore
     agent: AgentCalls
-    patient_agent: AgentCalls
+    slow_agent: AgentCalls
     data_api: DataAPI | None
     trash_days: float
     is_local: IsLocal
@@ -45,23 +46,30 @@ class Site:
 
 @dataclasses.dataclass(frozen=True)
 class Image:
-    """An image that the caller may see."""
+    """An image that is visible to the API caller.
 
-    shown: Shown
+    :ivar document: the image as Glance's API returns it to the caller
+    :ivar record: the stored metadata record
+    """
+
+    document: ImageDocument
     record: Record
 
     @property
     def id(self) -> str:
+        """The ID of the image."""
         return self.record.id
 
 
 @dataclasses.dataclass
 class Call:
-    """One request, whose query and body fit their schemas.
+    """A ``/v2/geo`` request whose query and body have passed schema
+    validation.
 
-    :ivar context: Glance's, of the caller
-    :ivar enforcer: Glance's kind, with our rules
-    :ivar named: what stands in the path for its variable, if it has one
+    :ivar context: Glance's request context, which identifies the caller
+    :ivar enforcer: the policy enforcer, with the ``geo:*`` rules registered
+    :ivar path_argument: the value of the URL path's variable, such as an image
+        ID, or an empty string
     """
 
     site: Site
@@ -69,67 +77,81 @@ class Call:
     enforcer: Any
     glance: GlanceImages
     path: str
-    named: str
+    path_argument: str
     query: Mapping[str, Any]
     body: Mapping[str, Any]
 
-    # -- who may ----------------------------------------------------------
-    def may(self, rule: Rule, shown: Shown | None = None) -> bool:
-        """Say whether policy lets the caller do something, to an image."""
+    # -- authorization ----------------------------------------------------
+    def is_allowed(
+        self, rule: Rule, document: ImageDocument | None = None
+    ) -> bool:
+        """Return True if an oslo.policy rule authorizes the API caller.
+
+        :param document: the Glance image that is the rule's target; by default
+            the target is the caller's project
+        """
         target = (
             {'project_id': self.context.project_id}
-            if shown is None
+            if document is None
             else {
-                **shown,
-                'project_id': shown.get('owner'),
-                'image_id': shown['id'],
+                **document,
+                'project_id': document.get('owner'),
+                'image_id': document['id'],
             }
         )
         return bool(self.enforcer.check(self.context, rule.name, target))
 
     @functools.cached_property
     def sees_details(self) -> bool:
-        return self.may(policies.GET_DETAILS)
+        """Whether the caller may see node names and internal error messages."""
+        return self.is_allowed(policies.GET_DETAILS)
 
     def find(self, image: str) -> Image | None:
-        """Return an image; None: there is none that the caller may see."""
-        shown = self.glance.show(image)
-        if shown is None:
+        """Return an image by ID, or None if missing or hidden from the caller."""
+        document = self.glance.show(image)
+        if document is None:
             return None
-        record = self.site.records.get('image', shown['id'])
-        return None if record is None else Image(shown, record)
+        record = self.site.records.get('image', document['id'])
+        return None if record is None else Image(document, record)
 
     def visible(self, image: str) -> Image:
-        """Return an image.
+        """Return an image by ID, provided that it is visible to the API
+        caller.
 
-        :raises Refused: alike if there is none, and if it is hidden
+        :raises ApiError: HTTP 404, for both a missing and a hidden image
         """
-        found = self.find(image)
-        if found is None:
-            raise Refused(
+        result = self.find(image)
+        if result is None:
+            raise ApiError(
                 404,
                 f'No image {image} is visible to you at site '
-                f'{self.site.name}. Check its id and your project; if it was '
-                f'just created at another site, try again.',
+                f'{self.site.name}. Check the image ID and your project. If '
+                'the image was just created at another site, try again.',
             )
-        return found
+        return result
 
     @functools.cached_property
     def image(self) -> Image:
-        """The image that the path names; see ``visible``."""
-        return self.visible(self.named)
+        """The image named in the URL path; raises HTTP 404 if it is not
+        visible.
+        """
+        return self.visible(self.path_argument)
 
-    # -- lists ------------------------------------------------------------
+    # -- pagination -------------------------------------------------------
     @property
     def limit(self) -> int:
+        """The requested maximum number of items per page."""
         return int(self.query.get('limit', schemas.LIMIT))
 
     @property
     def marker(self) -> str:
+        """The pagination marker of the request; empty for the first page."""
         return str(self.query.get('marker', ''))
 
     def link(self, marker: str | None) -> str | None:
-        """Return the path of the page after a marker, if there is one."""
+        """Return the URL path of the page after ``marker``, or None if it is
+        None.
+        """
         if marker is None:
             return None
         query = urllib.parse.urlencode({**self.query, 'marker': marker})
@@ -138,22 +160,24 @@ class Call:
     def page(
         self, plural: str, items: Iterable[Document], *by: str
     ) -> Document:
-        """Return the page of a list that the query asks for.
+        """Sort items and return the page that ``limit`` and ``marker`` select.
 
-        :param by: the keys that order the items, and tell them apart. So a
-            marker still counts when its item is gone.
+        :param plural: the JSON key under which the items are returned
+        :param by: the item keys that form a unique sort key. The marker is
+            such a key, so it stays valid after its item is deleted.
+        :returns: the items, and ``next``, the path of the next page or None
         """
 
         def key(item: Document) -> str:
             return ' '.join(item[name] or '' for name in by)
 
-        found = heapq.nsmallest(
+        selected = heapq.nsmallest(
             self.limit + 1,
             (item for item in items if key(item) > self.marker),
             key,
         )
-        last = key(found[-2]) if len(found) > self.limit else None
-        return {plural: found[: self.limit], 'next': self.link(last)}
+        last = key(selected[-2]) if len(selected) > self.limit else None
+        return {plural: selected[: self.limit], 'next': self.link(last)}
 
 
 Handler = Callable[[Call], Document]
@@ -161,12 +185,14 @@ Handler = Callable[[Call], Document]
 
 @dataclasses.dataclass(frozen=True)
 class Route:
-    """One operation of the API. Its handler's docstring is its text in the API
-    reference.
+    """An API operation: its HTTP method, path, policy rule, schemas and
+    handler.
 
-    :ivar path: with ``{image_id}``, the caller must see that image, which is
-        the rule's target
-    :ivar request: None: it takes no body
+    The handler's docstring is published in the API reference.
+
+    :ivar path: if it contains ``{image_id}``, that image must be visible to
+        the caller and is the target of the policy rule
+    :ivar request: schema of the request body, or None if there is no body
     """
 
     handler: Handler
@@ -179,17 +205,23 @@ class Route:
 
     @property
     def name(self) -> str:
+        """The name of the API operation, which is that of its handler
+        function.
+        """
         return self.handler.__name__
 
     @functools.cached_property
     def pattern(self) -> re.Pattern[str]:
+        """The regular expression that matches the path and captures its
+        variable.
+        """
         return re.compile(
             re.sub(r'\{\w+\}', '([A-Za-z0-9_-]{1,255})', self.path)
         )
 
 
 class Routes(list[Route]):
-    """The routes of one module."""
+    """A list of API routes, with a decorator that registers handlers."""
 
     def add(
         self,
@@ -199,7 +231,17 @@ class Routes(list[Route]):
         query: Schema | None = None,
         request: Schema | None = None,
     ) -> Callable[[Handler], Handler]:
-        """Return a decorator for the handler of a line like ``GET /sites``."""
+        """Return a decorator that registers a function as an API request
+        handler.
+
+        :param line: HTTP method and path below ``/v2/geo``, such as ``GET
+            /sites``
+        :param rule: the policy rule that authorizes the request
+        :param response: JSON schema of the response
+        :param query: JSON schema of the query parameters; by default none are
+            allowed
+        :param request: JSON schema of the request body, if there is one
+        """
         method, path = line.split()
 
         def decorate(handler: Handler) -> Handler:

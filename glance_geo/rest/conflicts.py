@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What several sites changed at the same time: conflicts, and the trash."""
+"""API handlers for concurrent changes: conflicts and the trash."""
 
 import itertools
 from collections.abc import Iterable, Iterator
@@ -10,7 +10,7 @@ from glance_geo.db.api import DataAPI
 from glance_geo.operations import conflicts, trash
 from glance_geo.rest import policies
 from glance_geo.rest.calls import Call, Document, Routes
-from glance_geo.rest.errors import Refused, as_conflict
+from glance_geo.rest.errors import ApiError, as_conflict
 from glance_geo.rest.schemas import (
     IMAGE,
     all_of,
@@ -63,7 +63,7 @@ _TRASHED = all_of(
 
 def _data_api(call: Call) -> DataAPI:
     if call.site.data_api is None:
-        raise Refused(
+        raise ApiError(
             501,
             'All sites of this cloud share one SQL database, so there are no '
             'conflicts and no trash.',
@@ -73,18 +73,18 @@ def _data_api(call: Call) -> DataAPI:
 
 def _grouped(values: Iterable[conflicts.ConflictValue]) -> Iterator[Document]:
     for key, group in itertools.groupby(
-        values, lambda its: (its.kind, its.id, its.field)
+        values, lambda value: (value.kind, value.id, value.field)
     ):
         yield {
             **dict(zip(_FIELD, key, strict=True)),
             'values': [
                 {
-                    'site': its.site,
-                    'value': its.value,
-                    'written_at': units.moment(its.written * 1000),
-                    'state': its.state,
+                    'site': value.site,
+                    'value': value.value,
+                    'written_at': units.moment(value.written * 1000),
+                    'state': value.state,
                 }
-                for its in group
+                for value in group
             ],
         }
 
@@ -104,21 +104,22 @@ def _grouped(values: Iterable[conflicts.ConflictValue]) -> Iterator[Document]:
     paged(**_RECORD),
 )
 def list_conflicts(call: Call) -> Document:
-    """List conflicts.
+    """List metadata fields that several sites changed concurrently.
 
-    Without ``id``, each page reads all images of the site.
+    Without the ``id`` filter, each page requires a scan of all images at the
+    site.
     """
     records, kind = _data_api(call).records, call.query.get('kind')
     if 'id' in call.query:
         try:
             record = conflicts.find(records, kind or 'image', call.query['id'])
         except errors.ConfigurationInvalid as error:
-            raise Refused(404, f'There is {error}. Check the id.') from error
+            raise ApiError(404, f'There is {error}. Check the ID.') from error
         values = conflicts.values_of(record)
     else:
         values = conflicts.open_conflicts(records)
-    found = _grouped(its for its in values if kind in (None, its.kind))
-    return call.page('conflicts', found, *_FIELD)
+    grouped = _grouped(value for value in values if kind in (None, value.kind))
+    return call.page('conflicts', grouped, *_FIELD)
 
 
 @ROUTES.add(
@@ -128,45 +129,51 @@ def list_conflicts(call: Call) -> Document:
     request={**some_of(**_FIELD, **_CHOICES), 'required': ['id', 'field']},
 )
 def resolve_conflict(call: Call) -> Document:
-    """Resolve a conflict, for all sites.
+    """Resolve a metadata conflict by choosing one value for all sites.
 
-    Send one of ``keep``, ``keep_current`` and ``value``. The kind is ``image``
-    by default. The answer is 409 if there is no such conflict (any more).
+    Send exactly one of ``keep``, ``keep_current`` and ``value``. ``kind``
+    defaults to ``image``. Returns HTTP 409 if the conflict does not exist or
+    is already resolved.
     """
     body = call.body
     if len(body.keys() & _CHOICES) != 1:
-        raise Refused(400, f'Send exactly one of {", ".join(_CHOICES)}.')
-    named = body.get('kind', 'image'), body['id'], body['field']
+        raise ApiError(
+            400,
+            'The request body must contain exactly one of '
+            f'{", ".join(_CHOICES)}.',
+        )
+    conflict_key = body.get('kind', 'image'), body['id'], body['field']
     with as_conflict(call.sees_details):
         conflicts.resolve(
             _data_api(call).records,
-            *named,
+            *conflict_key,
             conflicts.SetValue(body['value'])
             if 'value' in body
             else conflicts.KeepValue(body.get('keep')),
         )
-    return dict(zip(_FIELD, named, strict=True))
+    return dict(zip(_FIELD, conflict_key, strict=True))
 
 
 @ROUTES.add('GET /trash', policies.GET_TRASH, page('trash', _TRASHED), paged())
 def list_trash(call: Call) -> Document:
-    """List the trash.
+    """List the images in the trash.
 
-    It has the images that one site deleted while another changed them.
+    An image is in the trash if one site deleted it while another site changed
+    it.
     """
-    found = (
+    items = (
         {
-            'id': its.id,
-            'name': its.name,
-            'owner': its.owner,
-            'size': its.size,
-            'expires_at': units.moment(int(its.expires_at * 1_000_000)),
+            'id': image.id,
+            'name': image.name,
+            'owner': image.owner,
+            'size': image.size,
+            'expires_at': units.moment(int(image.expires_at * 1_000_000)),
         }
-        for its in trash.list_images(
+        for image in trash.list_images(
             _data_api(call).records, call.site.trash_days
         )
     )
-    return call.page('trash', found, 'id')
+    return call.page('trash', items, 'id')
 
 
 @ROUTES.add(
@@ -182,16 +189,17 @@ def list_trash(call: Call) -> Document:
 def restore_image(call: Call) -> Document:
     """Restore an image from the trash.
 
-    It comes back private, under a new id. The answer is 409 if it is not in
-    the trash, was restored before, or no site has its data.
+    The restored image is private and has a new ID. Returns HTTP 409 if the
+    image is not in the trash or was already restored, or if no site has its
+    data.
     """
     site = call.site
     with as_conflict(call.sees_details):
-        fresh = trash.restore(
-            _data_api(call), call.named, site.trash_days, site.is_local
+        restored = trash.restore(
+            _data_api(call), call.path_argument, site.trash_days, site.is_local
         )
     return {
-        'id': fresh.id,
-        'previous_id': call.named,
-        'name': resolved_values(fresh).get('name'),
+        'id': restored.id,
+        'previous_id': call.path_argument,
+        'name': resolved_values(restored).get('name'),
     }

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answers other than success: what, why, and what to do."""
+"""Error responses of the ``/v2/geo`` API."""
 
 import contextlib
 import http
@@ -15,7 +15,7 @@ from glance_geo.core import errors, user_messages
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
 _RETRY_AFTER_SECONDS = '5'
-# Parts of a message are what the caller sent.
+# Messages can quote the caller's input, so their length is limited.
 _MESSAGE_MAXIMUM = 2000
 _STATUSES = {
     errors.BackendUnavailable: 503,
@@ -27,8 +27,8 @@ _STATUSES = {
 }
 
 
-class Refused(Exception):
-    """A request is not served; the caller may read the message."""
+class ApiError(Exception):
+    """An HTTP error to return to the API caller, with a user-safe message."""
 
     def __init__(
         self,
@@ -43,6 +43,7 @@ class Refused(Exception):
             self._headers['Retry-After'] = _RETRY_AFTER_SECONDS
 
     def response(self, request_id: str | None) -> webob.Response:
+        """Build the JSON error response, which includes the request ID."""
         error = {
             'code': self.status,
             'title': http.HTTPStatus(self.status).phrase,
@@ -58,34 +59,41 @@ class Refused(Exception):
         return response
 
 
-def of_failure(error: Exception, site: str | None) -> Refused:
-    """Log a failure; return what is said of it, without its own text."""
+def from_exception(error: Exception, site: str | None) -> ApiError:
+    """Log an exception and convert it to an HTTP error for the API caller.
+
+    The exception's own text is not disclosed.
+
+    :param site: name of the local site, for the message
+    """
     INCIDENTS.failed('Request to /v2/geo', error)
     if isinstance(error, errors.AgentUnavailable):
-        return Refused(
+        return ApiError(
             503,
-            f'The agent of site {site} does not answer. Try again later; if '
-            f'it stays so, the operator must start glance-geo-agent.',
+            f'The agent of site {site} is not responding. Try again later. '
+            'If the problem persists, the operator must start '
+            'glance-geo-agent.',
         )
     status = next(
-        its for kind, its in _STATUSES.items() if isinstance(error, kind)
+        code for kind, code in _STATUSES.items() if isinstance(error, kind)
     )
-    return Refused(status, user_messages.message_for(error, site))
+    return ApiError(status, user_messages.message_for(error, site))
 
 
 @contextlib.contextmanager
 def as_conflict(with_details: bool) -> Iterator[None]:
-    """Answer with 409 where an operation says that it can't be done.
+    """Convert ``ConfigurationInvalid`` and ``ReplicaRequired`` to HTTP 409.
 
-    :param with_details: the caller may read texts that are for operators
+    :param with_details: include the exception's message, which is meant for
+        operators
     """
     try:
         yield
     except (errors.ConfigurationInvalid, errors.ReplicaRequired) as error:
-        raise Refused(
+        raise ApiError(
             409,
             str(error)
             if with_details
-            else 'This can not be done as things are now. An administrator '
-            'who sends the same request is told why.',
+            else 'The request conflicts with the current state. An '
+            'administrator can send the same request to see the reason.',
         ) from error

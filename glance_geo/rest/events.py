@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The latest changes that this node has noticed."""
+"""API handlers that list recent changes to images, replicas and links."""
 
 from glance_geo.core import units
 from glance_geo.core.images.progress import State
@@ -45,23 +45,23 @@ _QUERY = paged(
 
 
 def _page(call: Call, image: str | None) -> Document:
-    found, complete = events.latest(
+    recent, complete = events.latest(
         call.site.agent, int(call.marker or 0), call.limit + 1, image
     )
     listed = [
-        {'id': str(its.at), **its._asdict(), 'at': units.moment(its.at)}
-        for its in found[: call.limit]
+        {'id': str(event.at), **event._asdict(), 'at': units.moment(event.at)}
+        for event in recent[: call.limit]
     ]
-    last = listed[-1]['id'] if len(found) > call.limit else None
+    last = listed[-1]['id'] if len(recent) > call.limit else None
     return {'complete': complete, 'events': listed, 'next': call.link(last)}
 
 
 @ROUTES.add('GET /events', policies.GET_EVENTS, _EVENTS, _QUERY)
 def list_events(call: Call) -> Document:
-    """List events, the oldest first.
+    """List recent image, replica and site events, oldest first.
 
-    An agent keeps its latest 5,000, in memory. Changes that follow each other
-    closely may make one event, and an event may be repeated.
+    Each agent keeps its latest 5,000 events in memory. Changes in quick
+    succession may be merged into one event, and an event may be repeated.
     """
     return _page(call, None)
 
@@ -70,5 +70,5 @@ def list_events(call: Call) -> Document:
     'GET /images/{image_id}/events', policies.GET_REPLICAS, _EVENTS, _QUERY
 )
 def list_image_events(call: Call) -> Document:
-    """List the events of one image."""
+    """List recent changes to one image and its replicas, oldest first."""
     return _page(call, call.image.id)

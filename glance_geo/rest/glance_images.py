@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images as Glance shows them to the caller.
+"""Reads and updates images through Glance, with the caller's permissions.
 
-These requests go down the pipeline with the caller's context. So visibility,
-members, policy, property protections, quotas and notifications are Glance's
-own, and are not written a second time here.
+The requests pass through the rest of the WSGI pipeline with the caller's
+context. Glance therefore enforces visibility, membership, policy, property
+protections and quotas, and sends notifications, so none of this is duplicated
+here.
 """
 
 import html
@@ -14,61 +15,72 @@ from typing import Any
 
 import webob
 
-from glance_geo.rest.errors import Refused
+from glance_geo.rest.errors import ApiError
 
-Shown = Mapping[str, Any]
-"""An image as ``GET /v2/images/{id}`` has it."""
+ImageDocument = Mapping[str, Any]
+"""An image as returned by ``GET /v2/images/{id}``."""
 
 _HIDDEN = (403, 404)
 
 
-def _document(answer: webob.Response) -> Any:
-    """Return Glance's answer, or refuse in its words."""
-    if answer.status_int == 200:
-        return answer.json
-    text = answer.body.decode(errors='replace').removeprefix(answer.status)
-    raise Refused(answer.status_int, html.unescape(' '.join(text.split())))
+def _document(response: webob.Response) -> Any:
+    """Return the JSON body, or raise ``ApiError`` with Glance's message."""
+    if response.status_int == 200:
+        return response.json
+    text = response.body.decode(errors='replace').removeprefix(response.status)
+    raise ApiError(response.status_int, html.unescape(' '.join(text.split())))
 
 
 class GlanceImages:
-    """Glance's API, for one request. Each method may raise ``Refused``."""
+    """In-process client for Glance's image API, acting as the current caller.
+
+    Each method raises ``ApiError`` if Glance returns an error.
+    """
 
     def __init__(self, application: Any, request: webob.Request):
         self._application = application
         self._request = request
 
-    def show(self, image: str) -> Shown | None:
-        """Return an image; None: there is none that the caller may see."""
-        answer = self._send(self._to(f'/{image}'))
-        return None if answer.status_int in _HIDDEN else _document(answer)
+    def show(self, image: str) -> ImageDocument | None:
+        """Return an image by ID, or None if missing or hidden from the caller."""
+        response = self._send(self._subrequest(f'/{image}'))
+        return None if response.status_int in _HIDDEN else _document(response)
 
-    def page(self, query: Mapping[str, Any]) -> tuple[list[Shown], str | None]:
-        """Return a page of the caller's images, and the next one's marker."""
-        request = self._to('')
+    def page(
+        self, query: Mapping[str, Any]
+    ) -> tuple[list[ImageDocument], str | None]:
+        """List one page of the images that are visible to the caller.
+
+        :param query: query parameters for ``GET /v2/images``
+        :returns: the images, and the marker of the next page (None on the last
+            page)
+        """
+        request = self._subrequest('')
         request.query_string = urllib.parse.urlencode(query)
-        answer = self._send(request)
-        if 'marker' in query and answer.status_int in (400, *_HIDDEN):
-            # Glance tells another project's image from none by its status.
-            raise Refused(
+        response = self._send(request)
+        if 'marker' in query and response.status_int in (400, *_HIDDEN):
+            # Glance's status code would reveal whether another project's image
+            # exists.
+            raise ApiError(
                 400,
-                'The marker is no image that you may list: it may have been '
-                'deleted. Begin the list again.',
+                'The marker is not an image that you may list; the image '
+                'may have been deleted. List again from the first page.',
             )
-        found = _document(answer)
-        following = urllib.parse.urlsplit(found.get('next', '')).query
-        return found['images'], dict(urllib.parse.parse_qsl(following)).get(
+        body = _document(response)
+        next_query = urllib.parse.urlsplit(body.get('next', '')).query
+        return body['images'], dict(urllib.parse.parse_qsl(next_query)).get(
             'marker'
         )
 
     def patch(self, image: str, changes: Sequence[Mapping[str, str]]) -> None:
-        """Change an image by a JSON patch."""
-        request = self._to(f'/{image}')
+        """Update an image by sending JSON Patch operations to Glance."""
+        request = self._subrequest(f'/{image}')
         request.method = 'PATCH'
         request.content_type = 'application/openstack-images-v2.1-json-patch'
         request.body = json.dumps(changes).encode()
         _document(self._send(request))
 
-    def _to(self, path: str) -> webob.Request:
+    def _subrequest(self, path: str) -> webob.Request:
         request = self._request.copy_get()
         request.path_info, request.query_string = f'/v2/images{path}', ''
         request.accept = 'text/plain'  # for errors; all else is JSON anyway

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where images are, and how far (P9)."""
+"""API handlers that report images' replicas and their progress (P9)."""
 
 import dataclasses
 import time
@@ -13,7 +13,7 @@ from glance_geo.operations import images
 from glance_geo.replication.replicas.replica_status import Place
 from glance_geo.rest import placement, policies, sites
 from glance_geo.rest.calls import Call, Document, Image, Routes
-from glance_geo.rest.glance_images import Shown
+from glance_geo.rest.glance_images import ImageDocument
 from glance_geo.rest.schemas import (
     IMAGE,
     SITE,
@@ -32,14 +32,16 @@ from glance_geo.rest.schemas import (
 
 ROUTES = Routes()
 
-# With hundreds of sites each image takes a while: a page ends early then.
+# With hundreds of sites each image is slow to summarize, so a page ends early
+# after this time.
 _PAGE_SECONDS = 5.0
-# What sites report of failures may have addresses, paths and other images.
-_FOR_USERS = {
-    State.FAILED: 'The site could not fetch the image, and tries again by '
-    'itself. If it stays so, tell the operator.',
-    State.DOES_NOT_FIT: 'The site has no room for the image. It comes when '
-    'there is some; or choose another site.',
+# The errors that sites report can reveal addresses, paths and other images.
+_USER_MESSAGES = {
+    State.FAILED: 'The site could not download the image and will retry '
+    'automatically. If the problem persists, contact the operator.',
+    State.DOES_NOT_FIT: 'The site has too little free space for the image. '
+    'The download starts when space is available; alternatively, choose '
+    'another site.',
 }
 _IMAGE = all_of(
     id=IMAGE,
@@ -130,46 +132,51 @@ _REPLICA = all_of(
     ),
 )
 def list_images(call: Call) -> Document:
-    """List images and their sites.
+    """List images with the sites that hold or lack a replica.
 
-    These are the images with data among those that Glance lists for the
-    caller. Filters apply page by page, so a page may be empty before the last.
+    The list contains the images that Glance lists for the caller and that have
+    data. Filters are applied to each page separately, so a page other than the
+    last may be empty.
     """
-    query, ends = call.query, time.monotonic() + _PAGE_SECONDS
-    wanted = images.ImageFilter(
+    query, deadline = call.query, time.monotonic() + _PAGE_SECONDS
+    selection = images.ImageFilter(
         query.get('missing', False),
         query.get('site'),
         query.get('policy'),
         query.get('at_risk', False),
     )
     summarizer = images.ImageSummarizer(call.site.records, call.site.known)
-    if wanted.site is not None and wanted.site not in summarizer.sites:
-        raise sites.unknown(400, wanted.site)
-    passed = {key: query[key] for key in {'marker', 'os_hidden'} & {*query}}
+    if selection.site is not None and selection.site not in summarizer.sites:
+        raise sites.unknown_site_error(400, selection.site)
+    glance_query = {
+        key: query[key] for key in {'marker', 'os_hidden'} & {*query}
+    }
     listed, marker = call.glance.page(
-        {**passed, 'limit': call.limit, 'visibility': 'all'}
+        {**glance_query, 'limit': call.limit, 'visibility': 'all'}
     )
-    found = []
-    for shown in listed:
-        summary = _summary(call, summarizer, shown)
-        if summary is not None and wanted.has(summary):
-            found.append(dataclasses.asdict(summary))
-        if time.monotonic() > ends:
-            marker = shown['id']
+    summaries = []
+    for document in listed:
+        summary = _summary(call, summarizer, document)
+        if summary is not None and selection.has(summary):
+            summaries.append(dataclasses.asdict(summary))
+        if time.monotonic() > deadline:
+            marker = document['id']
             break
-    return {'images': found, 'next': call.link(marker)}
+    return {'images': summaries, 'next': call.link(marker)}
 
 
 def _summary(
-    call: Call, summarizer: images.ImageSummarizer, shown: Shown
+    call: Call, summarizer: images.ImageSummarizer, document: ImageDocument
 ) -> images.ImageSummary | None:
-    record = call.site.records.get('image', shown['id'])
-    if record is None or not call.may(policies.GET_REPLICAS, shown):
+    record = call.site.records.get('image', document['id'])
+    if record is None or not call.is_allowed(policies.GET_REPLICAS, document):
         return None
-    found = summarizer.one(record)
-    if found and 'geo_policy' in placement.protected(Image(shown, record)):
-        return dataclasses.replace(found, policy=None)
-    return found
+    summary = summarizer.one(record)
+    if summary and 'geo_policy' in placement.protected_properties(
+        Image(document, record)
+    ):
+        return dataclasses.replace(summary, policy=None)
+    return summary
 
 
 @ROUTES.add(
@@ -191,60 +198,70 @@ def _summary(
     paged(),
 )
 def list_replicas(call: Call) -> Document:
-    """List the replicas of an image.
+    """List the replicas of an image, with their state and download progress.
 
-    There is one for each site and store: that of the node which has most.
-    With ``geo:get_details`` there is one for each node.
+    There is one entry for each site and store, from the node with the most
+    complete replica. Callers with ``geo:get_details`` get one entry for each
+    node.
     """
     site, image = call.site, call.image
-    found = images.get_status(
+    status = images.get_status(
         site.records, site.agent, image.record, site.known
     )
-    explains = call.may(
-        policies.EXPLAIN, image.shown
-    ) and not placement.protected(image)
+    explains = call.is_allowed(
+        policies.EXPLAIN, image.document
+    ) and not placement.protected_properties(image)
     replicas = (
         {
-            **_replica(place, call.sees_details),
-            'reason': place.why if explains else None,
-            'reachable': place.site not in found.away,
+            **_replica(replica, call.sees_details),
+            'reason': replica.why if explains else None,
+            'reachable': replica.site not in status.away,
         }
-        for place in (
-            found.places if call.sees_details else _fullest(found.places)
+        for replica in (
+            status.places
+            if call.sees_details
+            else _most_complete(status.places)
         )
     )
     return {
         'image': image.id,
-        'converged': images.is_converged(found.places),
-        'live': found.silent is None,
+        'converged': images.is_converged(status.places),
+        'live': status.silent is None,
         **call.page('replicas', replicas, 'site', 'store', 'node'),
     }
 
 
-def _fullest(found: Iterable[Place]) -> Iterable[Place]:
-    """Return the place that has most, of each site and store."""
-    ordered = sorted(found, key=lambda its: its.progress.percent)
-    return {(its.site, its.store): its for its in ordered}.values()
+def _most_complete(replicas: Iterable[Place]) -> Iterable[Place]:
+    """Return the most complete replica for each site and store."""
+    ordered = sorted(replicas, key=lambda replica: replica.progress.percent)
+    return {
+        (replica.site, replica.store): replica for replica in ordered
+    }.values()
 
 
-def _replica(place: Place, with_details: bool) -> Document:
-    its = place.progress
-    fields = progress.as_fields(its, time.time_ns() // 1000)
-    # The bytes that crossed links tell what the image shares with others (P7).
+def _replica(replica: Place, with_details: bool) -> Document:
+    replica_progress = replica.progress
+    fields = progress.as_fields(replica_progress, time.time_ns() // 1000)
+    # Transferred bytes reveal how much data the image shares with other images
+    # (P7).
     details = {
-        'node': place.node,
+        'node': replica.node,
         'transferred_bytes': fields['transferred_bytes'],
         'sources': fields['sources'],
     }
     return {
-        'site': place.site,
-        'store': place.store,
-        'placement': place.placement,
+        'site': replica.site,
+        'store': replica.store,
+        'placement': replica.placement,
         **{key: fields[key] for key in PROGRESS},
-        'error': its.error if with_details else _FOR_USERS.get(its.state),
-        'bytes_per_s': its.stats.speed or None if its.stats else None,
+        'error': replica_progress.error
+        if with_details
+        else _USER_MESSAGES.get(replica_progress.state),
+        'bytes_per_s': replica_progress.stats.speed or None
+        if replica_progress.stats
+        else None,
         'reported_at': None
-        if place.told is None
-        else units.moment(place.told),
+        if replica.told is None
+        else units.moment(replica.told),
         **(details if with_details else dict.fromkeys(details)),
     }

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answers requests below /v2/geo, and hands all others on untouched."""
+"""WSGI middleware that serves /v2/geo and passes other requests to Glance."""
 
 import json
 import threading
@@ -15,7 +15,7 @@ from glance_geo.core import errors
 from glance_geo.rest import errors as rest_errors
 from glance_geo.rest import routes
 from glance_geo.rest.calls import PREFIX, Call, Document, Site
-from glance_geo.rest.errors import Refused
+from glance_geo.rest.errors import ApiError
 from glance_geo.rest.glance_images import GlanceImages
 from glance_geo.rest.schemas import Schema
 
@@ -25,10 +25,11 @@ _FLAGS = {'true': True, 'false': False}
 
 
 class GeoMiddleware:
-    """A WSGI filter. Safe for several threads.
+    """WSGI filter that adds the ``/v2/geo`` API to glance-api. Thread-safe.
 
-    :param glance: the rest of the pipeline
-    :param open_site: called with the first request, and until it succeeds
+    :param glance: the rest of the WSGI pipeline, which handles all other paths
+    :param open_site: connects to the local site's services; called on each API
+        request until it first succeeds
     """
 
     def __init__(self, glance: Any, open_site: Callable[[], Site]):
@@ -36,8 +37,8 @@ class GeoMiddleware:
         self._open_site = open_site
         self._site: Site | None = None
         self._lock = threading.Lock()
-        # Glance's own enforcer may have read its files already, and then
-        # takes no more defaults. This one reads the same files.
+        # Glance's enforcer accepts no more defaults once it has read its
+        # policy files, so use a separate enforcer that reads the same files.
         self._enforcer = policy.Enforcer(suppress_deprecation_warnings=True)
         self._enforcer.register_defaults(routes.list_rules())
 
@@ -53,125 +54,141 @@ class GeoMiddleware:
     def _respond(self, request: webob.Request) -> webob.Response:
         context = getattr(request, 'context', None)
         try:
-            # Values in conflict may be bytes, which JSON does not have.
+            # Conflicting values may be bytes, which JSON cannot represent.
             text = json.dumps(self._answer(request, context), default=repr)
             return webob.Response(
                 text.encode(), content_type='application/json'
             )
-        except Refused as error:
-            refused = error
-        except webob.exc.HTTPError as error:  # the data API's, for users
-            refused = Refused(error.code, error.explanation)
+        except ApiError as error:
+            api_error = error
+        # from the data API; safe for users
+        except webob.exc.HTTPError as error:
+            api_error = ApiError(error.code, error.explanation)
         except Exception as error:
-            refused = rest_errors.of_failure(
+            api_error = rest_errors.from_exception(
                 error, self._site.name if self._site else None
             )
-        return refused.response(getattr(context, 'request_id', None))
+        return api_error.response(getattr(context, 'request_id', None))
 
     def _answer(self, request: webob.Request, context: Any) -> Document:
         if context is None:
-            raise Refused(
+            raise ApiError(
                 500,
-                'The geo API does not know who calls it. The operator must '
+                'The geo API cannot identify the caller. The operator must '
                 'put it after "context" in the paste pipeline.',
             )
         _check_version(request)
         path = request.environ['PATH_INFO'].rstrip('/')
-        route, named = routes.find(request.method, path)
+        route, path_argument = routes.find(request.method, path)
         call = Call(
-            self._opened(),
+            self._get_site(),
             context,
             self._enforcer,
             GlanceImages(self._glance, request),
             path,
-            named,
+            path_argument,
             _query(request, route.query),
             {} if route.request is None else _body(request, route.request),
         )
-        target = call.image.shown if '{image_id}' in route.path else None
-        if not call.may(route.rule, target):
-            raise Refused(
+        target = call.image.document if '{image_id}' in route.path else None
+        if not call.is_allowed(route.rule, target):
+            raise ApiError(
                 403,
-                f'The policy rule {route.rule.name} does not allow you this. '
-                f'Check your project and roles, or ask an administrator.',
+                f'The policy rule {route.rule.name} does not allow this '
+                'request. Check your project and roles, or ask an '
+                'administrator.',
             )
         return route.handler(call)
 
-    def _opened(self) -> Site:
+    def _get_site(self) -> Site:
         with self._lock:
             if self._site is None:
-                # While one thread loads the rules, another would find some
-                # missing, and go by Glance's default, which allows all.
+                # Load the rules under the lock. Otherwise another thread could
+                # see an incomplete set and fall back to Glance's default rule,
+                # which allows everything.
                 self._enforcer.load_rules()
                 try:
                     self._site = self._open_site()
                 except errors.ConfigurationInvalid as error:
                     rest_errors.INCIDENTS.failed('Opening /v2/geo', error)
-                    raise Refused(
+                    raise ApiError(
                         501,
-                        'This Glance is not set up as a site of a cloud. Its '
-                        'operator finds the reason in the log of glance-api.',
+                        'This Glance is not configured as a glance_geo '
+                        'site. The operator can find the reason in the log '
+                        'of glance-api.',
                     ) from error
             return self._site
 
 
 def _check_version(request: webob.Request) -> None:
     for part in request.headers.get(_VERSION_HEADER, '').lower().split(','):
-        service, _, wanted = part.strip().partition(' ')
-        if service == _SERVICE and wanted not in (routes.VERSION, 'latest'):
-            raise Refused(
+        service, _, version = part.strip().partition(' ')
+        if service == _SERVICE and version not in (routes.VERSION, 'latest'):
+            raise ApiError(
                 406,
-                f'This site does not serve that version of the geo API. Ask '
-                f'for "{_SERVICE} {routes.VERSION}".',
+                'This site does not support the requested version of the '
+                f'geo API. Ask for "{_SERVICE} {routes.VERSION}".',
             )
 
 
 def _query(request: webob.Request, schema: Schema) -> Document:
     try:
-        given = dict(request.GET)
+        raw = dict(request.GET)
     except UnicodeError as error:
-        raise Refused(400, 'The query must be encoded in UTF-8.') from error
-    found = {
+        raise ApiError(400, 'The query must be encoded in UTF-8.') from error
+    query = {
         name: _typed(value, schema['properties'].get(name, {}).get('type'))
-        for name, value in given.items()
+        for name, value in raw.items()
     }
-    return _checked('query', found, schema)
+    return _validate('query', query, schema)
 
 
 def _typed(value: str, kind: str | None) -> object:
-    """Return a parameter's value; as it is, if it is not of its type."""
+    """Convert a query parameter to its schema type; leave invalid values as
+    is.
+    """
     if kind == 'integer' and value.isdecimal() and len(value) < 20:
         return int(value)
     return _FLAGS.get(value.lower(), value) if kind == 'boolean' else value
 
 
 def _body(request: webob.Request, schema: Schema) -> Document:
-    sent = request.body_file.read(_BODY_MAXIMUM + 1)
-    if len(sent) > _BODY_MAXIMUM:
-        raise Refused(413, f'A body may have {_BODY_MAXIMUM} bytes at most.')
-    if not sent and request.headers.get('Transfer-Encoding'):
-        # Some servers drop such a body, and an empty one may mean "all".
-        raise Refused(411, 'Send the body with a Content-Length.')
-    if sent and request.content_type != 'application/json':
-        raise Refused(415, 'Send the body as application/json.')
+    raw = request.body_file.read(_BODY_MAXIMUM + 1)
+    if len(raw) > _BODY_MAXIMUM:
+        raise ApiError(
+            413,
+            f'The request body exceeds the limit of {_BODY_MAXIMUM} bytes.',
+        )
+    if not raw and request.headers.get('Transfer-Encoding'):
+        # Some servers drop a chunked body, and an empty body can mean "all".
+        raise ApiError(
+            411,
+            'Chunked requests are not supported. Send the body with a '
+            'Content-Length.',
+        )
+    if raw and request.content_type != 'application/json':
+        raise ApiError(
+            415, 'Unsupported content type. Send the body as application/json.'
+        )
     try:
-        found = json.loads(sent or b'{}')
-        # Python reads NaN and halves of characters, which nobody can store.
-        json.dumps(found, allow_nan=False, ensure_ascii=False).encode()
-        return _checked('body', found, schema)
+        body = json.loads(raw or b'{}')
+        # Python's parser accepts NaN and lone surrogates, which cannot be
+        # stored.
+        json.dumps(body, allow_nan=False, ensure_ascii=False).encode()
+        return _validate('body', body, schema)
     except (ValueError, RecursionError) as error:
-        raise Refused(400, 'The body is not valid JSON.') from error
+        raise ApiError(400, 'The body is not valid JSON.') from error
 
 
-def _checked(what: str, found: Any, schema: Schema) -> Document:
-    wrong = next(
-        jsonschema.Draft202012Validator(schema).iter_errors(found), None
+def _validate(label: str, value: Any, schema: Schema) -> Document:
+    violation = next(
+        jsonschema.Draft202012Validator(schema).iter_errors(value), None
     )
-    if wrong is None:
-        return dict(found)
-    where = ''.join(f'{part}: ' for part in wrong.path)
-    raise Refused(
+    if violation is None:
+        return dict(value)
+    location = ''.join(f'{part}: ' for part in violation.path)
+    raise ApiError(
         400,
-        f'The {what} is invalid: {where}{wrong.message[:300]}. It may have: '
-        f'{", ".join(schema["properties"]) or "nothing"}.',
+        f'The {label} is invalid: {location}{violation.message[:300]}. Allowed '
+        f'fields: {", ".join(schema["properties"]) or "none"}.',
     )

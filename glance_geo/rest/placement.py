@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where an image should be: its properties ``geo_*``, with types."""
+"""API handlers for placement: a typed view of the ``geo_*`` properties."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -11,7 +11,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.operations import placement
 from glance_geo.rest import policies
 from glance_geo.rest.calls import Call, Document, Image, Routes
-from glance_geo.rest.errors import Refused
+from glance_geo.rest.errors import ApiError
 from glance_geo.rest.schemas import (
     IMAGE,
     SITE,
@@ -80,51 +80,61 @@ _REASON = all_of(
 _PATH = '/images/{image_id}/placement'
 
 
-def protected(image: Image) -> set[str]:
-    """Return the properties of placement that an image has, and that Glance's
-    property protections hide from the caller."""
-    its = present_properties(resolved_values(image.record))
-    return {*policy.PROPERTIES}.intersection(its).difference(image.shown)
+def protected_properties(image: Image) -> set[str]:
+    """Return the image's ``geo_*`` properties that the caller may not read.
+
+    These are the names that Glance's property protections hide.
+    """
+    properties = present_properties(resolved_values(image.record))
+    return {*policy.PROPERTIES}.intersection(properties).difference(
+        image.document
+    )
 
 
 def _typed(properties: Mapping[str, Any]) -> Document:
-    found = {
+    settings = {
         key: properties.get(policy.PREFIX + key) or None for key in _FIELDS
     }
     return {
-        **found,
-        'sites': policy.parse_list(found['sites']) or None,
-        'zones': policy.parse_list(found['zones']) or None,
-        'replicas': found['replicas']
-        and policy.parse_replica_count(found['replicas']),
+        **settings,
+        'sites': policy.parse_list(settings['sites']) or None,
+        'zones': policy.parse_list(settings['zones']) or None,
+        'replicas': settings['replicas']
+        and policy.parse_replica_count(settings['replicas']),
     }
 
 
 def _document(call: Call, image: Image) -> Document:
-    bits = read_image_info(image.record)
-    found = placement.explain(call.site.records, image.record, call.site.known)
+    image_info = read_image_info(image.record)
+    decisions = placement.explain(
+        call.site.records, image.record, call.site.known
+    )
     effective = {
         'geo_policy': policy.DEFAULT_POLICY,
-        **bits.properties,
-        **dict.fromkeys(protected(image)),
+        **image_info.properties,
+        **dict.fromkeys(protected_properties(image)),
     }
     return {
         'image': image.id,
-        'home': bits.home,
-        'placement': _typed(image.shown),
+        'home': image_info.home,
+        'placement': _typed(image.document),
         'effective': _typed(effective),
-        'required_at': [site for site, its in found.items() if its.required],
+        'required_at': [
+            site for site, decision in decisions.items() if decision.required
+        ],
     }
 
 
-def _change(call: Call, wanted: Mapping[str, Any]) -> Document:
+def _change(call: Call, settings: Mapping[str, Any]) -> Document:
     changes = []
-    for key, value in wanted.items():
+    for key, value in settings.items():
         path = f'/{policy.PREFIX}{key}'
         if value:
-            its = ','.join(value) if isinstance(value, list) else str(value)
-            changes.append({'op': 'add', 'path': path, 'value': its})
-        elif policy.PREFIX + key in call.image.shown:
+            encoded = (
+                ','.join(value) if isinstance(value, list) else str(value)
+            )
+            changes.append({'op': 'add', 'path': path, 'value': encoded})
+        elif policy.PREFIX + key in call.image.document:
             changes.append({'op': 'remove', 'path': path})
     call.glance.patch(call.image.id, changes)
     return _document(call, call.visible(call.image.id))
@@ -132,7 +142,7 @@ def _change(call: Call, wanted: Mapping[str, Any]) -> Document:
 
 @ROUTES.add(f'GET {_PATH}', policies.GET_REPLICAS, _PLACEMENT)
 def show_placement(call: Call) -> Document:
-    """Show the placement of an image."""
+    """Show an image's placement policy and the sites that must hold a replica."""
     return _document(call, call.image)
 
 
@@ -143,20 +153,22 @@ def show_placement(call: Call) -> Document:
     request=some_of(**_FIELDS),
 )
 def set_placement(call: Call) -> Document:
-    """Change the placement of an image.
+    """Change the placement policy that decides which sites store an image.
 
-    A null or empty field is unset; one that is left out stays. This is one
-    update of the image's ``geo_*`` properties through Glance, so it also needs
-    ``modify_image`` and ``geo:set_placement``, and the quota of copies holds.
+    A null or empty field is unset, and an omitted field is unchanged. The
+    request is one Glance update of the image's ``geo_*`` properties, so it
+    also requires ``modify_image`` and ``geo:set_placement``, and the project's
+    replica quota applies.
     """
     return _change(call, call.body)
 
 
 @ROUTES.add(f'DELETE {_PATH}', policies.GET_REPLICAS, _PLACEMENT)
 def unset_placement(call: Call) -> Document:
-    """Unset the placement of an image.
+    """Reset the placement policy of an image to the operator's defaults.
 
-    This is a change with every field null, and needs the same rights.
+    This is equivalent to a PATCH with every field null, and requires the same
+    permissions.
     """
     return _change(call, dict.fromkeys(_FIELDS))
 
@@ -168,17 +180,21 @@ def unset_placement(call: Call) -> Document:
     paged(),
 )
 def explain_placement(call: Call) -> Document:
-    """Explain the placement of an image."""
+    """Explain why each site must, may or must not hold a replica of an image."""
     site, image = call.site, call.image
-    if protected(image):
-        raise Refused(
+    if protected_properties(image):
+        raise ApiError(
             403,
-            'The reasons name properties of the image that you may not read. '
-            'Ask an administrator.',
+            'The explanation would reveal image properties that you may not '
+            'read. Ask an administrator.',
         )
-    found = placement.explain(site.records, image.record, site.known)
+    decisions = placement.explain(site.records, image.record, site.known)
     reasons = (
-        {'site': each, 'placement': its.verdict, 'reason': its.reason}
-        for each, its in found.items()
+        {
+            'site': site_name,
+            'placement': decision.verdict,
+            'reason': decision.reason,
+        }
+        for site_name, decision in decisions.items()
     )
     return {'image': image.id, **call.page('sites', reasons, 'site')}

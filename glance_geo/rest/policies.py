@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The policy rules of the API, and their defaults."""
+"""The oslo.policy authorization rules of the API, and their defaults."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -12,7 +12,7 @@ _OWNER = f'{_ADMIN} or (role:reader and project_id:%(project_id)s)'
 
 
 class Rule(NamedTuple):
-    """A rule, and who may if the operator says nothing."""
+    """An oslo.policy rule: its name, default check string and description."""
 
     name: str
     default: str
@@ -21,9 +21,9 @@ class Rule(NamedTuple):
     def documented(
         self, operations: Iterable[tuple[str, str]]
     ) -> policy.RuleDefault:
-        """Return the rule for oslo.policy.
+        """Convert this rule to an oslo.policy ``DocumentedRuleDefault``.
 
-        :param operations: (method, path) of the requests that it guards
+        :param operations: the (HTTP method, path) pairs that the rule protects
         """
         return policy.DocumentedRuleDefault(
             self.name,
@@ -35,49 +35,67 @@ class Rule(NamedTuple):
 
 
 GET_SITES = Rule(
-    'geo:get_sites', _READER, 'See sites, their zones and their distances.'
+    'geo:get_sites',
+    _READER,
+    'List sites with their zones and round-trip times.',
 )
 GET_REPLICAS = Rule(
     'geo:get_replicas',
     _READER,
-    'See where the images are that Glance shows to the caller.',
+    'List the replicas of the images that are visible to the caller.',
 )
 EXPLAIN = Rule(
     'geo:explain_placement',
     _OWNER,
-    'See why an image is at a site. Reasons may tell of the quota of its '
-    "project, and of the operator's defaults.",
+    "Show the reasons for an image's placement. They can reveal the "
+    "project's replica quota and the operator's defaults.",
 )
 GET_DETAILS = Rule(
     'geo:get_details',
     _ADMIN,
-    'See the nodes of replicas, the bytes that crossed links for them, and '
-    'the texts of errors, which may have addresses and paths.',
+    'Show the node and the transferred bytes of each replica, and error '
+    'messages, which can contain addresses and paths.',
 )
 GET_LINKS = Rule(
-    'geo:get_links', _ADMIN, 'See links and nodes, with their addresses.'
+    'geo:get_links',
+    _ADMIN,
+    'List links to other sites and nodes, with their network addresses.',
 )
 GET_TRANSFERS = Rule(
-    'geo:get_transfers', _ADMIN, 'See transfers and pulls, of all projects.'
+    'geo:get_transfers',
+    _ADMIN,
+    'List the image transfers and pulls of all projects.',
 )
 MANAGE_TRANSFERS = Rule(
     'geo:manage_transfers',
     _ADMIN,
-    'Pause, resume and retry transfers, of all projects.',
+    'Pause, resume and retry the image transfers of all projects.',
 )
 MANAGE_REPLICAS = Rule(
     'geo:manage_replicas',
     _ADMIN,
-    'Pull an image to this site, outside any quota, or evict it.',
+    'Pull an image to this site, regardless of quotas, or evict its replica.',
 )
 GET_CONFLICTS = Rule(
-    'geo:get_conflicts', _ADMIN, 'See conflicts, of all projects.'
+    'geo:get_conflicts', _ADMIN, 'List the metadata conflicts of all projects.'
 )
 RESOLVE_CONFLICT = Rule(
-    'geo:resolve_conflict', _ADMIN, 'End conflicts, of all projects.'
+    'geo:resolve_conflict',
+    _ADMIN,
+    'Resolve the metadata conflicts of all projects.',
 )
-GET_TRASH = Rule('geo:get_trash', _ADMIN, 'See the trash, of all projects.')
+GET_TRASH = Rule(
+    'geo:get_trash',
+    _ADMIN,
+    'List the images of all projects that are in the trash.',
+)
 RESTORE_TRASH = Rule(
-    'geo:restore_trash', _ADMIN, 'Restore images, of all projects.'
+    'geo:restore_trash',
+    _ADMIN,
+    'Restore the images of any project from the trash.',
 )
-GET_EVENTS = Rule('geo:get_events', _ADMIN, 'See events, of all projects.')
+GET_EVENTS = Rule(
+    'geo:get_events',
+    _ADMIN,
+    'List the image, replica and site events of all projects.',
+)

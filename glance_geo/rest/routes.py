@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""All operations of the API, and those by which it describes itself."""
+"""The API's routing table, and the handlers for version and schema discovery."""
 
 from oslo_policy import policy
 
@@ -15,14 +15,14 @@ from glance_geo.rest import (
     transfers,
 )
 from glance_geo.rest.calls import Call, Document, Route, Routes
-from glance_geo.rest.errors import Refused
+from glance_geo.rest.errors import ApiError
 from glance_geo.rest.schemas import HERE, all_of, or_null, text
 
 VERSION = '1.0'
-_OWN = Routes()
+_DISCOVERY = Routes()
 
 
-@_OWN.add(
+@_DISCOVERY.add(
     'GET /',
     policies.GET_SITES,
     all_of(
@@ -32,11 +32,11 @@ _OWN = Routes()
     ),
 )
 def show_api(call: Call) -> Document:
-    """Show the versions of the API."""
+    """Show the supported versions of the API and the name of this site."""
     return {'site': call.site.name, 'version': VERSION, 'min_version': VERSION}
 
 
-@_OWN.add(
+@_DISCOVERY.add(
     'GET /schemas/{operation}',
     policies.GET_SITES,
     all_of(
@@ -57,20 +57,20 @@ def show_api(call: Call) -> Document:
     ),
 )
 def show_schemas(call: Call) -> Document:
-    """Show the JSON schemas of an operation."""
-    for its in ALL:
-        if its.name == call.named:
+    """Show the JSON schemas of an operation's query, request and response."""
+    for route in ALL:
+        if route.name == call.path_argument:
             return {
-                'query': its.query,
-                'request': its.request,
-                'response': its.response,
+                'query': route.query,
+                'request': route.request,
+                'response': route.response,
             }
-    names = ', '.join(its.name for its in ALL)
-    raise Refused(404, f'There is no such operation. Use one of {names}.')
+    names = ', '.join(route.name for route in ALL)
+    raise ApiError(404, f'There is no such API operation. Use one of {names}.')
 
 
 GROUPS = {
-    'Discovery': _OWN,
+    'Discovery': _DISCOVERY,
     'Sites, links and nodes': sites.ROUTES,
     'Images and replicas': images.ROUTES,
     'Placement': placement.ROUTES,
@@ -83,31 +83,38 @@ ALL: list[Route] = [route for group in GROUPS.values() for route in group]
 
 
 def find(method: str, path: str) -> tuple[Route, str]:
-    """Return a request's route, and what stands for its path's variable.
+    """Match an HTTP request to an API route.
 
-    :raises Refused: there is none
+    :returns: the route, and the value of its path variable (empty if it has
+        none)
+    :raises ApiError: HTTP 404 for an unknown path, 405 for an unsupported
+        method
     """
-    found = {
+    by_method = {
         route.method: (route, ''.join(match.groups()))
         for route in ALL
         if (match := route.pattern.fullmatch(path))
     }
-    if not found:
-        raise Refused(
+    if not by_method:
+        raise ApiError(
             404,
             'There is no such path below /v2/geo. See the API reference of '
-            'glance_geo; images are named by their ids.',
+            'glance_geo, and specify images by ID.',
         )
-    if method not in found:
-        allowed = ', '.join(sorted(found))
-        raise Refused(
-            405, f'This path takes only {allowed}.', {'Allow': allowed}
+    if method not in by_method:
+        allowed = ', '.join(sorted(by_method))
+        raise ApiError(
+            405,
+            f'Method not allowed: this path supports only {allowed}.',
+            {'Allow': allowed},
         )
-    return found[method]
+    return by_method[method]
 
 
 def list_rules() -> list[policy.RuleDefault]:
-    """Return all our policy rules, also for oslo.policy's tools."""
+    """Return all glance_geo policy rules, for the enforcer and oslo.policy
+    tools.
+    """
     guarded = {
         policies.GET_DETAILS: [('GET', '/v2/geo/images/{image_id}/replicas')]
     }
@@ -115,5 +122,5 @@ def list_rules() -> list[policy.RuleDefault]:
         guarded.setdefault(route.rule, []).append((route.method, route.path))
     return [
         *data_api_policies.list_rules(),
-        *(rule.documented(its) for rule, its in guarded.items()),
+        *(rule.documented(operations) for rule, operations in guarded.items()),
     ]

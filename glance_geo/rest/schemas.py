@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Parts of JSON schemas. Their descriptions are the API reference's text."""
+"""Helpers that build JSON schemas. The API reference shows the descriptions."""
 
 from typing import Any
 
@@ -9,32 +9,39 @@ LIMIT, LIMIT_MAXIMUM = 100, 1000
 
 
 def text(description: str, **rules: Any) -> Schema:
+    """Return the JSON schema of a string; ``rules`` are extra schema keywords."""
     return {'type': 'string', 'description': description, **rules}
 
 
 def name(description: str) -> Schema:
-    """Return the schema of a short text that a caller sends."""
+    """Return the JSON schema of a string of 1 to 255 characters."""
     return text(description, minLength=1, maxLength=255)
 
 
 def word(description: str, *words: str) -> Schema:
-    return text(description, enum=[str(each) for each in words])
+    """Return the JSON schema of a string that must be one of ``words``."""
+    return text(description, enum=[str(choice) for choice in words])
 
 
 def integer(description: str, **rules: Any) -> Schema:
+    """Return the JSON schema of an integer; ``rules`` are extra keywords."""
     return {'type': 'integer', 'description': description, **rules}
 
 
 def number(description: str) -> Schema:
+    """Return the JSON schema of a number."""
     return {'type': 'number', 'description': description}
 
 
 def flag(description: str, **rules: Any) -> Schema:
+    """Return the JSON schema of a boolean; ``rules`` are extra schema
+    keywords.
+    """
     return {'type': 'boolean', 'description': description, **rules}
 
 
 def array(description: str, items: Schema | None = None) -> Schema:
-    """Return the schema of a list; of texts, if nothing else is said."""
+    """Return the JSON schema of an array, whose items are strings by default."""
     return {
         'type': 'array',
         'description': description,
@@ -43,12 +50,13 @@ def array(description: str, items: Schema | None = None) -> Schema:
 
 
 def or_null(schema: Schema) -> Schema:
+    """Return a copy of a JSON schema that also accepts null."""
     words = {'enum': [*schema['enum'], None]} if 'enum' in schema else {}
     return {**schema, 'type': [schema['type'], 'null'], **words}
 
 
 def some_of(**properties: Schema) -> Schema:
-    """Return the schema of an object that may have these, and no others."""
+    """Return the JSON schema of an object with only these optional properties."""
     return {
         'type': 'object',
         'properties': properties,
@@ -57,22 +65,29 @@ def some_of(**properties: Schema) -> Schema:
 
 
 def all_of(**properties: Schema) -> Schema:
-    """Return the schema of an object that has exactly these."""
+    """Return the JSON schema of an object with exactly these properties."""
     return {**some_of(**properties), 'required': list(properties)}
 
 
-def page(plural: str, item: Schema, /, **beside: Schema) -> Schema:
-    """Return the schema of one page of a list."""
+def page(plural: str, item: Schema, /, **extra: Schema) -> Schema:
+    """Return the JSON schema of a paginated response, with its ``next`` link.
+
+    :param plural: the key of the item array
+    :param item: the schema of one item
+    :param extra: the schemas of additional top-level properties
+    """
     return all_of(
-        **beside,
+        **extra,
         **{plural: array('One page of the list.', item)},
         next=or_null(text('Path of the next page, or null on the last page.')),
     )
 
 
 def paged(**filters: Schema) -> Schema:
-    """Return the schema of a list's query."""
-    usual = {
+    """Return the JSON schema of a query with ``limit``, ``marker`` and
+    filters.
+    """
+    pagination = {
         'limit': integer(
             f'Maximum number of items per page (default: {LIMIT}).',
             minimum=1,
@@ -84,7 +99,7 @@ def paged(**filters: Schema) -> Schema:
             maxLength=1024,
         ),
     }
-    return some_of(**{**usual, **filters})
+    return some_of(**{**pagination, **filters})
 
 
 IMAGE = text('ID of the image.')

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites, for all users; links and nodes, for administrators."""
+"""API handlers for sites (all users), and links and nodes (administrators)."""
 
 from dataclasses import asdict
 
@@ -7,7 +7,7 @@ from glance_geo.core import errors
 from glance_geo.operations import links, nodes
 from glance_geo.rest import policies
 from glance_geo.rest.calls import Call, Document, Routes
-from glance_geo.rest.errors import Refused
+from glance_geo.rest.errors import ApiError
 from glance_geo.rest.schemas import (
     HERE,
     SITE,
@@ -82,19 +82,20 @@ _NODE = all_of(
 def _sites(call: Call, origin: str) -> dict[str, Document]:
     site = call.site
     try:
-        reached = links.list_links(site.agent, backlog=False)
+        site_links = links.list_links(site.agent, backlog=False)
     except errors.Unreachable:
-        reached = []  # names and zones are known without an agent
-    found = links.list_sites(
-        site.records, reached, site.name, site.known, origin
+        site_links = []  # names and zones are available without the agent
+    summaries = links.list_sites(
+        site.records, site_links, site.name, site.known, origin
     )
-    return {each.name: asdict(each) for each in found}
+    return {summary.name: asdict(summary) for summary in summaries}
 
 
-def unknown(status: int, site: str) -> Refused:
-    """Return the answer to who names a site that there is not."""
-    return Refused(
-        status, f'There is no site {site}. GET /v2/geo/sites lists them.'
+def unknown_site_error(status: int, site: str) -> ApiError:
+    """Create the HTTP error, with the given status, for an unknown site name."""
+    return ApiError(
+        status,
+        f'There is no site {site}. GET /v2/geo/sites lists the valid names.',
     )
 
 
@@ -105,38 +106,39 @@ def unknown(status: int, site: str) -> Refused:
     paged(**_FROM),
 )
 def list_sites(call: Call) -> Document:
-    """List sites.
+    """List sites with their zone, state and round-trip time.
 
-    Round trips count from the site that answers, unless ``from`` names
-    another. Between two other sites they are estimates, and null in clouds so
-    small that each site measures all: ask one of the two then.
+    Round-trip times are measured from the site that serves the request, unless
+    ``from`` names another site. Times between two other sites are estimates.
+    They are null in a cloud so small that every site measures all others
+    directly; in that case, send the request to one of the two sites.
     """
     origin = call.query.get('from', call.site.name)
-    found = _sites(call, origin)
-    if origin not in found:
-        raise unknown(400, origin)
+    by_name = _sites(call, origin)
+    if origin not in by_name:
+        raise unknown_site_error(400, origin)
     return {
         'site': call.site.name,
         'from': origin,
-        **call.page('sites', found.values(), 'name'),
+        **call.page('sites', by_name.values(), 'name'),
     }
 
 
 @ROUTES.add('GET /sites/{name}', policies.GET_SITES, _SITE)
 def show_site(call: Call) -> Document:
-    """Show a site."""
-    found = _sites(call, call.site.name)
-    if call.named not in found:
-        raise unknown(404, call.named)
-    return found[call.named]
+    """Show the zone, state and round-trip time of one site."""
+    by_name = _sites(call, call.site.name)
+    if call.path_argument not in by_name:
+        raise unknown_site_error(404, call.path_argument)
+    return by_name[call.path_argument]
 
 
 @ROUTES.add('GET /links', policies.GET_LINKS, page('links', _LINK), paged())
 def list_links(call: Call) -> Document:
-    """List the links of this node.
+    """List this node's links to other sites, with their replication backlog.
 
-    The counts of writes are null for sites that exchange metadata through
-    others, and where the metadata engine replicates by itself.
+    The write counts are null for sites that sync metadata only through other
+    sites, and if the metadata backend does its own replication.
     """
     return call.page(
         'links', map(asdict, links.list_links(call.site.agent)), 'site'
@@ -145,6 +147,6 @@ def list_links(call: Call) -> Document:
 
 @ROUTES.add('GET /nodes', policies.GET_LINKS, page('nodes', _NODE), paged())
 def list_nodes(call: Call) -> Document:
-    """List the nodes of this site."""
-    found = nodes.list_nodes(call.site.agent)
-    return call.page('nodes', map(asdict, found), 'node')
+    """List the nodes of this site, with their state and address."""
+    statuses = nodes.list_nodes(call.site.agent)
+    return call.page('nodes', map(asdict, statuses), 'node')

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What moves to and from this node: seeing, starting and stopping it."""
+"""API handlers that list, start and pause this node's image data transfers."""
 
 import itertools
 import time
@@ -62,7 +62,7 @@ _PAUSED = all_of(
 _OF_IMAGE = text(
     'Apply only to the image with this ID.', pattern='^[0-9A-Za-z-]{1,36}$'
 )
-_WHICH = {
+_TRANSFER_FILTER = {
     **some_of(
         site=name('Apply only to transfers to and from this site.'),
         image=_OF_IMAGE,
@@ -78,23 +78,28 @@ _WHICH = {
     paged(),
 )
 def list_transfers(call: Call) -> Document:
-    """List traffic, limits and pauses."""
-    found, _ = transfers.list_transfers(call.site.agent)
-    return call.page('transfers', map(asdict, found), 'kind', 'name')
+    """List this node's image data traffic, bandwidth limits and pauses."""
+    entries, _ = transfers.list_transfers(call.site.agent)
+    return call.page('transfers', map(asdict, entries), 'kind', 'name')
 
 
-def _paused(found: Iterable[transfers.TransferSummary]) -> Document:
-    return {'transfers': [asdict(its) for its in found if its.paused_since]}
+def _paused(entries: Iterable[transfers.TransferSummary]) -> Document:
+    return {
+        'transfers': [asdict(entry) for entry in entries if entry.paused_since]
+    }
 
 
 @ROUTES.add(
-    'POST /transfers/pause', policies.MANAGE_TRANSFERS, _PAUSED, request=_WHICH
+    'POST /transfers/pause',
+    policies.MANAGE_TRANSFERS,
+    _PAUSED,
+    request=_TRANSFER_FILTER,
 )
 def pause_transfers(call: Call) -> Document:
-    """Pause transfers.
+    """Pause image data transfers.
 
-    Name a site, an image, or neither for all; 409 if there is no such site.
-    Metadata is exchanged as before.
+    Specify a site or an image, or neither to pause all transfers. Metadata
+    replication continues. Returns HTTP 409 if the site does not exist.
     """
     site, image = call.body.get('site'), call.body.get('image')
     record = None if image is None else call.visible(image).record
@@ -106,12 +111,13 @@ def pause_transfers(call: Call) -> Document:
     'POST /transfers/resume',
     policies.MANAGE_TRANSFERS,
     _PAUSED,
-    request=_WHICH,
+    request=_TRANSFER_FILTER,
 )
 def resume_transfers(call: Call) -> Document:
-    """Resume transfers.
+    """Resume paused image data transfers.
 
-    Name a site, an image, or neither for all; 409 if it is not paused.
+    Specify a site or an image, or neither to resume all transfers. Returns
+    HTTP 409 if those transfers are not paused.
     """
     with as_conflict(call.sees_details):
         return _paused(transfers.resume(call.site.agent, **call.body))
@@ -124,13 +130,17 @@ def resume_transfers(call: Call) -> Document:
     paged(failed=flag('List only pulls that failed or that lack free space.')),
 )
 def list_pulls(call: Call) -> Document:
-    """List what this node has tried to fetch and still lacks."""
-    found = pulls.list_pulls(
+    """List this node's unfinished image downloads (pulls), with their
+    progress.
+    """
+    unfinished = pulls.list_pulls(
         call.site.agent, call.query.get('failed', False), call.marker
     )
-    first = itertools.islice(found, call.limit + 1)
+    first = itertools.islice(unfinished, call.limit + 1)
     hidden = {} if call.sees_details else {'error': None}
-    return call.page('pulls', (asdict(its) | hidden for its in first), 'image')
+    return call.page(
+        'pulls', (asdict(pull) | hidden for pull in first), 'image'
+    )
 
 
 @ROUTES.add(
@@ -140,7 +150,7 @@ def list_pulls(call: Call) -> Document:
     request=some_of(image=_OF_IMAGE),
 )
 def retry_pulls(call: Call) -> Document:
-    """Retry failed pulls now."""
+    """Retry this node's failed image downloads (pulls) immediately."""
     return {'retried': pulls.retry(call.site.agent, call.body.get('image'))}
 
 
@@ -163,17 +173,17 @@ def retry_pulls(call: Call) -> Document:
     ),
 )
 def pull_image(call: Call) -> Document:
-    """Pull an image to this site.
+    """Start downloading a replica of an image to this site.
 
-    The answer comes at once, and the image's replicas show the progress; 409
-    if its placement does not allow this site.
+    The request returns immediately; list the image's replicas to see the
+    progress. Returns HTTP 409 if the placement policy excludes this site.
     """
     site, days = call.site, int(call.body.get('keep_days', _KEEP_DAYS))
     until = time.time_ns() // 1000 + days * _DAY_US
     with as_conflict(call.sees_details):
-        here = prefetch.find_sites(site.records, site.name, [site.name])
+        targets = prefetch.find_sites(site.records, site.name, [site.name])
         prefetch.request_images(
-            site.records, [call.image.record], here, PrefetchRequest(until)
+            site.records, [call.image.record], targets, PrefetchRequest(until)
         )
     return {
         'image': call.image.id,
@@ -192,9 +202,9 @@ def pull_image(call: Call) -> Document:
     ),
 )
 def cancel_pull(call: Call) -> Document:
-    """Take back the request to have an image at this site.
+    """Cancel the request to download and keep an image at this site.
 
-    What has come stays until it is evicted.
+    Data that was already downloaded remains until it is evicted.
     """
     site, image = call.site, call.image.id
     ended = prefetch.cancel(site.records, [image], [site.name])
@@ -215,12 +225,13 @@ def cancel_pull(call: Call) -> Document:
     request=some_of(),
 )
 def evict_image(call: Call) -> Document:
-    """Evict this node's copy of an image.
+    """Remove this node's replica of an image to free disk space.
 
-    The answer is 409, and the copy stays, if placement wants it here, or if
-    too few other sites promise to keep theirs.
+    Returns HTTP 409 and keeps the replica if the placement policy requires it
+    at this site, or if too few other sites grant a lease (a commitment to keep
+    their own replica).
     """
     site, image = call.site, call.image.id
     with as_conflict(call.sees_details):
-        stored = pulls.evict(site.patient_agent, image)
+        stored = pulls.evict(site.slow_agent, image)
     return {'image': image, 'site': site.name, 'stored_bytes': stored}

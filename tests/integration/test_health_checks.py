@@ -39,7 +39,7 @@ for event in events.SQLEvent:
 
 def checked(status):
     answer = webob.Request.blank('/healthz').get_response(
-        healthz.beside(None, status)
+        healthz.with_healthz(None, status)
     )
     return answer.status_int, answer.json['status'], answer.json['reasons']
 
@@ -94,7 +94,7 @@ def test_without_its_engine_an_agent_is_failing_and_not_restarted():
     def status():
         raise errors.BackendUnavailable('redis://secret')
 
-    probe = Probe(status, patience=120)
+    probe = Probe(status, timeout=120)
     code, _, (reason,) = checked(probe.status)
     assert code == 503 and 'engine' in reason and 'secret' not in reason
     assert '{site="paris",state="failing"} 1.0' in scraped(probe.status)
@@ -104,7 +104,7 @@ def test_without_its_engine_an_agent_is_failing_and_not_restarted():
 
 def test_an_agent_that_hangs_says_so_and_starves_the_watchdog(systemd):
     goes_on, calls = threading.Event(), []
-    probe = Probe(lambda: calls.append(1) or goes_on.wait(120), patience=0.3)
+    probe = Probe(lambda: calls.append(1) or goes_on.wait(120), timeout=0.3)
     notifier = Notifier(
         {'NOTIFY_SOCKET': systemd.getsockname(), 'WATCHDOG_USEC': '40000'},
         probe.responds,
@@ -131,7 +131,7 @@ def test_conflicts_are_counted_until_they_end(site):
     for image in images:
         site.conflict(image)
     site.follow()
-    site.agent.monitor.catalogue.review()
+    site.agent.monitor.catalogue.recheck_conflicts()
     assert counted(3)
     conflicts.resolve(
         site.records, 'image', resolved, 'os', conflicts.KeepValue()
@@ -143,7 +143,7 @@ def test_conflicts_are_counted_until_they_end(site):
     conflicts.resolve(
         site.records, 'image', unseen, 'os', conflicts.KeepValue()
     )
-    site.agent.monitor.catalogue.review()
+    site.agent.monitor.catalogue.recheck_conflicts()
     assert counted(0)
 
 

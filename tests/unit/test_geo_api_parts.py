@@ -39,7 +39,7 @@ def test_p7_before_the_context_filter_nothing_is_served():
     [(errors.BackendUnavailable, 503), (OSError, 500), (KeyError, 500)],
 )
 def test_p7_a_failure_is_told_without_its_text(kind, status):
-    answer = rest_errors.of_failure(kind('/run/secret'), 'paris').response(
+    answer = rest_errors.from_exception(kind('/run/secret'), 'paris').response(
         None
     )
     assert answer.status_int == status and b'secret' not in answer.body
@@ -87,7 +87,7 @@ def test_marks_of_vectors_are_no_writes():
 
 
 def test_who_missed_events_is_told_so(monkeypatch):
-    monkeypatch.setattr(events, 'KEPT', 2)
+    monkeypatch.setattr(events, 'MAX_EVENTS', 2)
     kept = events.Events({}, lambda: True)
     whole = {'site': 's', 'node': 's/n', 'here': 1, 'total': 1}
 

@@ -1,13 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an agent shows to monitoring systems and to browsers.
+"""The agent's metrics, health check, status page and event log.
 
-- ``monitor`` puts the parts together
-- ``probe``: the agent's status, taken once for all who ask; ``healthz``: the
-  answer to load balancers; ``systemd``: readiness and the watchdog
-- ``metrics`` answers Prometheus with the ``families``, whose ``samples`` are
-  read from the status
-- ``catalogue``: which images there are, which move, which have conflicts
-- ``page``: the status page's application, whose files are in static/;
-  ``board`` keeps what its watchers see up to date: the ``overview`` of sites,
-  and the ``rows`` of images
+- ``monitor``: assembles the components
+- ``probe``: collects and caches the agent's status
+- ``healthz``: the health check for load balancers
+- ``systemd``: readiness and watchdog notifications
+- ``metrics``: the Prometheus endpoint; ``metric_families`` defines the
+  metrics, and ``samples`` reads their values from the status
+- ``catalogue``: an in-memory index of images, transfers and conflicts
+- ``events``: recent changes to images, replicas and links
+- ``page``: the status page's WSGI application, whose files are in static/
+- ``board``: keeps the page's sections up to date; ``overview`` and ``rows``
+  build their content
 """

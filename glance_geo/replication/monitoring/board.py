@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the status page's watchers see, made once for all of them.
+"""Builds the content of the status page once for all connected browsers.
 
-The page consists of parts: the overview, a list of images for each search, a
-row for each image. One thread makes those that somebody watches, and rests
-three times as long as it works. So more watchers, sites or images make the
-page slower, and never the agent. Nothing is queued for a watcher: one that
-reads slowly misses the states in between.
+The page consists of sections: the overview, an image list for each search, and
+a row for each image. One thread rebuilds the sections that are being watched,
+and sleeps three times as long as it works. More browsers, sites or images
+therefore slow down the page, but never the agent. Nothing is queued for a
+browser: a slow reader skips intermediate states.
 """
 
 import dataclasses
@@ -31,17 +31,17 @@ _SHORTEST_REST, _LONGEST_REST = 0.2, 30.0
 _TEXT_LENGTH = 300
 
 Key = tuple[str, Any]
-"""Names a part: its kind, and the view or the image that it is of."""
+"""Identifies a section by its kind and by the view or image that it shows."""
 OVERVIEW: Key = ('overview', None)
 
 
 @dataclasses.dataclass(frozen=True)
 class _Part:
-    """A part of the page.
+    """A cached section of the page.
 
-    :ivar due: when to make it anew, by the monotonic clock
-    :ivar event: as it is sent; empty: it was not made yet
-    :ivar images: whose rows belong to it
+    :ivar due: monotonic time at which to rebuild the section
+    :ivar event: the encoded server-sent event; empty until first built
+    :ivar images: IDs of the images whose rows belong to the section
     """
 
     due: float
@@ -50,14 +50,20 @@ class _Part:
 
 
 class Board:
-    """Keeps the parts that are watched up to date. Safe for several threads.
+    """Caches and refreshes the status page sections that browsers are
+    watching.
 
-    :param makers: for ``overview``, ``list`` and ``row``, what returns the
-        document; its ``images``, if any, name the rows that are to follow
+    Thread-safe.
+
+    :param builders: maps ``overview``, ``list`` and ``row`` to a function that
+        returns the section as JSON; its ``images`` key, if any, lists the
+        images whose rows are also sent
     """
 
-    def __init__(self, makers: Mapping[str, Callable[[Any], dict[str, Any]]]):
-        self._makers = makers
+    def __init__(
+        self, builders: Mapping[str, Callable[[Any], dict[str, Any]]]
+    ):
+        self._builders = builders
         self._lock = threading.Lock()
         self._watchers: set[Watcher] = set()
         self._parts: dict[Key, _Part] = {}
@@ -65,7 +71,11 @@ class Board:
         self.worker = Worker('status page', self._work)
 
     def watch(self, view: View) -> 'Watcher | None':
-        """Return a stream of events, to be closed; None: too many watch."""
+        """Subscribe a browser to the status page updates for an image search.
+
+        :returns: an event stream that the caller must close, or None if
+            ``WATCHERS_MAXIMUM`` browsers are already connected
+        """
         with self._lock:
             if len(self._watchers) >= WATCHERS_MAXIMUM:
                 return None
@@ -75,28 +85,31 @@ class Board:
         return watcher
 
     def leave(self, watcher: 'Watcher') -> None:
-        """Do nothing more for a watcher. May be repeated."""
+        """Unsubscribe a browser from status page updates. Idempotent."""
         with self._lock:
             self._watchers.discard(watcher)
 
     def events(self, view: View) -> dict[Key, bytes]:
-        """Return all that a view shows now. Never waits."""
-        parts, unmade = self._parts, _Part(0)
-        found = {
-            key: parts.get(key, unmade) for key in (OVERVIEW, ('list', view))
+        """Return the cached server-sent event of each page section in a view.
+
+        Never blocks. A section that has not been built yet has an empty event.
+        """
+        parts, unbuilt = self._parts, _Part(0)
+        sections = {
+            key: parts.get(key, unbuilt) for key in (OVERVIEW, ('list', view))
         }
-        for part in list(found.values()):
+        for part in list(sections.values()):
             for image in part.images:
-                found['row', image] = parts.get(('row', image), unmade)
-        return {key: part.event for key, part in found.items()}
+                sections['row', image] = parts.get(('row', image), unbuilt)
+        return {key: part.event for key, part in sections.items()}
 
     def _work(self) -> float | None:
-        began = time.monotonic()
+        started = time.monotonic()
         with self._lock:
             views = {watcher.view for watcher in self._watchers}
-        # New parts go before most others, but ever new searches can't keep
-        # the rest waiting for good.
-        new = _Part(began - _LONGEST_REST)
+        # New sections take priority over most others, but a stream of new
+        # searches must not starve the existing sections.
+        new = _Part(started - _LONGEST_REST)
         self._parts = {
             key: self._parts.get(key, new)
             for view in views
@@ -104,31 +117,35 @@ class Board:
         }
         if not views:
             return None
-        if self._parts[OVERVIEW].due <= began:
-            self._make(OVERVIEW)
+        if self._parts[OVERVIEW].due <= started:
+            self._build(OVERVIEW)
         until = time.monotonic() + _WORK_SECONDS
-        for key in sorted(self._parts, key=lambda its: self._parts[its].due):
-            if self._parts[key].due > began or time.monotonic() > until:
+        for key in sorted(
+            self._parts, key=lambda section_key: self._parts[section_key].due
+        ):
+            if self._parts[key].due > started or time.monotonic() > until:
                 break
-            self._make(key)
-        # A watcher who comes meanwhile must not cut the rest short.
-        rest = _REST_PER_WORK * (time.monotonic() - began)
+            self._build(key)
+        # A newly connected browser must not shorten this pause.
+        rest = _REST_PER_WORK * (time.monotonic() - started)
         self.worker.pause(min(max(rest, _SHORTEST_REST), _LONGEST_REST))
         return 0.0
 
-    def _make(self, key: Key) -> None:
+    def _build(self, key: Key) -> None:
         kind, subject = key
         try:
-            document = self._makers[kind](subject)
+            document = self._builders[kind](subject)
         except Exception as error:
-            self._incidents.failed(f'Making the status page, {kind}', error)
+            self._incidents.failed(
+                f'Building the {kind} section of the status page', error
+            )
             document = {
-                'error': f'the {kind} can not be read: see the log of '
-                f'glance-geo-agent'
+                'error': f'cannot read the {kind} section of the status '
+                'page: see the log of glance-geo-agent'
             }
         if kind == 'row':
             document = {**document, 'id': subject}
-        text = json.dumps(_plain(document), separators=(',', ':'))
+        text = json.dumps(_sanitize(document), separators=(',', ':'))
         self._parts[key] = _Part(
             time.monotonic() + _FRESH_SECONDS,
             f'event: {kind}\ndata: {text}\n\n'.encode(),
@@ -137,7 +154,7 @@ class Board:
 
 
 class Watcher(Live):
-    """The server-sent events of one browser: what changed since it read."""
+    """One browser's stream of server-sent events for changed page sections."""
 
     def __init__(self, board: Board, view: View):
         self._board = board
@@ -157,13 +174,16 @@ class Watcher(Live):
         self._board.leave(self)
 
 
-def _plain(value: Any) -> Any:
-    """Return a document that JSON can hold, its texts short and without
-    control characters: users and other sites choose many of them."""
+def _sanitize(value: Any) -> Any:
+    """Make a value safe for JSON: truncate strings, drop control characters.
+
+    Many of the strings come from users and other sites. Non-finite numbers
+    become None.
+    """
     if isinstance(value, dict):
-        return {name: _plain(its) for name, its in value.items()}
+        return {name: _sanitize(item) for name, item in value.items()}
     if isinstance(value, list):
-        return [_plain(its) for its in value]
+        return [_sanitize(item) for item in value]
     if isinstance(value, float):
         return value if math.isfinite(value) else None
     if value is None or isinstance(value, int):

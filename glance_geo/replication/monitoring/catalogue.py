@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which images there are, which are on their way, and what has conflicts.
+"""In-memory index of images, active transfers and conflicts.
 
-The follower shows it each record that changes, so neither a scrape nor a
-browser has to read all records.
+The record watcher passes every changed record to the index, so that neither a
+metrics scrape nor a browser has to scan all records.
 """
 
 import heapq
@@ -17,50 +17,53 @@ from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import conflicts, resolved_values
 
 PAGE = 20
-"""How many images are shown at a time."""
-_MOVING_MAXIMUM = 10_000
+"""Number of images on one page of the status page."""
+_MAX_TRANSFERS = 10_000
 _NAME_LENGTH = 255
-_REVIEWED = 100
+_RECHECK_BATCH = 100
 
 
 class View(NamedTuple):
-    """The images that somebody wants to see.
+    """The image search and page number that a status page user has selected.
 
-    :ivar search: a part of their name, or the beginning of their id
-    :ivar page: counted from 0
+    :ivar search: a substring of the image name, or a prefix of the image ID
+    :ivar page: zero-based page number
     """
 
     search: str = ''
     page: int = 0
 
 
-def _why_invalid(record: Record) -> str | None:
+def _invalid_reason(record: Record) -> str | None:
     names = validation.invalid_fields(record)
     return f'invalid value of {display_name(names[0])}' if names else None
 
 
 class Catalogue:
-    """An index in memory. Safe for several threads.
+    """In-memory index of images, transfers and conflicts, for monitoring.
 
-    :ivar lists_images: whether it keeps more than conflicts. That takes about
-        300 bytes for each image, and only the status page needs it
+    Thread-safe.
+
+    :ivar lists_images: whether to index images as well as conflicts. This
+        takes about 300 bytes per image, and only the status page needs it.
     """
 
-    def __init__(self, log: SiteRecords):
-        self._log = log
+    def __init__(self, records: SiteRecords):
+        self._records = records
         self.lists_images = False
         self._lock = threading.RLock()
         self._images: dict[str, tuple[int, str]] = {}
-        # In both, the values number the news, and the latest is last.
+        # In both dictionaries the values are update sequence numbers, in
+        # ascending order.
         self._conflicts: dict[str, int] = {}
-        self._moving: dict[str, int] = {}
+        self._transferring: dict[str, int] = {}
         self._invalid: set[str] = set()
-        self._news = itertools.count()
+        self._sequence = itertools.count()
 
     def note(self, record: Record) -> None:
-        """Take note of a record that is new or changed. May be repeated."""
+        """Update the index with a new or changed metadata record. Idempotent."""
         # Peers validate only the records that the agents replicate.
-        if not self._log.replicates and _why_invalid(record):
+        if not self._records.replicates and _invalid_reason(record):
             with self._lock:
                 self._invalid.add(record.key)
         if record.kind in collisions.USER_KEYED_KINDS:
@@ -68,22 +71,24 @@ class Catalogue:
         if self.lists_images and record.kind == 'image':
             self._note_image(record)
         if self.lists_images and record.kind == 'holding':
-            holding = resolved_values(record).get('holding') or {}
-            if holding.get('pull'):
-                self._note_moving(holding['image'])
+            report = resolved_values(record).get('holding') or {}
+            if report.get('pull'):
+                self._note_transfer(report['image'])
 
     def invalid(self) -> dict[str, str]:
-        """Return key -> reason for some stored records that peers reject.
+        """Return {key: reason} for up to 100 stored records that fail
+        validation.
 
-        The records are read again, so the list is empty once they have been
+        The records are read again, so the result is empty once they have been
         corrected or removed.
         """
         with self._lock:
-            keys = heapq.nsmallest(_REVIEWED, self._invalid)
+            keys = heapq.nsmallest(_RECHECK_BATCH, self._invalid)
             reasons = {
-                record.key: why
-                for record in (self._log.states(keys) if keys else ())
-                if isinstance(record, Record) and (why := _why_invalid(record))
+                record.key: reason
+                for record in (self._records.states(keys) if keys else ())
+                if isinstance(record, Record)
+                and (reason := _invalid_reason(record))
             }
             self._invalid -= {*keys} - reasons.keys()
         return reasons
@@ -92,40 +97,48 @@ class Catalogue:
     def _is_in_conflict(self, record: Record) -> bool:
         return bool(
             conflicts(record) or image_fields.is_displaced(record)
-        ) and not self._log.is_deleted_or_expired(record)
+        ) and not self._records.is_deleted_or_expired(record)
 
-    def _note_conflicts(self, key: str, has_some: bool) -> None:
+    def _note_conflicts(self, key: str, has_conflicts: bool) -> None:
         with self._lock:
             self._conflicts.pop(key, None)
-            if has_some:
-                self._conflicts[key] = next(self._news)
+            if has_conflicts:
+                self._conflicts[key] = next(self._sequence)
 
     def conflicts(self) -> list[str]:
-        """Return the keys of the records that have conflicts."""
+        """Return the keys of the metadata records that have unresolved
+        conflicts.
+        """
         with self._lock:
             return list(self._conflicts)
 
-    def review(self) -> None:
-        """Read some records with conflicts again, others each time: an audit
-        may end a conflict without a write that the follower sees."""
+    def recheck_conflicts(self) -> None:
+        """Recheck the next batch of records with conflicts; drop resolved
+        ones.
+
+        Anti-entropy can resolve a conflict without a write that the record
+        watcher would report.
+        """
         with self._lock:
-            keys = dict(itertools.islice(self._conflicts.items(), _REVIEWED))
+            keys = dict(
+                itertools.islice(self._conflicts.items(), _RECHECK_BATCH)
+            )
         if not keys:
             return
-        still = {
+        unresolved = {
             record.key
-            for record in self._log.states(list(keys))
+            for record in self._records.states(list(keys))
             if isinstance(record, Record) and self._is_in_conflict(record)
         }
         with self._lock:
-            for key, news in keys.items():
-                # What the follower has noted meanwhile is newer.
-                if self._conflicts.get(key) == news:
-                    self._note_conflicts(key, key in still)
+            for key, sequence in keys.items():
+                # A concurrent update from the record watcher is newer.
+                if self._conflicts.get(key) == sequence:
+                    self._note_conflicts(key, key in unresolved)
 
     # -- images -----------------------------------------------------------
     def _note_image(self, record: Record) -> None:
-        if self._log.is_deleted_or_expired(record):
+        if self._records.is_deleted_or_expired(record):
             self.forget(record.id)
             return
         values = resolved_values(record)
@@ -137,44 +150,57 @@ class Catalogue:
             )
 
     def forget(self, image: str) -> None:
-        """List an image no more: it is gone."""
+        """Remove a deleted image from the index, given its ID."""
         with self._lock:
             self._images.pop(image, None)
 
     def find(self, view: View) -> tuple[int, list[str]]:
-        """Return how many images match, and the ids on a page, newest
-        first."""
+        """Search the indexed images by name or ID prefix.
+
+        :returns: the total number of matches, and the image IDs on the
+            requested page, newest first
+        """
         search = view.search.casefold()
         with self._lock:
             images = self._images.copy()
-        found = [
+        matches = [
             (-created, name, image)
             for image, (created, name) in images.items()
             if search in name or image.startswith(search)
         ]
-        first = heapq.nsmallest((view.page + 1) * PAGE, found)
-        return len(found), [image for *_, image in first[view.page * PAGE :]]
+        first = heapq.nsmallest((view.page + 1) * PAGE, matches)
+        return len(matches), [image for *_, image in first[view.page * PAGE :]]
 
-    # -- what moves -------------------------------------------------------
-    def _note_moving(self, image: str) -> None:
+    # -- transfers --------------------------------------------------------
+    def _note_transfer(self, image: str) -> None:
         with self._lock:
-            self._moving.pop(image, None)
-            self._moving[image] = next(self._news)
-            if len(self._moving) > _MOVING_MAXIMUM:
-                del self._moving[next(iter(self._moving))]
+            self._transferring.pop(image, None)
+            self._transferring[image] = next(self._sequence)
+            if len(self._transferring) > _MAX_TRANSFERS:
+                del self._transferring[next(iter(self._transferring))]
 
-    def moving(self) -> list[str]:
-        """Return a page of the images that some site may be fetching, those
-        with the latest news first."""
+    def transferring(self) -> list[str]:
+        """Return up to ``PAGE`` IDs of images that a site may be downloading.
+
+        The most recently reported images come first.
+        """
         with self._lock:
-            return list(itertools.islice(reversed(self._moving), PAGE))
+            return list(itertools.islice(reversed(self._transferring), PAGE))
 
-    def news(self, image: str) -> int | None:
-        """Return the number of the latest news that an image moves."""
-        return self._moving.get(image)
+    def transfer_sequence(self, image: str) -> int | None:
+        """Return the sequence number of an image's latest transfer report.
 
-    def settled(self, image: str, news: int | None) -> None:
-        """Note that no site fetches an image, unless later news says so."""
+        :returns: None if the image is not listed as being transferred
+        """
+        return self._transferring.get(image)
+
+    def finish_transfer(self, image: str, sequence: int | None) -> None:
+        """Remove an image from the active transfers, unless a newer report
+        exists.
+
+        :param sequence: the result of ``transfer_sequence`` from before the
+            caller checked that no site is downloading the image
+        """
         with self._lock:
-            if self._moving.get(image) == news:
-                self._moving.pop(image, None)
+            if self._transferring.get(image) == sequence:
+                self._transferring.pop(image, None)

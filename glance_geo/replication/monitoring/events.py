@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The latest changes of images, copies and links that a node has noticed."""
+"""In-memory log of recent changes to images, replicas and site links."""
 
 import collections
 import itertools
@@ -21,15 +21,16 @@ from glance_geo.replication.replicas.watcher import Holder
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.sync.peer_sync import PeerSync
 
-KEPT = 5000
-"""How many events an agent remembers."""
+MAX_EVENTS = 5000
+"""Number of events that an agent retains."""
 
 
 class Event(NamedTuple):
-    """One change.
+    """A change to an image, a replica or a site's reachability.
 
-    :ivar at: when this node noticed it, in microseconds since 1970; later
-        than that of the event before, whatever the clock does
+    :ivar at: when this node observed the change, in microseconds since the
+        epoch; strictly increasing, even if the clock is set back
+    :ivar type: for example ``image.deleted`` or ``site.unreachable``
     """
 
     at: int
@@ -38,40 +39,42 @@ class Event(NamedTuple):
     site: str | None
 
 
-def _state(holding: ReplicaReport) -> State:
-    if is_healthy(holding):
-        return State.COMPLETE if is_complete_replica(holding) else State.SHARD
-    told = (holding.get('pull') or {}).get('state')
-    at_rest = State.PARTIAL if holding['here'] else State.NONE
-    return next((each for each in PULL_STATES if each == told), at_rest)
+def _state(report: ReplicaReport) -> State:
+    if is_healthy(report):
+        return State.COMPLETE if is_complete_replica(report) else State.SHARD
+    pull_state = (report.get('pull') or {}).get('state')
+    idle_state = State.PARTIAL if report['here'] else State.NONE
+    return next(
+        (state for state in PULL_STATES if state == pull_state), idle_state
+    )
 
 
 class Events(Holder):
-    """Remembers the latest events, in memory. Safe for several threads.
+    """Records recent image, replica and link events in memory. Thread-safe.
 
-    :param syncs: site -> how it answers the exchange of records
-    :param is_news: says whether what is shown now is new: an agent that starts
-        is shown all records first
+    :param syncs: maps each peer site to the state of its metadata sync
+    :param is_live: returns False while a starting agent replays existing
+        records, which must not produce events
     """
 
     def __init__(
-        self, syncs: Mapping[str, PeerSync], is_news: Callable[[], bool]
+        self, syncs: Mapping[str, PeerSync], is_live: Callable[[], bool]
     ):
         self._syncs = syncs
-        self._is_news = is_news
+        self._is_live = is_live
         self._lock = threading.Lock()
         self._events = collections.deque[Event]()
-        # Nothing is missing of what happened after the first of these times.
+        # The log is complete for all times after _since.
         self._since = self._last = time.time_ns() // 1000
         self._states = collections.OrderedDict[object, object]()
-        self._away: set[str] = set()
+        self._unreachable: set[str] = set()
 
     @property
     def workers(self) -> Sequence[Worker]:
         return ()
 
     def image_changed(self, record: Record, bits: ImageInfo) -> None:
-        if not self._is_news():
+        if not self._is_live():
             return
         state = bits.deleted or hash(
             (frozenset(record.context.items()), bits.ready, bits.name)
@@ -83,7 +86,7 @@ class Events(Holder):
             )
 
     def holding_changed(self, holding: ReplicaReport | None) -> None:
-        if not holding or not self._is_news():
+        if not holding or not self._is_live():
             return
         state = _state(holding)
         if self._differs((holding['image'], holding['node']), state):
@@ -94,24 +97,25 @@ class Events(Holder):
             )
 
     def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:
-        return [('Noting which sites answer', self._look_at_links)]
+        return [('Checking which sites are reachable', self._check_links)]
 
-    def _look_at_links(self) -> None:
+    def _check_links(self) -> None:
         for site, sync in list(self._syncs.items()):
-            if sync.reachable is False and site not in self._away:
-                self._away.add(site)
+            if sync.reachable is False and site not in self._unreachable:
+                self._unreachable.add(site)
                 self._add('site.unreachable', None, site)
-            elif sync.reachable and site in self._away:
-                self._away.discard(site)
+            elif sync.reachable and site in self._unreachable:
+                self._unreachable.discard(site)
                 self._add('site.reachable', None, site)
 
     def _differs(self, key: object, state: object) -> bool:
-        """Note a state; say whether the last one was another, as far as that
-        is remembered."""
+        """Store a state; return True if the previous one differs or is
+        unknown.
+        """
         with self._lock:
             before = self._states.pop(key, None)
             self._states[key] = state
-            if len(self._states) > KEPT:
+            if len(self._states) > MAX_EVENTS:
                 self._states.popitem(last=False)
         return before != state
 
@@ -119,20 +123,25 @@ class Events(Holder):
         with self._lock:
             self._last = max(self._last + 1, time.time_ns() // 1000)
             self._events.append(Event(self._last, kind, image, site))
-            if len(self._events) > KEPT:
+            if len(self._events) > MAX_EVENTS:
                 self._since = self._events.popleft().at
 
-    def answer(self, asked: Mapping[str, Any]) -> dict[str, Any]:
-        """Tell up to ``limit`` events ``after`` a time, ``of`` one image or
-        (None) all, and whether they are ``complete``. May be repeated."""
+    def answer(self, query: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the recorded events that match a query, oldest first.
+
+        :param query: ``after`` (microseconds since the epoch), ``limit``, and
+            ``of`` (an image ID, or None for all events)
+        :returns: ``events``, and ``complete``, which is False if events after
+            that time may have been discarded
+        """
         with self._lock:
-            found = (
-                each._asdict()
-                for each in self._events
-                if each.at > asked['after']
-                and asked['of'] in (None, each.image)
+            matches = (
+                event._asdict()
+                for event in self._events
+                if event.at > query['after']
+                and query['of'] in (None, event.image)
             )
             return {
-                'events': list(itertools.islice(found, asked['limit'])),
-                'complete': asked['after'] >= self._since,
+                'events': list(itertools.islice(matches, query['limit'])),
+                'complete': query['after'] >= self._since,
             }

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``/healthz``: ready, degraded and why, or failing."""
+"""The ``/healthz`` endpoint: ready, degraded or failing, with reasons."""
 
 from collections.abc import Callable
 from typing import Any
@@ -15,18 +15,21 @@ _REASONS = 20
 _REASON_LENGTH = 300
 
 
-def beside(application: Any, status: Callable[[], dict[str, Any]]) -> Any:
-    """Return a WSGI application that answers ``/healthz``, and leaves all
-    other paths to another one.
+def with_healthz(
+    application: Any, status: Callable[[], dict[str, Any]]
+) -> Any:
+    """Wrap a WSGI application so that it also serves ``/healthz``.
 
-    :param status: raises GeoError if there is none
+    The endpoint returns HTTP 503 if the agent is failing, otherwise 200.
+
+    :param status: returns the agent's status, or raises GeoError
     """
 
     @webob.dec.wsgify
     def both(request: webob.Request) -> Any:
         if request.environ['PATH_INFO'] != '/healthz':
             return application
-        state, reasons = _judged(status)
+        state, reasons = _evaluate(status)
         return webob.Response(
             status=503 if state is Readiness.FAILING else 200,
             json={'status': state, 'reasons': reasons},
@@ -36,14 +39,17 @@ def beside(application: Any, status: Callable[[], dict[str, Any]]) -> Any:
     return both
 
 
-def _judged(
+def _evaluate(
     status: Callable[[], dict[str, Any]],
 ) -> tuple[Readiness, list[str]]:
     try:
-        found = health.find_problems(status())
+        problems = health.find_problems(status())
     except errors.GeoError as error:
         return Readiness.FAILING, [str(error)]
-    reasons = [shorten(its.text, _REASON_LENGTH) for its in found[:_REASONS]]
-    if len(found) > _REASONS:
-        reasons.append(f'and {len(found) - _REASONS} more')
-    return health.readiness(found), reasons
+    reasons = [
+        shorten(problem.text, _REASON_LENGTH)
+        for problem in problems[:_REASONS]
+    ]
+    if len(problems) > _REASONS:
+        reasons.append(f'and {len(problems) - _REASONS} more')
+    return health.readiness(problems), reasons

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every metric of the agent. A test holds doc/source/metrics.rst to it."""
+"""Definitions of all agent metrics; a test checks doc/source/metrics.rst."""
 
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.monitoring import samples as read
@@ -57,73 +57,73 @@ ALL = (
     ),
     Family(
         'server_rejections_total{server,client,reason}',
-        read.refused,
+        read.rejections,
         'Connections and requests that the server rejected or aborted.',
     ),
     # -- other sites --------------------------------------------------------
     Family(
         'peer_gossip{peer}',
-        read.of_peers('gossip_peer'),
+        read.by_peer('gossip_peer'),
         '1 if the peer site is a gossip peer, with which this node syncs '
         'regularly, otherwise 0.',
     ),
     Family(
         'peer_reachable{peer}',
-        read.of_peers('reachable'),
+        read.by_peer('reachable'),
         '1 if the last request to the peer site succeeded, otherwise 0.',
     ),
     Family(
         'peer_rtt_seconds{peer}',
-        read.ms_to_seconds(read.of_peers('rtt_ms')),
+        read.ms_to_seconds(read.by_peer('rtt_ms')),
         'Measured round-trip time to the peer site.',
     ),
     Family(
         'peer_estimated_rtt_seconds{peer}',
-        read.ms_to_seconds(read.of_peers('estimated_rtt_ms')),
+        read.ms_to_seconds(read.by_peer('estimated_rtt_ms')),
         'Round-trip time to the peer site, estimated from network '
         'coordinates.',
     ),
     Family(
         'peer_throughput_bytes_per_second{peer}',
-        read.of_peers('bytes_per_s'),
+        read.by_peer('bytes_per_s'),
         'Throughput of the most recent downloads from the peer site.',
     ),
     Family(
         'peer_last_sync_age_seconds{peer}',
-        read.of_peers('last_sync_seconds_ago'),
+        read.by_peer('last_sync_seconds_ago'),
         'Seconds since the last metadata sync with the peer site.',
     ),
     Family(
         'peer_clock_offset_seconds{peer}',
-        read.of_peers('clock_ahead_seconds'),
+        read.by_peer('clock_ahead_seconds'),
         'Clock of the peer site minus the local clock. Positive if the peer '
         'is ahead.',
     ),
     Family(
         'peer_certificate_expiry_timestamp_seconds{peer}',
-        read.of_peers('certificate_expiry_timestamp'),
+        read.by_peer('certificate_expiry_timestamp'),
         "Unix time at which the peer's certificate expires. 0 if it expired "
         'at an unknown time.',
     ),
     Family(
         'peer_records_received_total{peer}',
-        read.of_peers('records_received'),
+        read.by_peer('records_received'),
         'Records received from the peer site that changed the local metadata.',
     ),
     Family(
         'peer_received_bytes_total{peer}',
-        read.of_peers('bytes_received'),
+        read.by_peer('bytes_received'),
         'Bytes of image data and metadata received from the peer site.',
     ),
     Family(
         'peer_audits_total{peer}',
-        read.of_peers('audits'),
+        read.by_peer('audits'),
         'Audits (anti-entropy comparisons of the metadata) run with the '
         'peer site.',
     ),
     Family(
         'peer_audit_repaired_records_total{peer}',
-        read.of_peers('audit_repaired'),
+        read.by_peer('audit_repaired'),
         'Records repaired by audits with the peer site.',
     ),
     # -- metadata -----------------------------------------------------------
@@ -176,7 +176,7 @@ ALL = (
     ),
     Family(
         'sql_ambiguous_commits_total{outcome}',
-        read.lost_answers,
+        read.ambiguous_commits,
         'Commits whose response was lost, by outcome: committed, aborted or '
         'unknown.',
     ),
@@ -220,8 +220,8 @@ ALL = (
     Family(
         'transfer_bytes_total{direction,peer,priority}',
         read.from_zero(
-            read.each_way('bytes.*.*'),
-            read.WAYS,
+            read.by_direction('bytes.*.*'),
+            read.DIRECTIONS,
             None,
             [each.label for each in Priority],
         ),
@@ -235,12 +235,12 @@ ALL = (
     ),
     Family(
         'transfer_throttled_requests{direction,priority}',
-        read.each_way('waiting.*'),
+        read.by_direction('waiting.*'),
         'Number of requests that are waiting because of a bandwidth limit.',
     ),
     Family(
         'transfer_throttled_seconds_total{direction,priority}',
-        read.each_way('waited_seconds.*'),
+        read.by_direction('waited_seconds.*'),
         'Time that requests spent waiting because of a bandwidth limit.',
     ),
     Family(
@@ -414,7 +414,7 @@ ALL = (
     ),
     Family(
         'ipfs_pending_images',
-        read.ipfs_failing,
+        read.ipfs_pending,
         'Number of images that are not yet pinned in IPFS or published to it.',
     ),
 )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The agent's status as Prometheus metrics; ``families`` lists them."""
+"""Exports the agent's status as the metrics in ``metric_families``."""
 
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -21,10 +21,11 @@ from glance_geo.replication.monitoring import metric_families
 
 
 class StatusCollector:
-    """Turns a status into metrics when somebody asks.
+    """Prometheus collector that converts the agent's status on each scrape.
 
-    :param status: raises GeoError if there is none
-    :param site: which is then said to be failing
+    :param status: returns the agent's status, or raises GeoError
+    :param site: the site label used to report failing health if ``status``
+        raises
     """
 
     def __init__(self, status: Callable[[], dict[str, Any]], site: str = ''):
@@ -32,6 +33,7 @@ class StatusCollector:
         self._site = site
 
     def collect(self) -> Iterator[Metric]:
+        """Yield every metric family with its current samples."""
         try:
             status = self._status()
         except errors.GeoError:
@@ -49,8 +51,12 @@ class StatusCollector:
 
 
 def application(status: Callable[[], dict[str, Any]], site: str = '') -> Any:
-    """Return the WSGI application that tells a status as metrics; see
-    ``StatusCollector``."""
+    """Create the WSGI application that serves the agent's Prometheus metrics.
+
+    :param status: returns the agent's status, or raises GeoError
+    :param site: the site label used to report failing health if ``status``
+        raises
+    """
     registry = CollectorRegistry(auto_describe=False)
     registry.register(StatusCollector(status, site))
     ProcessCollector(namespace='glance_geo', registry=registry)

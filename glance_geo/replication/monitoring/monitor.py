@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""All that monitoring systems and browsers get from one agent."""
+"""Assembles an agent's metrics, health check and status page."""
 
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -22,26 +22,28 @@ _SQL_EVENTS = {event.encode(): event.name.lower() for event in SQLEvent}
 
 
 class Monitor:
-    """Makes the applications of ``metrics_listen`` and ``status_listen``. It
-    starts no thread before one of them, or systemd, needs it.
+    """Provides an agent's metrics endpoint, status page and systemd watchdog.
 
-    :param status: returns the agent's
-    :param live: returns what this node has of an image at this moment
-    :ivar catalogue: must be shown every record that changes
+    No thread is started until one of them is used.
+
+    :param status: returns the agent's status
+    :param live: returns this node's current replica reports for an image ID
+    :ivar catalogue: the image index; the caller must pass it every changed
+        record
     """
 
     def __init__(
         self,
         site: str,
-        log: SiteRecords,
+        records: SiteRecords,
         status: Callable[[], dict[str, Any]],
         live: Callable[[str], Iterable[ReplicaReport]],
     ):
         self._site = site
-        self._log = log
+        self._records = records
         self._probe = Probe(status)
-        self.catalogue = Catalogue(log)
-        self._rows = Rows(log, self.catalogue, live)
+        self.catalogue = Catalogue(records)
+        self._rows = Rows(records, self.catalogue, live)
         self._board = Board(
             {
                 'overview': self._overview,
@@ -53,43 +55,61 @@ class Monitor:
         self._sql = dict.fromkeys(_SQL_EVENTS.values(), 0)
 
     def metrics(self) -> Any:
-        """Return the WSGI application of the metrics and ``/healthz``."""
+        """Return the WSGI application for Prometheus metrics and ``/healthz``."""
         status = self._probe.status
-        return healthz.beside(metrics.application(status, self._site), status)
+        return healthz.with_healthz(
+            metrics.application(status, self._site), status
+        )
 
     def page(self, host: str) -> Any:
-        """Return the WSGI application of the page and ``/healthz``. Call it
-        once, before records are followed.
+        """Start the status page and return its WSGI application, with
+        ``/healthz``.
 
-        :param host: the name or address at which it listens
-        :raises ConfigurationInvalid: a library is missing
+        Call this once, before the first record is passed to ``catalogue``.
+
+        :param host: the host name or address on which the server listens
+        :raises ConfigurationInvalid: the XStatic-D3 package is missing
         """
         page = StatusPage(self._board, host)
         self.catalogue.lists_images = True
         self._board.worker.start()
-        return healthz.beside(page, self._probe.status)
+        return healthz.with_healthz(page, self._probe.status)
 
     def notify(self, environment: Mapping[str, str]) -> None:
-        """Tell systemd, if it waits for that, that the agent is ready, and
-        from now on that it lives. Not repeatable."""
+        """Notify systemd that the agent is ready, and start watchdog
+        keep-alives.
+
+        Call this only once. It does nothing if the agent does not run under
+        systemd.
+
+        :param environment: the environment variables of the process
+        """
         self._notifier = Notifier(environment, self._probe.responds)
         self._notifier.start()
 
     def stop(self) -> None:
+        """Stop the watchdog, status page and status collection threads."""
         if self._notifier is not None:
             self._notifier.stop()
         self._board.worker.stop()
         self._probe.stop()
 
-    def take(self, datagram: bytes) -> bool:
-        """Count an ``SQLEvent``; False: this is none. For one thread."""
+    def count_sql_event(self, datagram: bytes) -> bool:
+        """Count a datagram that reports an ``SQLEvent``, such as a retry.
+
+        Not thread-safe.
+
+        :returns: False if the datagram is not an SQL event
+        """
         if datagram not in _SQL_EVENTS:
             return False
         self._sql[_SQL_EVENTS[datagram]] += 1
         return True
 
     def status(self) -> dict[str, Any]:
-        """Return what ``glance-geo status`` shows of it."""
+        """Return conflicts, invalid records and SQL counters for the agent
+        status.
+        """
         return {
             'conflicts': len(self.catalogue.conflicts()),
             'invalid_records': self.catalogue.invalid(),
@@ -101,18 +121,23 @@ class Monitor:
             status = self._probe.status()
         except errors.GeoError as error:
             return {'error': str(error), 'at': time.time()}
-        self._rows.nodes = replica_status.members(self._log, status['sites'])
-        zones = decisions.member_zones(self._log.list('site'))
-        moving = [*list(status['pulling'])[:PAGE], *self.catalogue.moving()]
+        self._rows.nodes = replica_status.members(
+            self._records, status['sites']
+        )
+        zones = decisions.member_zones(self._records.list('site'))
+        transferring = [
+            *list(status['pulling'])[:PAGE],
+            *self.catalogue.transferring(),
+        ]
         return {
-            **overview.of(status, zones),
-            'at': self._probe.taken,
+            **overview.build_overview(status, zones),
+            'at': self._probe.collected_at,
             'sites': [
                 {'site': site, 'zone': zones.get(site, '')}
                 for site in self._rows.nodes
             ],
             'conflicts': self._rows.conflicts(),
-            'images': list(dict.fromkeys(moving)),
+            'images': list(dict.fromkeys(transferring)),
         }
 
     def _list(self, view: View) -> dict[str, Any]:

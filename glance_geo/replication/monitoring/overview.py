@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the status page shows of an agent's status: pure functions."""
+"""Builds the overview section of the status page from the agent's status."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -14,25 +14,27 @@ _ALL = ''
 Status = Mapping[str, Any]
 
 
-def of(status: Status, zones: Mapping[str, str]) -> dict[str, Any]:
-    """Return the overview.
+def build_overview(status: Status, zones: Mapping[str, str]) -> dict[str, Any]:
+    """Summarize an agent's health, storage and links for the status page.
 
-    :param zones: site -> its zone
+    :param zones: maps each site name to its zone
     """
-    found, transfers = health.find_problems(status), status['transfers']
+    problems, transfers = health.find_problems(status), status['transfers']
     paused = {
-        its['name'] for its in transfers['paused'] if its['kind'] == 'site'
+        entry['name']
+        for entry in transfers['paused']
+        if entry['kind'] == 'site'
     }
     return {
         'site': status['site'],
         'node': status['node'],
         'release': status['release'],
         'uptime_seconds': status['uptime_seconds'],
-        'health': health.readiness(found),
-        'alarm_count': len(found),
+        'health': health.readiness(problems),
+        'alarm_count': len(problems),
         'alarms': [
-            {'level': its.level.name.lower(), 'text': its.text}
-            for its in found[:_ALARMS]
+            {'level': entry.level.name.lower(), 'text': entry.text}
+            for entry in problems[:_ALARMS]
         ],
         'rate_limit': transfers['received']['rate_limits'].get(_ALL),
         'store': {name: status['store'][name] for name in _STORE},
@@ -61,7 +63,9 @@ def _link(status: Status, peer: Status) -> dict[str, Any]:
         'rate_limit': transfers['received']['rate_limits'].get(site),
         **{name: peer[name] for name in _LINK},
         **{
-            f'{way}_bytes': sum(transfers[way]['bytes'].get(site, {}).values())
-            for way in ('received', 'sent')
+            f'{direction}_bytes': sum(
+                transfers[direction]['bytes'].get(site, {}).values()
+            )
+            for direction in ('received', 'sent')
         },
     }

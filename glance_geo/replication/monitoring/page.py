@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The status page's WSGI application: its files, and its events."""
+"""The status page's WSGI application: static files and server-sent events."""
 
 import ipaddress
 from importlib import resources
@@ -26,17 +26,18 @@ _HEADERS = {
     'X-Content-Type-Options': 'nosniff',
     'Referrer-Policy': 'no-referrer',
     'Cache-Control': 'no-store',
-    # Otherwise nginx holds events back until its buffer is full.
+    # Otherwise nginx delays events until its buffer is full.
     'X-Accel-Buffering': 'no',
 }
 _SEARCH_LENGTH = 255
 
 
 class StatusPage:
-    """Serves the page. Nothing can be changed through it.
+    """WSGI application that serves the agent's read-only status page.
 
-    :param host: the name or address at which it listens
-    :raises ConfigurationInvalid: the library that draws it is missing
+    :param board: provides the live content
+    :param host: the host name or address on which the server listens
+    :raises ConfigurationInvalid: the XStatic-D3 package is missing
     """
 
     def __init__(self, board: Board, host: str):
@@ -52,27 +53,32 @@ class StatusPage:
 
     def _answer(self, request: webob.Request) -> webob.Response:
         if request.method not in ('GET', 'HEAD'):
-            refusal = _refusal(405, 'The status page is read-only.')
-            refusal.allow = ('GET', 'HEAD')
-            return refusal
-        if not self._is_own(request.domain):
-            return _refusal(
+            response = _error_response(405, 'The status page is read-only.')
+            response.allow = ('GET', 'HEAD')
+            return response
+        if not self._is_allowed_host(request.domain):
+            return _error_response(
                 403,
-                'The status page is not served under this name. Use its IP '
-                'address or localhost; a proxy must send one of them as Host.',
+                'The status page is not served under this host name. Use '
+                'its IP address or localhost; a proxy must send one of them '
+                'in the Host header.',
             )
         path = request.environ['PATH_INFO']
         if path == '/events':
             return self._events(request)
         if path not in self._files:
-            return _refusal(404, 'There is no such page. The status is at /.')
+            return _error_response(
+                404, 'There is no such page. The status is at /.'
+            )
         body, kind = self._files[path]
         return webob.Response(body, content_type=kind)
 
-    def _is_own(self, host: str) -> bool:
-        """Say whether a request was meant for this server. Any web site can
-        point a name of its own at 127.0.0.1, and read the page through the
-        operator's browser (DNS rebinding)."""
+    def _is_allowed_host(self, host: str) -> bool:
+        """Return True if the Host header names this server.
+
+        This prevents DNS rebinding, in which a web site points its own name at
+        127.0.0.1 and reads the page through the operator's browser.
+        """
         try:
             ipaddress.ip_address(host.strip('[]'))
         except ValueError:
@@ -86,25 +92,30 @@ class StatusPage:
                 max(0, int(request.GET.get('page', 0))),
             )
         except ValueError:
-            return _refusal(400, 'page must be a number, and search UTF-8.')
+            return _error_response(
+                400,
+                'The "page" parameter must be a number, and "search" must '
+                'be UTF-8.',
+            )
         watcher = self._board.watch(view)
         if watcher is None:
-            return _refusal(
+            return _error_response(
                 503,
-                f'{WATCHERS_MAXIMUM} browsers watch this agent already. Close '
-                f'one, or open the page of another node.',
+                f'The limit of {WATCHERS_MAXIMUM} browsers connected to this '
+                'agent is reached. Close one, or open the status page of '
+                'another node.',
             )
         return webob.Response(
             app_iter=watcher, content_type='text/event-stream'
         )
 
 
-def _refusal(status: int, text: str) -> webob.Response:
+def _error_response(status: int, text: str) -> webob.Response:
     return webob.Response(f'{text}\n', status, content_type='text/plain')
 
 
 def _files() -> dict[str, tuple[bytes, str]]:
-    """Return path -> content and type. No request reaches the disk."""
+    """Load the static files into memory, as {path: (content, MIME type)}."""
     try:
         from xstatic.pkg import d3
     except ImportError as error:
@@ -112,10 +123,12 @@ def _files() -> dict[str, tuple[bytes, str]]:
             f'[glance_geo] status_listen: the page needs the Python package '
             f'XStatic-D3 ({error}): install it'
         ) from error
-    own = resources.files('glance_geo.replication.monitoring') / 'static'
-    found = {
+    static_dir = (
+        resources.files('glance_geo.replication.monitoring') / 'static'
+    )
+    files = {
         f'/{file.name}': (file.read_bytes(), kind)
-        for file in (*own.iterdir(), Path(d3.BASE_DIR, 'd3.js'))
+        for file in (*static_dir.iterdir(), Path(d3.BASE_DIR, 'd3.js'))
         if (kind := _TYPES.get(Path(file.name).suffix))
     }
-    return {**found, '/': found['/index.html']}
+    return {**files, '/': files['/index.html']}

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The agent's status, taken once for all who ask at about the same time."""
+"""Collects the agent's status once for all concurrent monitoring requests."""
 
 import logging
 import threading
@@ -13,57 +13,64 @@ from glance_geo.core import errors
 from glance_geo.replication.rpc.fair_pool import FairThreadPool
 
 _FRESH_SECONDS = 1.0
-# Prometheus gives a scrape ten seconds.
-_PATIENCE_SECONDS = 8.0
-_WORK = 'Taking the status for monitoring'
+# Prometheus' default scrape timeout is ten seconds.
+_TIMEOUT_SECONDS = 8.0
+_WORK = 'Collecting the agent status for monitoring'
 
 
 class Probe:
-    """Takes the status in a thread of its own, so that an agent which hangs
-    can still say so. Safe for several threads.
+    """Collects and caches the agent's status in a separate thread.
 
-    :param patience: seconds that taking it may last
-    :param fresh: seconds for which it is not taken again
-    :ivar taken: when it was taken last, in seconds since 1970
+    A hung agent can therefore still report that it is failing. Thread-safe.
+
+    :param status: collects the status
+    :param timeout: maximum wait for the status, in seconds
+    :param max_age: seconds for which a result is reused
+    :ivar collected_at: Unix time of the last successful collection
     """
 
     def __init__(
         self,
         status: Callable[[], dict[str, Any]],
-        patience: float = _PATIENCE_SECONDS,
-        fresh: float = _FRESH_SECONDS,
+        timeout: float = _TIMEOUT_SECONDS,
+        max_age: float = _FRESH_SECONDS,
     ):
         self._status = status
-        self._patience = patience
-        self._fresh = fresh
-        self._lane = FairThreadPool('probe', 1)
+        self._timeout = timeout
+        self._max_age = max_age
+        self._pool = FairThreadPool('probe', 1)
         self._lock = threading.Lock()
         self._incidents = logs.Incidents(logging.getLogger(__name__))
         self._latest: futures.Future[dict[str, Any]] | None = None
-        self._began = self._ended = self.taken = 0.0
+        self._started = self._ended = self.collected_at = 0.0
 
     def stop(self) -> None:
-        self._lane.stop()
+        """Stop the thread that collects the status."""
+        self._pool.stop()
 
     def status(self) -> dict[str, Any]:
-        """Return the status, which others have too: do not change it.
+        """Return the agent's status. The result is shared: do not modify it.
 
-        :raises GeoError: there is none, or not in time; anybody may read why
+        :raises GeoError: collecting the status failed or timed out; the
+            message is safe to show to unauthenticated clients
         """
-        latest, patience = self._current()
+        latest, timeout = self._current()
         try:
-            return latest.result(patience)
+            return latest.result(timeout)
         except (TimeoutError, futures.CancelledError):
-            why = f'the agent gave no status within {self._patience:g} s'
+            reason = f'the agent gave no status within {self._timeout:g} s'
         except errors.BackendUnavailable:
-            why = 'the metadata engine does not answer'
+            reason = 'the metadata backend is not responding'
         except Exception:
-            why = 'the agent can not take its status'
-        raise errors.GeoError(f'{why}: see the log of glance-geo-agent')
+            reason = 'the agent cannot collect its status'
+        raise errors.GeoError(f'{reason}: see the log of glance-geo-agent')
 
     def responds(self) -> bool:
-        """Say whether the agent answers at all, even if with an error. Waits
-        for as long as that takes."""
+        """Block until a status collection ends, even with an error; return
+        True.
+
+        There is no timeout. Returns False if the collection was cancelled.
+        """
         try:
             self._current()[0].exception()
         except futures.CancelledError:
@@ -71,24 +78,26 @@ class Probe:
         return True
 
     def _current(self) -> tuple[futures.Future[dict[str, Any]], float]:
-        """Return the attempt that counts now, and the seconds left to it."""
+        """Return the current collection and the seconds left until its
+        timeout.
+        """
         with self._lock:
             now = time.monotonic()
             if self._latest is None or (
-                self._latest.done() and now >= self._ended + self._fresh
+                self._latest.done() and now >= self._ended + self._max_age
             ):
-                self._began = now
-                self._latest = self._lane.submit('', self._take)
-            return self._latest, max(0, self._began + self._patience - now)
+                self._started = now
+                self._latest = self._pool.submit('', self._collect)
+            return self._latest, max(0, self._started + self._timeout - now)
 
-    def _take(self) -> dict[str, Any]:
+    def _collect(self) -> dict[str, Any]:
         try:
-            found = self._status()
+            status = self._status()
         except Exception as error:
             self._incidents.failed(_WORK, error)
             raise
         finally:
             self._ended = time.monotonic()
-        self.taken = time.time()
+        self.collected_at = time.time()
         self._incidents.succeeded(_WORK)
-        return found
+        return status

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The status page's rows: an image at all sites, and conflicts.
+"""Builds the status page rows: each image's replicas, and the conflicts.
 
-They are read from this site's records, so watching puts nothing on a link.
+The rows are read from local records, so the page causes no traffic between
+sites.
 """
 
 import heapq
@@ -25,122 +26,142 @@ from glance_geo.replication.replicas.replica_status import Place
 
 _RANK = {state: rank for rank, state in enumerate(State)}
 _SECOND = 1_000_000
-# A site that has reported no step for so long may have stopped.
+# A transfer with no progress report for this long may have stalled.
 _STALLED = 300 * _SECOND
-_PACES_MAXIMUM = 20_000
+_MAX_ESTIMATES = 20_000
 _NAMED = 5
 
 
-class Paces:
-    """Estimates how fast images reach other sites, from the steps that they
-    report. Times are in microseconds since 1970."""
+class ReportedRateEstimator:
+    """Estimates download rates at other sites from their progress reports."""
 
     def __init__(self) -> None:
         self._steps: dict[object, tuple[int, int, int | None]] = {}
 
-    def speed(self, key: object, held: int, told: int, now: int) -> int | None:
-        """Return bytes a second between the last two reports; None: unknown.
+    def speed(
+        self, key: object, present_bytes: int, reported_at: int, now: int
+    ) -> int | None:
+        """Record a progress report and return the rate since the previous one.
 
-        :param key: names one transfer
-        :param held: bytes that were there when the site ``told``
+        :param key: identifies the transfer
+        :param present_bytes: bytes that the site had at the time of the report
+        :param reported_at: time of the report, in microseconds since the epoch
+        :param now: current time, in the same unit
+        :returns: bytes per second, or None if unknown or the report is five
+            minutes old
         """
-        before, then, speed = self._steps.pop(key, (held, told, None))
-        if told > then:
-            speed = max(0, held - before) * _SECOND // (told - then) or None
-        self._steps[key] = held, told, speed
-        if len(self._steps) > _PACES_MAXIMUM:
+        previous_bytes, previous_at, speed = self._steps.pop(
+            key, (present_bytes, reported_at, None)
+        )
+        if reported_at > previous_at:
+            speed = (
+                max(0, present_bytes - previous_bytes)
+                * _SECOND
+                // (reported_at - previous_at)
+                or None
+            )
+        self._steps[key] = present_bytes, reported_at, speed
+        if len(self._steps) > _MAX_ESTIMATES:
             del self._steps[next(iter(self._steps))]
-        return speed if now - told < _STALLED else None
+        return speed if now - reported_at < _STALLED else None
 
 
 class Rows:
-    """Reads rows. For one thread; raises what the records raise.
+    """Builds the image and conflict rows of the status page from local
+    records.
 
-    :param live: returns what this node has of an image at this moment
-    :ivar nodes: site -> nodes, of those that take part
+    Not thread-safe. Errors of the record store are propagated.
+
+    :param live: returns this node's current replica reports for an image ID
+    :ivar nodes: maps each member site to its node names
     """
 
     def __init__(
         self,
-        log: SiteRecords,
+        records: SiteRecords,
         catalogue: Catalogue,
         live: Callable[[str], Iterable[ReplicaReport]],
     ):
-        self._log = log
+        self._records = records
         self._catalogue = catalogue
         self._live = live
-        self._paces = Paces()
+        self._rates = ReportedRateEstimator()
         self.nodes: Mapping[str, Collection[NodeName]] = {}
 
     def image(self, image: str) -> dict[str, Any]:
-        """Return an image and its ``cells``; sites at which all is the same
-        share one."""
-        news = self._catalogue.news(image)
-        record = self._log.get('image', image)
-        if record is None or self._log.is_deleted_or_expired(record):
+        """Return the status page row of an image ID, with its replica states.
+
+        Sites with an identical state share one entry in ``cells``.
+        """
+        sequence = self._catalogue.transfer_sequence(image)
+        record = self._records.get('image', image)
+        if record is None or self._records.is_deleted_or_expired(record):
             self._catalogue.forget(image)
-            self._catalogue.settled(image, news)
+            self._catalogue.finish_transfer(image, sequence)
             return {'name': '(deleted)', 'cells': []}
-        bits = read_image_info(record)
-        found = _furthest(
+        image_info = read_image_info(record)
+        replicas = _most_complete(
             replica_status.of_image(
-                self._log, bits, self.nodes, self._live(image)
+                self._records, image_info, self.nodes, self._live(image)
             )
         )
-        if found and not any(
-            its.progress.state in PULL_STATES for its in found
+        if replicas and not any(
+            candidate.progress.state in PULL_STATES for candidate in replicas
         ):
-            self._catalogue.settled(image, news)
+            self._catalogue.finish_transfer(image, sequence)
         cells: dict[tuple[Any, ...], list[str]] = {}
-        for place in found:
-            cell = tuple(self._cell(image, place).items())
-            cells.setdefault(cell, []).append(place.site)
+        for replica in replicas:
+            cell = tuple(self._cell(image, replica).items())
+            cells.setdefault(cell, []).append(replica.site)
         return {
-            'name': bits.name,
-            'size': bits.size,
-            'home': bits.home,
-            'policy': bits.properties.get('geo_policy', 'on-demand'),
+            'name': image_info.name,
+            'size': image_info.size,
+            'home': image_info.home,
+            'policy': image_info.properties.get('geo_policy', 'on-demand'),
             'cells': [
                 {**dict(cell), 'sites': sites} for cell, sites in cells.items()
             ],
         }
 
-    def _cell(self, image: str, place: Place) -> dict[str, Any]:
-        its = place.progress
+    def _cell(self, image: str, replica: Place) -> dict[str, Any]:
+        progress = replica.progress
         cell = {
-            'state': its.state,
-            'percent': int(its.percent),
-            'reason': place.why,
-            'error': its.error,
+            'state': progress.state,
+            'percent': int(progress.percent),
+            'reason': replica.why,
+            'error': progress.error,
         }
-        if its.state is not State.PULLING:
+        if progress.state is not State.PULLING:
             return cell
-        speed = self._speed(image, place)
+        speed = self._speed(image, replica)
         return {
             **cell,
-            'source': its.source,
+            'source': progress.source,
             'bytes_per_s': speed,
             'seconds_left': (
-                (its.total_bytes - its.present_bytes) // speed
-                if speed and its.total_bytes
+                (progress.total_bytes - progress.present_bytes) // speed
+                if speed and progress.total_bytes
                 else None
             ),
         }
 
-    def _speed(self, image: str, place: Place) -> int | None:
-        its = place.progress
-        if its.stats is not None:
-            return its.stats.speed or None
-        return self._paces.speed(
-            (image, place.node, its.since),
-            its.present_bytes,
-            place.told or 0,
+    def _speed(self, image: str, replica: Place) -> int | None:
+        progress = replica.progress
+        if progress.stats is not None:
+            return progress.stats.speed or None
+        return self._rates.speed(
+            (image, replica.node, progress.since),
+            progress.present_bytes,
+            replica.told or 0,
             time.time_ns() // 1000,
         )
 
     def conflicts(self) -> list[dict[str, Any]]:
-        """Return a page of records with conflicts. The values are left out:
-        properties may hold secrets."""
+        """Return up to ``PAGE`` records with conflicts, for the status page.
+
+        The conflicting values are omitted, because properties may contain
+        secrets.
+        """
         keys = heapq.nsmallest(PAGE, self._catalogue.conflicts())
         return [
             {
@@ -149,29 +170,31 @@ class Rows:
                 'name': resolved_values(record).get('name'),
                 'fields': list(itertools.islice(_fields(record), _NAMED)),
             }
-            for record in self._log.states(keys)
+            for record in self._records.states(keys)
             if isinstance(record, Record)
         ]
 
 
-def _furthest(found: Iterable[Place]) -> list[Place]:
-    """Return of each site the node and store at which an image is furthest."""
+def _most_complete(replicas: Iterable[Place]) -> list[Place]:
+    """Return the most complete replica of each site."""
     best: dict[str, Place] = {}
-    for place in sorted(
-        found,
-        key=lambda its: (
-            _RANK[its.progress.state],
-            -its.progress.present_bytes,
+    for replica in sorted(
+        replicas,
+        key=lambda candidate: (
+            _RANK[candidate.progress.state],
+            -candidate.progress.present_bytes,
         ),
     ):
-        best.setdefault(place.site, place)
+        best.setdefault(replica.site, replica)
     return list(best.values())
 
 
 def _fields(record: Record) -> Iterator[str]:
-    """Yield each field that has a conflict, with the sites that wrote it."""
+    """Yield each field in conflict, with the sites that wrote its values."""
     if image_fields.is_displaced(record):
         yield 'id (created at two sites)'
     for field, values in conflicts(record).items():
-        sites = {incarnation_site(its['incarnation']) for its in values}
+        sites = {
+            incarnation_site(sibling['incarnation']) for sibling in values
+        }
         yield f'{PROPERTIES.name(field)} ({", ".join(sorted(sites))})'

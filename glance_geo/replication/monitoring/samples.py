@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reading the samples of a metric from an agent's status: pure functions."""
+"""Readers: functions that extract a metric's samples from the agent status."""
 
 import collections
 import itertools
@@ -10,16 +10,18 @@ from glance_geo.core.health import Readiness
 
 Status = Mapping[str, Any]
 Samples = Iterator[tuple[tuple[str, ...], Any]]
-"""The values of labels, and what the status has for them."""
+"""Pairs of label values and the corresponding value in the status."""
 Reader = Callable[[Status], Samples]
-WAYS = 'received', 'sent'
+DIRECTIONS = 'received', 'sent'
 
 
 class Family(NamedTuple):
-    """A metric.
+    """The definition of a Prometheus metric.
 
-    :ivar form: ``name{label,label}``, without the prefix and ``site``
-    :ivar text: what it means
+    :ivar form: ``name{label,label}``, without the ``glance_geo_`` prefix and
+        the ``site`` label
+    :ivar read: extracts the samples from the agent's status
+    :ivar text: the help text
     """
 
     form: str
@@ -28,20 +30,26 @@ class Family(NamedTuple):
 
     @property
     def full_name(self) -> str:
+        """The metric name with the ``glance_geo_`` prefix."""
         return f'glance_geo_{self.form.partition("{")[0]}'
 
     @property
     def labels(self) -> list[str]:
+        """The metric's label names, other than ``site``."""
         named = self.form.partition('{')[2].rstrip('}')
         return named.split(',') if named else []
 
     @property
     def is_counter(self) -> bool:
+        """Whether the metric is a counter rather than a gauge."""
         return self.full_name.endswith('_total')
 
     def samples(self, status: Status) -> Samples:
-        """Yield the values that are known, as floats; of a collection, its
-        length."""
+        """Yield this metric's (label values, float) pairs from an agent
+        status.
+
+        None values are skipped, and a collection is reported as its length.
+        """
         for labels, value in self.read(status):
             if value is not None:
                 is_sized = isinstance(value, Sized)
@@ -49,36 +57,43 @@ class Family(NamedTuple):
 
 
 def at(path: str) -> Reader:
-    """Return a reader of what is at a path, such as ``servers.*.connections``.
-    Each star stands for all keys there, which become the values of a label."""
+    """Create a function that reads metric samples at a path in the status.
+
+    :param path: dotted keys, such as ``servers.*.connections``; each ``*``
+        matches all keys at that level, which become the values of a label
+    """
     return lambda status: _walk(status, path.split('.'), ())
 
 
-def _walk(found: Any, path: Sequence[str], labels: tuple[str, ...]) -> Samples:
-    if found is None:
+def _walk(node: Any, path: Sequence[str], labels: tuple[str, ...]) -> Samples:
+    if node is None:
         return
     if not path:
-        yield labels, found
+        yield labels, node
     elif path[0] == '*':
-        for key, value in found.items():
+        for key, value in node.items():
             yield from _walk(value, path[1:], (*labels, key))
     else:
-        yield from _walk(found.get(path[0]), path[1:], labels)
+        yield from _walk(node.get(path[0]), path[1:], labels)
 
 
-def each_way(path: str) -> Reader:
-    """Return a reader of a path in what was fetched and in what was given."""
+def by_direction(path: str) -> Reader:
+    """Create a metric reader for a transfer statistic in both directions.
+
+    :param path: dotted path below ``transfers.received`` and
+        ``transfers.sent``; the direction becomes the first label
+    """
     return lambda status: (
         sample
-        for way in WAYS
+        for direction in DIRECTIONS
         for sample in _walk(
-            status, f'transfers.{way}.{path}'.split('.'), (way,)
+            status, f'transfers.{direction}.{path}'.split('.'), (direction,)
         )
     )
 
 
-def of_peers(name: str) -> Reader:
-    """Return a reader of one value of each site that takes part."""
+def by_peer(name: str) -> Reader:
+    """Create a metric reader for the field ``name`` of each non-retired peer."""
     return lambda status: (
         ((peer['site'],), peer[name])
         for peer in status.get('peers', ())
@@ -87,7 +102,7 @@ def of_peers(name: str) -> Reader:
 
 
 def ms_to_seconds(read: Reader) -> Reader:
-    """Wrap a reader so that it converts milliseconds to seconds."""
+    """Wrap a metric reader so that it converts milliseconds to seconds."""
     return lambda status: (
         (labels, milliseconds / 1000)
         for labels, milliseconds in read(status)
@@ -96,66 +111,82 @@ def ms_to_seconds(read: Reader) -> Reader:
 
 
 def from_zero(read: Reader, *labels: Sequence[str] | None) -> Reader:
-    """Return a reader of counters, which are there for each partner before
-    anything was counted: Prometheus takes the first value of a series for
-    where it began, and would miss the first transfer over a link.
+    """Wrap a counter reader so that the expected series start at 0.
 
-    :param labels: the values of each label; None: the partners
+    Prometheus uses the first value of a series as its baseline, and would
+    otherwise miss the first transfer over a link.
+
+    :param labels: the possible values of each label; None stands for the names
+        of the gossip peers
     """
 
     def read_all(status: Status) -> Samples:
-        partners = [
-            site for (site,), its in of_peers('gossip_peer')(status) if its
+        gossip_peers = [
+            site for (site,), value in by_peer('gossip_peer')(status) if value
         ]
-        known = itertools.product(*(its or partners for its in labels))
-        yield from (dict.fromkeys(known, 0) | dict(read(status))).items()
+        series = itertools.product(
+            *(value or gossip_peers for value in labels)
+        )
+        yield from (dict.fromkeys(series, 0) | dict(read(status))).items()
 
     return read_all
 
 
 def health(status: Status) -> Samples:
+    """Yield a sample for each health state: true only for the current state."""
     for state in Readiness:
         yield (str(state),), state == status.get('health')
 
 
 def build(status: Status) -> Samples:
+    """Yield the build info sample, labelled with the node name and release."""
     if 'release' in status:
         yield (status['node'], status['release'] or 'unknown'), 1
 
 
 def nodes(status: Status) -> Samples:
+    """Yield the number of this site's nodes in each state."""
     yield from collections.Counter(
-        (its['state'],) for its in status.get('nodes', {}).values()
+        (node['state'],) for node in status.get('nodes', {}).values()
     ).items()
 
 
 def worker_ages(status: Status) -> Samples:
-    for its in status.get('workers', ()):
-        yield (its['name'],), its['last_run_seconds_ago']
+    """Yield the seconds since each background worker last finished a run."""
+    for worker in status.get('workers', ()):
+        yield (worker['name'],), worker['last_run_seconds_ago']
 
 
 def worker_failures(status: Status) -> Samples:
-    for its in status.get('workers', ()):
-        yield (its['name'],), its['error'] is not None
+    """Yield for each background worker whether it is currently failing."""
+    for worker in status.get('workers', ()):
+        yield (worker['name'],), worker['error'] is not None
 
 
-def refused(status: Status) -> Samples:
-    for server, found in status.get('servers', {}).items():
-        for its in found['rejected']:
-            yield (server, its['client'], its['reason']), its['count']
+def rejections(status: Status) -> Samples:
+    """Yield the counts of rejected requests by server, client and reason."""
+    for server, server_status in status.get('servers', {}).items():
+        for rejection in server_status['rejected']:
+            yield (
+                (server, rejection['client'], rejection['reason']),
+                rejection['count'],
+            )
 
 
-def lost_answers(status: Status) -> Samples:
+def ambiguous_commits(status: Status) -> Samples:
+    """Yield the counts of SQL commits whose response was lost, by outcome."""
     for outcome in ('committed', 'aborted', 'unknown'):
         yield from _walk(status, ('sql', outcome), (outcome,))
 
 
 def read_chunks(status: Status) -> Samples:
-    for found in ('local', 'missing'):
-        yield from _walk(status, ('reads', f'chunks_{found}'), (found,))
+    """Yield the counts of chunks that image reads found locally or missed."""
+    for result in ('local', 'missing'):
+        yield from _walk(status, ('reads', f'chunks_{result}'), (result,))
 
 
-def ipfs_failing(status: Status) -> Samples:
-    if found := status.get('ipfs'):
-        pinning = found.get('pins', {}).get('pinning', ())
-        yield (), {*pinning, *found.get('unpublished', ())}
+def ipfs_pending(status: Status) -> Samples:
+    """Yield the set of images that are not yet pinned or published in IPFS."""
+    if ipfs := status.get('ipfs'):
+        pinning = ipfs.get('pins', {}).get('pinning', ())
+        yield (), {*pinning, *ipfs.get('unpublished', ())}

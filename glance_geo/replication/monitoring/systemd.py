@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells systemd that the agent is ready, and that it lives (sd_notify(3))."""
+"""Sends readiness and watchdog notifications to systemd (sd_notify(3))."""
 
 import os
 import socket
@@ -8,17 +8,17 @@ from collections.abc import Callable, Mapping
 from glance_geo.replication.runtime.worker import Worker
 
 _SEND_SECONDS = 5.0
-_SIGNS_PER_PERIOD = 4
+_PINGS_PER_PERIOD = 4
 
 
 class Notifier:
-    """Feeds the watchdog for as long as the agent responds.
+    """Sends systemd watchdog keep-alives for as long as the agent responds.
 
-    An agent that responds with bad news is left running: a restart heals
-    neither a full disk nor a cut link, and it interrupts transfers.
+    An agent that responds but is unhealthy keeps running: a restart fixes
+    neither a full disk nor a broken link, and it interrupts transfers.
 
-    :param environment: of the process, as systemd has set it
-    :param responds: says whether the agent does; blocks while it hangs
+    :param environment: the environment variables that systemd has set
+    :param responds: returns True if the agent responds; blocks while it hangs
     """
 
     def __init__(
@@ -32,11 +32,14 @@ class Notifier:
         self._worker = Worker('Notifying systemd', self._notify)
 
     def start(self) -> None:
-        """Say that the agent serves. Does nothing without systemd."""
+        """Report readiness and start the keep-alives. No effect without
+        systemd.
+        """
         if self._address:
             self._worker.start()
 
     def stop(self) -> None:
+        """Stop sending keep-alives to systemd, without waiting for the thread."""
         self._worker.stop(0)
 
     def _notify(self) -> float | None:
@@ -47,7 +50,7 @@ class Notifier:
             return None
         if self._responds():
             self._send(b'WATCHDOG=1')
-        return self._period / _SIGNS_PER_PERIOD
+        return self._period / _PINGS_PER_PERIOD
 
     def _send(self, message: bytes) -> None:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
@@ -56,9 +59,8 @@ class Notifier:
 
 
 def _period(environment: Mapping[str, str]) -> float:
-    """Return the seconds of silence after which this process is ended; 0: it
-    is not watched."""
-    own, text = str(os.getpid()), environment.get('WATCHDOG_USEC', '')
-    if environment.get('WATCHDOG_PID', own) != own or not text.isdecimal():
+    """Return the watchdog timeout in seconds, or 0 if the watchdog is off."""
+    pid, text = str(os.getpid()), environment.get('WATCHDOG_USEC', '')
+    if environment.get('WATCHDOG_PID', pid) != pid or not text.isdecimal():
         return 0.0
     return int(text) / 1e6
