@@ -280,7 +280,7 @@ class BackupRestore(_BackupCommand):
                 f'({format_names(result.rejected)}): see "glance-geo '
                 f'quarantine list". Everything else was restored.'
             )
-        if result.waits:
+        if result.needs_catch_up:
             self.report(
                 'Start the agent and glance-api. The site accepts writes '
                 'again when it has caught up with another site. If no other '

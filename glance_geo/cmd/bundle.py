@@ -155,7 +155,7 @@ class BundleCreate(_BundleCommand):
             for image_id, reason in failures.items():
                 self.report(f'Could not download image {image_id}: {reason}')
             plan = builder.plan(site, extra_ids, inventory)
-        return builder.make(
+        return builder.create(
             parsed_args.directory,
             site,
             plan,
@@ -246,9 +246,9 @@ def _format_import_warnings(result):
             f'The bundle has {files}. Copy the bundle again, and run the '
             f'command again. Data that is already imported is skipped.'
         )
-    if result.full:
+    if result.store_full_error:
         yield (
-            f'{result.full}. The data imported so far is kept. Free some '
+            f'{result.store_full_error}. The data imported so far is kept. Free some '
             f'space, and run the command again.'
         )
     if result.incomplete:
@@ -256,9 +256,9 @@ def _format_import_warnings(result):
             f'Data is still missing for {_format_images(result.incomplete)}. '
             f'It will be replicated over the network or with the next bundle.'
         )
-    if result.behind:
+    if result.stale_reason:
         yield (
-            f'This site currently rejects writes: {result.behind}. If no '
+            f'This site currently rejects writes: {result.stale_reason}. If no '
             f'other site is reachable, "glance-geo site resume" allows writes.'
         )
 

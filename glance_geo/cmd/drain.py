@@ -79,7 +79,7 @@ class SiteDrain(output.ShowOne):
 
 def _format_unfinished(site, status):
     """Return why a site must keep running, and the estimated time left."""
-    text = f'Do not switch site {site} off yet: {status.obstacle}.'
+    text = f'Do not switch site {site} off yet: {status.blocked_reason}.'
     if status.seconds_left:
         text += (
             f' Handed off {cells.size(status.bytes_handed_off, status.bytes)}. '

@@ -158,7 +158,7 @@ def _format_log_line(replica, now):
 
 def _make_rows(make_row, status):
     now = time.time_ns() // 1000
-    return [make_row(replica, now) for replica in status.places]
+    return [make_row(replica, now) for replica in status.replicas]
 
 
 def _format_warnings(status):
@@ -168,8 +168,8 @@ def _format_warnings(status):
             f'Image {status.image} has fields that this release cannot read: '
             f'{", ".join(status.unknown_parts)}'
         )
-    if status.silent:
-        yield f'{status.silent}. Showing the last report of each site.'
+    if status.agent_error:
+        yield f'{status.agent_error}. Showing the last report of each site.'
 
 
 def _format_notes(status):
@@ -177,14 +177,17 @@ def _format_notes(status):
     if status.missing:
         yield status.missing
     sites_by_reason: dict[str, list[str]] = {}
-    for replica in status.places:
+    for replica in status.replicas:
         if replica.progress.error:
             yield f'{replica.name} ({replica.store}): {replica.progress.error}'
         sites_by_reason.setdefault(replica.why, []).append(replica.site)
     for reason, sites in sites_by_reason.items():
         yield f'{", ".join(dict.fromkeys(sites))}: {reason}'
-    for replica in status.places:
-        if replica.site in status.away and replica.told is not None:
+    for replica in status.replicas:
+        if (
+            replica.site in status.unreachable_sites
+            and replica.told is not None
+        ):
             reported = cells.relative_time(units.moment(replica.told))
             yield (
                 f'{replica.name} is unreachable: its last report was '

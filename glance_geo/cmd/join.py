@@ -64,13 +64,13 @@ class SiteInvite(output.ShowOne):
         )
         self.report(
             f'Run "glance-geo site join TOKEN" at site {invitation.site} '
-            f'before {invitation.ends}. That site must be able to reach '
+            f'before {invitation.expires_at}. That site must be able to reach '
             f'{invitation.address}.'
         )
         return ('Site', 'Address', 'Expires At', 'Token'), (
             invitation.site,
             invitation.address,
-            invitation.ends,
+            invitation.expires_at,
             invitation.token,
         )
 

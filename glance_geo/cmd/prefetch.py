@@ -362,7 +362,7 @@ def _format_timestamp(microseconds):
 
 
 def _format_state(status):
-    return 'excluded' if status.refused else str(status.progress.state)
+    return 'excluded' if status.excluded_reason else str(status.progress.state)
 
 
 def _make_detail_row(status):
@@ -379,8 +379,8 @@ def _make_detail_row(status):
         _format_timestamp(status.expected),
         status.is_late,
         units.moment(status.request.until),
-        not status.away,
-        status.refused or progress.error,
+        not status.is_unreachable,
+        status.excluded_reason or progress.error,
     )
 
 
@@ -405,12 +405,12 @@ def _format_notes(prefetches):
         if status.is_complete:
             continue
         image, site = _format_image_name(status), status.site
-        if status.away:
+        if status.is_unreachable:
             notes.append(
                 f'{site} is unreachable: it will download the images when it '
                 f'reconnects'
             )
-        elif reason := status.refused or status.progress.error:
+        elif reason := status.excluded_reason or status.progress.error:
             notes.append(f'{image} at {site}: {reason}')
         if status.is_late:
             notes.append(

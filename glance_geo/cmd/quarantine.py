@@ -101,7 +101,7 @@ class QuarantineShow(_QuarantineEntryCommand, output.ShowOne):
             metadata.records(self.app.configuration()), parsed_args.id
         )
         return (*_QUARANTINE_COLUMNS, 'Bytes', 'Values'), (
-            *_make_quarantine_row(details.one, details.advice),
+            *_make_quarantine_row(details.entry, details.advice),
             _describe_content(details),
             details.values,
         )
@@ -109,7 +109,7 @@ class QuarantineShow(_QuarantineEntryCommand, output.ShowOne):
 
 def _describe_content(details):
     """Return a record's size, or its bytes in hexadecimal if unreadable."""
-    content = details.one.value
+    content = details.entry.value
     if content is None:
         return None
     if details.values is None:

@@ -230,7 +230,7 @@ class SiteBootstrap(output.ShowOne):
         return zip(
             ('Records', result.records),
             ('Differing', result.differing),
-            ('Unreadable', len(result.lacking)),
+            ('Unreadable', len(result.unreadable)),
             ('Exported', result.unseen),
             ('Incarnation', result.incarnation),
             strict=True,
@@ -239,7 +239,7 @@ class SiteBootstrap(output.ShowOne):
 
 def _format_omissions(result, source, export_path):
     """Yield messages on records that were not downloaded or were exported."""
-    for key in result.lacking:
+    for key in result.unreadable:
         yield (
             f'Record {key} cannot be read at site {source}. It will be '
             f'replicated from another site, if one has it.'

@@ -188,7 +188,7 @@ class StoreCheck(output.Lister):
             local.local_agent(conf) if parsed_args.repair else None,
             ProgressBars(),
         )
-        self.exit_code = 0 if result.is_whole else 2
+        self.exit_code = 0 if result.is_healthy else 2
         return (
             ('Kind', 'Object', 'Problem', 'State'),
             map(dataclasses.astuple, result.findings),

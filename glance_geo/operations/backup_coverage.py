@@ -118,7 +118,7 @@ def list_requirements(
 class _Replicas(NamedTuple):
     """The reported replicas of one manifest of an active image."""
 
-    bits: ImageInfo
+    image_info: ImageInfo
     manifest: bytes
     is_complete_here: bool
     is_elsewhere: bool

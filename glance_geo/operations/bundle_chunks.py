@@ -66,7 +66,7 @@ class _LocalStatus(NamedTuple):
     image: ImportCandidate
     total: int
     missing: set[bytes]
-    is_whole: bool
+    is_complete: bool
 
 
 class ChunkImporter:
@@ -90,7 +90,7 @@ class ChunkImporter:
         self.stored_bytes = 0
         self.damaged: list[str] = []
 
-    def take(
+    def import_chunks(
         self, images: Sequence[ImportCandidate], rejected: dict[str, str]
     ) -> set[tuple[str, bytes]]:
         """Import the missing chunks of the images from the bundle.
@@ -110,7 +110,7 @@ class ChunkImporter:
         ]
         for _ in range(2):  # manifests first, then the segments that they list
             needed: NeededChunks = {}
-            for status in self._look(images):
+            for status in self._inspect_images(images):
                 project_chunks = needed.setdefault(status.image.project, set())
                 project_chunks |= status.missing
             self._import_files(bundle_files.TABLES, needed)
@@ -118,7 +118,7 @@ class ChunkImporter:
         self._import_files(bundle_files.CHUNKS, needed)
         return self._find_incomplete(fitting)
 
-    def _look(
+    def _inspect_images(
         self, images: Iterable[ImportCandidate]
     ) -> Iterator[_LocalStatus]:
         """Yield each image's local status, and protect its stored chunks from
@@ -166,7 +166,7 @@ class ChunkImporter:
         fitting: list[ImportCandidate] = []
         needed: NeededChunks = {}
         free_bytes = self._store.capacity().free_for_replicas
-        for image, total, missing, _ in self._look(images):
+        for image, total, missing, _ in self._inspect_images(images):
             project_chunks = needed.setdefault(image.project, set())
             missing -= project_chunks
             required_bytes = image.entry.stored * len(missing) // max(1, total)
@@ -191,9 +191,9 @@ class ChunkImporter:
         The agent reads that record from the chunk store.
         """
         incomplete = set()
-        for status in self._look(images):
+        for status in self._inspect_images(images):
             image, manifest = status.image.key
-            if status.is_whole:
+            if status.is_complete:
                 self._store.count([image], manifest)
             else:
                 incomplete.add((image, manifest))
@@ -204,7 +204,7 @@ class ChunkImporter:
         """Store the needed chunks from all files of one kind; skip damaged
         files.
         """
-        names = self._bundle.of(kind)
+        names = self._bundle.files_of_kind(kind)
         total = sum(self._bundle.files[name] for name in names)
         done = 0
         for name in names:

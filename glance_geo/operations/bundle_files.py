@@ -83,7 +83,7 @@ class Bundle:
     images: Sequence[BundleImage]
     files: Mapping[str, int]
 
-    def of(self, kind: str) -> list[str]:
+    def files_of_kind(self, kind: str) -> list[str]:
         """Return the names of the chunk files of one kind, ``TABLES`` or
         ``CHUNKS``.
         """

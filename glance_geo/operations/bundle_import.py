@@ -74,16 +74,16 @@ class BundleImportResult:
     :ivar stale_reason: why this site does not accept writes; '' if it does
     """
 
-    maker: str
+    source_site: str
     made: str
     images: Sequence[str]
-    refused: Mapping[str, str]
+    rejected: Mapping[str, str]
     incomplete: Sequence[str] = ()
     records: int = 0
     stored_bytes: int = 0
     damaged: Sequence[str] = ()
-    full: str = ''
-    behind: str = ''
+    store_full_error: str = ''
+    stale_reason: str = ''
 
 
 @dataclasses.dataclass(frozen=True)
@@ -95,9 +95,9 @@ class VerifiedBundle:
         records because the metadata backend replicates them
     """
 
-    folder: Path
+    directory: Path
     bundle: Bundle
-    maker: str
+    source_site: str
     records: IO[bytes] | None
 
 
@@ -147,7 +147,7 @@ class _BundleRecordSource:
 
     def __init__(self, verified: VerifiedBundle, local_vector: Context):
         bundle = verified.bundle
-        self.site = verified.maker
+        self.site = verified.source_site
         self._file = verified.records
         self._local_vector = Vector(local_vector)
         # The bundle omits the writes in its base vector. If some writes of a
@@ -308,7 +308,7 @@ def plan_import(
     """
     _, selected, rejected = _prepare(verified, node)
     return BundleImportResult(
-        verified.maker,
+        verified.source_site,
         units.moment(verified.bundle.made),
         [image.id for image in selected],
         rejected,
@@ -336,11 +336,11 @@ def import_bundle(
     """
     source, selected, rejected = _prepare(verified, node)
     importer = ChunkImporter(
-        verified.folder, verified.bundle, node.store, in_bytes
+        verified.directory, verified.bundle, node.store, in_bytes
     )
     store_full_error, changed = '', 0
     try:
-        missing = importer.take(selected, rejected)
+        missing = importer.import_chunks(selected, rejected)
     except errors.StoreFull as error:
         # Import the records anyway: they may contain deletions that free
         # space.
@@ -358,7 +358,7 @@ def import_bundle(
     if agent is not None:
         _notify_agent(agent, imported)
     return BundleImportResult(
-        verified.maker,
+        verified.source_site,
         units.moment(verified.bundle.made),
         [image.id for image in imported if image.key not in missing],
         rejected,

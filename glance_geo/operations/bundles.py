@@ -110,7 +110,7 @@ class BundleBuilder:
             missing.exclude_images(complete)
         else:
             missing.exclude_inventory(inventory)
-        missing.begin()
+        missing.finalize()
         return missing
 
     def fetch(
@@ -183,7 +183,7 @@ class BundleBuilder:
             missing.unavailable,
         )
 
-    def make(
+    def create(
         self,
         directory: Path,
         site: str,
@@ -348,11 +348,11 @@ def _reuse_file(path: Path, missing: MissingChunks) -> int | None:
     """
     try:
         with ChunkFile(path) as file:
-            if not missing.lacks(file.names) or len(file.names) != sum(
+            if not missing.contains_all(file.names) or len(file.names) != sum(
                 1 for _ in file.chunks()
             ):
                 return None
-            return missing.take(file.names)
+            return missing.mark_written(file.names)
     except errors.BundleInvalid:
         return None
 
@@ -387,8 +387,8 @@ def _write(
     :param lost: receives the names of the chunks that are damaged locally
     """
     for kind, chunks in (
-        (bundle_files.TABLES, missing.tables()),
-        (bundle_files.CHUNKS, missing.chunks()),
+        (bundle_files.TABLES, missing.pop_manifest_chunks()),
+        (bundle_files.CHUNKS, missing.pop_data_chunks()),
     ):
         while batch := list(
             itertools.islice(chunks, bundle_files.CHUNKS_MAXIMUM)

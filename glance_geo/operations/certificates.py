@@ -136,7 +136,7 @@ class CertificateSummary:
     site: str
     node: str
     days_left: int
-    ends: str
+    expires_at: str
     signed_by: str
     addresses: Sequence[str]
 

@@ -42,8 +42,8 @@ class DrainStatus:
     bytes_handed_off: int
     bytes_per_second: int | None
     seconds_left: int | None
-    obstacle: str | None
-    waits: Mapping[str, str]
+    blocked_reason: str | None
+    pending: Mapping[str, str]
     stuck: Mapping[str, str]
     safe: bool
 

@@ -118,10 +118,10 @@ class ImageReplicationStatus:
     """
 
     image: str
-    places: Sequence[Place]
-    away: Set[str]
+    replicas: Sequence[Place]
+    unreachable_sites: Set[str]
     unknown_parts: Sequence[str]
-    silent: str | None
+    agent_error: str | None
     missing: str | None = None
 
 
@@ -193,18 +193,18 @@ def watch(
         status = poll()
         current = {
             (replica.name, replica.store): _make_change_key(replica.progress)
-            for replica in status.places
+            for replica in status.replicas
         }
         yield (
             status,
             [
                 replica
-                for replica in status.places
+                for replica in status.replicas
                 if previous.get((replica.name, replica.store))
                 != current[replica.name, replica.store]
             ],
         )
-        if is_converged(status.places):
+        if is_converged(status.replicas):
             return
         previous = dict(current)
         wait()
@@ -252,7 +252,7 @@ class ImageFilter:
     policy: str | None = None
     at_risk: bool = False
 
-    def has(self, image: ImageSummary) -> bool:
+    def matches(self, image: ImageSummary) -> bool:
         """Return True if an image meets all conditions of the filter."""
         sites = image.missing_at if self.missing else image.complete_at
         return (
@@ -277,7 +277,7 @@ class ImageSummarizer:
         self.sites = replica_status.members(records, configured_sites)
         self._retired = membership.retired_sites(records.list('site'))
 
-    def one(self, image: Record) -> ImageSummary | None:
+    def summarize(self, image: Record) -> ImageSummary | None:
         """Return one image's replication summary without reading other images.
 
         :returns: None if the image is deleted or has no data
@@ -291,7 +291,7 @@ class ImageSummarizer:
             True,
         )
 
-    def all(self) -> Iterator[ImageSummary]:
+    def summarize_all(self) -> Iterator[ImageSummary]:
         """Yield the replication summary of every image that has data."""
         complete_at = replica_status.complete_at(self._records)
         # Few images have prefetch requests, so one listing saves a read per
@@ -401,4 +401,4 @@ def list_summaries(
             f'site {image_filter.site} is not a member; the members are: '
             f'{", ".join(sorted(summarizer.sites))}'
         )
-    return filter(image_filter.has, summarizer.all())
+    return filter(image_filter.matches, summarizer.summarize_all())

@@ -39,9 +39,9 @@ class PinnedFile:
     store: str
     image: str
     cid: str
-    why: str
+    reason: str
     pinned: bool
-    asked: bool
+    unpin_requested: bool
 
 
 def list_pins(stores: Iterable[StoreNode]) -> list[PinnedFile]:

@@ -40,7 +40,7 @@ class Invitation:
 
     site: str
     address: str
-    ends: str
+    expires_at: str
     token: str
 
 

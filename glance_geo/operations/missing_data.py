@@ -161,7 +161,7 @@ class MissingChunks:
                     del sizes[name]
 
     # -- consuming the remaining chunks -----------------------------------
-    def begin(self) -> None:
+    def finalize(self) -> None:
         """End the exclusion phase, and merge the chunks of all projects into
         one set.
 
@@ -238,11 +238,11 @@ class MissingChunks:
             ):
                 yield manifest.entry.image
 
-    def lacks(self, names: Iterable[bytes]) -> bool:
+    def contains_all(self, names: Iterable[bytes]) -> bool:
         """Return True if all of the named chunks remain to be written."""
         return all(name in self._remaining for name in names)
 
-    def take(self, names: Iterable[bytes]) -> int:
+    def mark_written(self, names: Iterable[bytes]) -> int:
         """Mark chunks as already written, and return their stored size in
         bytes.
         """
@@ -256,12 +256,12 @@ class MissingChunks:
         self.remaining_bytes -= stored or 0
         return stored is not None
 
-    def tables(self) -> Iterator[ChunkHandle]:
+    def pop_manifest_chunks(self) -> Iterator[ChunkHandle]:
         """Yield the remaining manifest segments, removing each from the set."""
         for view, names in self._walk():
             yield from self._pop_all(view, names[:1])
 
-    def chunks(self) -> Iterator[ChunkHandle]:
+    def pop_data_chunks(self) -> Iterator[ChunkHandle]:
         """Yield the remaining image data chunks, removing each from the set."""
         for view, names in self._walk():
             yield from self._pop_all(view, names[1:])

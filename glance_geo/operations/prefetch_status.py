@@ -57,9 +57,9 @@ class PrefetchStatus:
     site: str
     request: PrefetchRequest
     progress: image_progress.Progress
-    refused: str | None = None
+    excluded_reason: str | None = None
     expected: int | None = None
-    away: bool = False
+    is_unreachable: bool = False
 
     @property
     def is_complete(self) -> bool:
@@ -136,7 +136,7 @@ def get_status(
         row for image_rows in statuses.values() for row in image_rows
     )
     return [
-        dataclasses.replace(row, away=row.site in unreachable)
+        dataclasses.replace(row, is_unreachable=row.site in unreachable)
         for row in rows
         if (images is None or row.image in images)
         and (sites is None or row.site in sites)
@@ -218,7 +218,7 @@ def _add_estimates(statuses: Iterable[PrefetchStatus]) -> list[PrefetchStatus]:
     )
     by_site: dict[str, list[PrefetchStatus]] = defaultdict(list)
     for row in rows:
-        if not row.is_complete and row.refused is None:
+        if not row.is_complete and row.excluded_reason is None:
             by_site[row.site].append(row)
     expected: dict[tuple[str, str], int | None] = {}
     for site, site_rows in by_site.items():
@@ -274,7 +274,7 @@ def wait(
             row
             for row in statuses
             if not row.is_complete
-            and row.refused is None
+            and row.excluded_reason is None
             and (row.request.by is None or row.request.by > _now())
         ]
         if not pending:
@@ -290,7 +290,7 @@ def _describe_pending(pending: Sequence[PrefetchStatus]) -> str:
     first = pending[0]
     state = (
         'the site is unreachable'
-        if first.away
+        if first.is_unreachable
         else first.progress.error or first.progress.state
     )
     more = f', and {len(pending) - 1} more' if len(pending) > 1 else ''

@@ -100,7 +100,7 @@ class QuarantineDetails:
     :ivar values: field -> value; None if the record is unreadable
     """
 
-    one: QuarantineEntry
+    entry: QuarantineEntry
     advice: str
     values: Mapping[str, Any] | None
 

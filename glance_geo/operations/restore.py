@@ -49,7 +49,7 @@ class RestoreTarget:
     store: str
     owner: str
     records: Callable[[], RecordStore]
-    known: Callable[[], ReferencedData]
+    load_references: Callable[[], ReferencedData]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -73,7 +73,7 @@ class RestoreResult:
     copied_bytes: int
     images: int
     incarnation: str | None
-    waits: bool
+    needs_catch_up: bool
     rejected: Sequence[str] = ()
 
 
@@ -221,7 +221,7 @@ def _restore_chunk_store(
     # The rebuild needs the metadata, which is the only record of deletions and
     # of replicas that were downloaded from other sites.
     rebuilt = stores.rebuild_index(
-        node.store, node.owner, node.known(), progress
+        node.store, node.owner, node.load_references(), progress
     )
     return copied, rebuilt.images
 

@@ -256,7 +256,7 @@ class SiteBootstrapResult:
 
     records: int
     differing: int
-    lacking: Sequence[str]
+    unreadable: Sequence[str]
     unseen: int
     incarnation: str
 

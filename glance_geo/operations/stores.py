@@ -38,7 +38,7 @@ class StoreUsage:
     :ivar reserve_bytes: space reserved for uploads, which replicas cannot use
     """
 
-    folder: str
+    directory: str
     images: int
     chunks: int
     logical_bytes: int
@@ -145,7 +145,7 @@ class StoreFinding:
     """
 
     kind: str
-    what: str
+    subject: str
     text: str
     state: str
 
@@ -159,7 +159,7 @@ class StoreCheckResult:
     """
 
     findings: Sequence[StoreFinding]
-    is_whole: bool
+    is_healthy: bool
 
 
 def check_and_repair(

@@ -171,7 +171,7 @@ def _summary(
     record = call.site.records.get('image', document['id'])
     if record is None or not call.is_allowed(policies.GET_REPLICAS, document):
         return None
-    summary = summarizer.one(record)
+    summary = summarizer.summarize(record)
     if summary and 'geo_policy' in placement.protected_properties(
         Image(document, record)
     ):

@@ -163,7 +163,7 @@ def test_p3_what_does_not_fit_is_not_begun(sites, tmp_path):
     rennes.store.limit = 2_000_000
     done = take(rennes, tmp_path / 'usb', 'paris')
     assert done.images == [OTHER]
-    assert 'there is room for' in done.refused[IMAGE]
+    assert 'there is room for' in done.rejected[IMAGE]
     assert done.stored_bytes < 210_000
     assert rennes.store.find_image_id([IMAGE], large) is None
     rennes.store.limit = 0
@@ -184,7 +184,10 @@ def test_p3_a_full_store_keeps_no_deletion_out(sites, tmp_path):
     make(paris, rennes, tmp_path / 'next')
     rennes.store.limit = 500_000
     done = take(rennes, tmp_path / 'next', 'paris')
-    assert 'reserved for uploads' in done.full or 'is reached' in done.full
+    assert (
+        'reserved for uploads' in done.store_full_error
+        or 'is reached' in done.store_full_error
+    )
     assert done.incomplete == [OTHER] and not is_listed(rennes, IMAGE)
     rennes.store.release_obsolete(IMAGE, frozenset(), deleted=True)
     rennes.store.collect()

@@ -49,7 +49,7 @@ def test_p1_a_lost_node_has_again_what_its_clients_were_told(paris):
     paris.lose()
     done = paris.restore()
     assert left(paris) == before
-    assert done.records == 2 and done.images == 2 and not done.waits
+    assert done.records == 2 and done.images == 2 and not done.needs_catch_up
     # Its numbers after the backup were given out, and are not given again.
     assert paris.records.incarnation == done.incarnation != first
     (dot,) = paris.records.create(

@@ -51,7 +51,7 @@ def test_p4_what_was_deleted_since_stays_deleted(
     sites.meet()
     if forgotten:
         sites.forget()
-    assert lose_and_restore(sites, 'paris', tmp_path / 'backup').waits
+    assert lose_and_restore(sites, 'paris', tmp_path / 'backup').needs_catch_up
     with pytest.raises(errors.SiteStale):
         sites['paris'].create('image', 'x', lambda present: {'name': 'x'})
     sites.compare()

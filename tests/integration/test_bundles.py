@@ -44,7 +44,11 @@ def test_p5_no_image_byte_crosses_when_the_link_heals(sites, tmp_path):
     assert (done.images, done.unavailable) == (1, [])
     assert 3_000_000 < done.chunk_bytes < 3_100_000
     taken = take(rennes, tmp_path / 'usb', 'paris')
-    assert (taken.maker, taken.images, taken.refused) == ('paris', [IMAGE], {})
+    assert (taken.source_site, taken.images, taken.rejected) == (
+        'paris',
+        [IMAGE],
+        {},
+    )
     assert 3_000_000 < taken.stored_bytes < 3_100_000
     assert read(rennes, IMAGE) == data
     for site in sites:
@@ -241,7 +245,7 @@ def test_p4_a_deletion_travels_and_an_old_bundle_revives_nothing(
     assert take(rennes, tmp_path / 'new', 'paris').records == 1
     assert not is_listed(rennes, IMAGE)
     again = take(rennes, tmp_path / 'old', 'paris')
-    assert list(again.refused) == [IMAGE] and not again.records
+    assert list(again.rejected) == [IMAGE] and not again.records
     assert not is_listed(rennes, IMAGE)
 
 
@@ -254,7 +258,7 @@ def test_p4_a_bundle_says_nothing_of_what_it_presumes(sites, tmp_path):
     create(paris, OTHER, b'second')
     found = site_inventory.read(listed, 'paris')
     making = maker(paris, 'rennes')
-    making.make(
+    making.create(
         tmp_path / 'usb',
         'rennes',
         making.plan('rennes'),
@@ -278,7 +282,7 @@ def test_p4_an_old_bundle_revives_nothing_that_all_forgot(
     met.meet()
     paris = Site('paris', tmp_path, authority)
     making = BundleBuilder('paris', met['paris'], paris.store)
-    making.make(
+    making.create(
         tmp_path / 'usb',
         'rennes',
         making.plan('rennes'),

@@ -151,7 +151,9 @@ def test_what_placement_keeps_here_is_an_operators_to_decide(sites):
         'geo_policy=local: the image data stays at paris: give it another '
         'geo_policy, or name another site in geo_sites'
     )
-    assert done.stuck == {IMAGE: why} and done.obstacle == f'1 image: {why}'
+    assert (
+        done.stuck == {IMAGE: why} and done.blocked_reason == f'1 image: {why}'
+    )
     assert not whole(rennes, manifest) and not whole(nantes, manifest)
 
     def refusal():
@@ -186,7 +188,7 @@ def test_a_site_that_is_cut_off_waits_and_goes_on(sites):
     done = drain.drain(Commands(paris), ignore_progress, False)
     assert not done.safe
     wait(lambda: progress(paris).looked)
-    assert progress(paris).waits[IMAGE] == 'no other site can be reached'
+    assert progress(paris).pending[IMAGE] == 'no other site can be reached'
     with pytest.raises(errors.PeerRefused, match='none can be reached'):
         paris.agent.storage.departure.leave()
     for site in (rennes, nantes):

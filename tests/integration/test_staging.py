@@ -80,7 +80,7 @@ def test_a_site_that_was_down_gets_it_when_it_is_back(sites):
     rennes.agent.syncs.stop()
     rennes.agent.storage.follower.stop()
     stage(paris, 'rennes', by=2)
-    wait(lambda: look(paris)['rennes'].away)
+    wait(lambda: look(paris)['rennes'].is_unreachable)
     assert not look(paris)['rennes'].is_complete
     # Its agent is started again, and has to learn of it.
     rennes.connect([site for site in sites if site is not rennes])
@@ -130,7 +130,7 @@ def test_narrower_zones_end_it(sites):
     stage(paris, 'rennes')
     wait(lambda: rennes.store.replicas())
     paris.place(geo_zones='paris,nantes')
-    wait(lambda: look(rennes)['rennes'].refused)
+    wait(lambda: look(rennes)['rennes'].excluded_reason)
     queue = rennes.agent.chunks.puller.queue
     wait(lambda: not queue._working, 8)
     assert not whole(rennes, manifest)

@@ -29,7 +29,7 @@ def make(site, target, folder, others=(), holdings=None):
     making = maker(site, target.name)
     listed = holdings and site_inventory.read(holdings, target.name)
     found = making.plan(target.name, others, listed)
-    return making.make(
+    return making.create(
         folder, target.name, found, site.credentials.signer, listed
     )
 

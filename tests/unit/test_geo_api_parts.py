@@ -123,8 +123,8 @@ def test_p9_shares_count_as_copies_of_a_spread_image():
             'holding', f'{IMAGE}.{node}', lambda _: {'holding': held}
         )
         summarizer = images.ImageSummarizer(records, 'abc')
-        (found,) = summarizer.all()
-        assert found == summarizer.one(records.get('image', IMAGE))
+        (found,) = summarizer.summarize_all()
+        assert found == summarizer.summarize(records.get('image', IMAGE))
         return found.missing_at, found.at_risk
 
     assert with_share_at('a') == (('b', 'c'), True)

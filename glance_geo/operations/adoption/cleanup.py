@@ -184,10 +184,10 @@ class OldCopyDeleter:
             expected = verification.compute_digest(
                 expected.algorithm, self.old.read(copy.url)
             )
-        if self.geo.holds(new, expected, advance):
+        if self.geo.has_valid_copy(new, expected, advance):
             return
         self.geo.write(record, new.nonce, self.old.read(copy.url))
-        if not self.geo.holds(new, expected, advance):
+        if not self.geo.has_valid_copy(new, expected, advance):
             raise NotAdopted(
                 AdoptionState.KEPT,
                 'the copy in the geo store is damaged, or differs from the '

@@ -209,7 +209,7 @@ class ImageCopier:
         new = location.issue(
             self.geo.name, copy.image, manifest, nonce, *signing
         )
-        if not self.geo.holds(
+        if not self.geo.has_valid_copy(
             new, digest, lambda done: advance((copy.size + done) // 2)
         ):
             _require_image(self.records.get('image', copy.image))

@@ -155,7 +155,7 @@ class GeoStore(NamedTuple):
         )
         return any(present == total > 0 for present, total, _ in counts)
 
-    def holds(
+    def has_valid_copy(
         self, location: GeoLocation, expected: Digest, advance: Advance
     ) -> bool:
         """Return True if this node stores the complete image with the expected
