@@ -208,15 +208,15 @@ def discard(records: RecordStore, id: str) -> QuarantineEntry:
 
     :raises QuarantineEntryNotFound: there is no such entry
     """
-    one = find(records, id)
-    if one.kind != UNREADABLE:
-        records.pass_over(one)
-        return one
-    stored = records.engine.get(one.key)
-    if stored is not None and stored.values[0] == one.value:
-        records.purge(one.key, stored.token)
-        records.unreadable.pop(one.key, None)
-    return one
+    entry = find(records, id)
+    if entry.kind != UNREADABLE:
+        records.pass_over(entry)
+        return entry
+    stored = records.engine.get(entry.key)
+    if stored is not None and stored.values[0] == entry.value:
+        records.purge(entry.key, stored.token)
+        records.unreadable.pop(entry.key, None)
+    return entry
 
 
 def reset_metadata(records: RecordStore) -> None:

@@ -71,7 +71,9 @@ def test_a_site_that_can_not_sign_writes_no_image(
     paris, rennes = sites
     create(paris, IMAGE, b'x', geo_policy='everywhere')
     monkeypatch.setattr(paris.credentials.signer, 'sign', lambda text: None)
-    with pytest.raises(errors.ConfigurationInvalid, match='of another kind'):
+    with pytest.raises(
+        errors.ConfigurationInvalid, match='unsupported key type'
+    ):
         make(paris, rennes, tmp_path / 'usb')
     assert not chunk_files(tmp_path / 'usb')
 
@@ -142,7 +144,7 @@ def test_a_bundle_goes_on_where_its_medium_was_full(
     monkeypatch.setattr(bundle_files, 'write_chunks', full)
     with pytest.raises(errors.DiskFull):
         make(paris, rennes, tmp_path / 'usb')
-    with pytest.raises(errors.BundleInvalid, match='no bundle that was'):
+    with pytest.raises(errors.BundleInvalid, match='no completed bundle'):
         opened(rennes, tmp_path / 'usb', 'paris')
     there = {p.name: p.stat().st_ino for p in chunk_files(tmp_path / 'usb')}
     assert len(there) == 2
@@ -163,7 +165,7 @@ def test_p3_what_does_not_fit_is_not_begun(sites, tmp_path):
     rennes.store.limit = 2_000_000
     done = take(rennes, tmp_path / 'usb', 'paris')
     assert done.images == [OTHER]
-    assert 'there is room for' in done.rejected[IMAGE]
+    assert 'is free for replicas' in done.rejected[IMAGE]
     assert done.stored_bytes < 210_000
     assert rennes.store.find_image_id([IMAGE], large) is None
     rennes.store.limit = 0

@@ -127,8 +127,9 @@ def test_who_may_not_join_reads_what_to_do(quiet):
 
     identity.create_authority(quiet.folder / 'foreign')
     assert re.fullmatch(
-        r'.*/foreign holds "glance-geo authority \w+", and site rennes trusts '
-        r'glance-geo authority \w+: name the folder of that authority',
+        r'.*/foreign contains the CA "glance-geo authority \w+", '
+        r'but site rennes trusts only '
+        r'glance-geo authority \w+: specify the directory of a trusted CA',
         invite('metz', 'foreign'),
     )
     quiet.join('lyon', by='paris')

@@ -74,11 +74,11 @@ def test_through_a_file(tmp_path):
     assert done == {'records': 30, 'changed': 30}
     data = file.read_bytes()
     file.write_bytes(data[: len(data) // 2])
-    assert 'cut short' in command(
+    assert 'is truncated' in command(
         config, 'metadata', 'import', str(file), ok=False
     )
     file.write_bytes(b'something else')
-    assert 'is no file of' in command(
+    assert 'was not written by' in command(
         config, 'metadata', 'import', str(file), ok=False
     )
 
@@ -199,7 +199,7 @@ def test_what_cant_be_read_ends_with_an_error_that_names_it(tmp_path):
     made.close()
     other = configure(tmp_path, f'sqlite:///{tmp_path}/other.db')
     text = command(other, 'metadata', 'migrate', '--from', url, ok=False)
-    assert '1 records of the source can not be taken' in text
+    assert '1 records of the source are unreadable or invalid' in text
     assert 'image/i4' in text and 'Traceback' not in text
     config = configure(tmp_path, url)
     text = command(

@@ -114,7 +114,7 @@ def test_p4_a_deletion_that_met_a_change_can_be_taken_back(lab, sites):
     again = command(
         lab, 'rennes', 'glance-geo', 'trash', 'restore', image, check=False
     )
-    assert f'given back already, as {fresh}' in again.stderr
+    assert f'already restored as {fresh}' in again.stderr
     shown = rennes.show(fresh)
     assert (shown['visibility'], shown['note'], shown['status']) == (
         'private',

@@ -70,7 +70,7 @@ def test_a_bundle_for_another_site_is_refused(sites, tmp_path, authority):
 
 
 def test_a_folder_without_a_whole_bundle_is_named(sites, tmp_path):
-    with pytest.raises(errors.BundleInvalid, match='no bundle that was'):
+    with pytest.raises(errors.BundleInvalid, match='no completed bundle'):
         opened(sites[1], tmp_path)
 
 
@@ -197,7 +197,7 @@ def test_p7_names_in_a_bundle_are_no_paths(sites, tmp_path):
     make(paris, rennes, tmp_path / 'usb')
     for name in ('../secret', '/etc/passwd', 'chunks-x.geo', ''):
         signed(paris, tmp_path / 'usb', files={name: 1})
-        with pytest.raises(errors.BundleInvalid, match='there is no file'):
+        with pytest.raises(errors.BundleInvalid, match='invalid file name'):
             opened(rennes, tmp_path / 'usb', 'paris')
         make(paris, rennes, tmp_path / 'usb')
 
@@ -235,7 +235,10 @@ def test_p7_links_and_pipes_on_the_medium_are_not_followed(sites, tmp_path):
     path.unlink()
     os.mkfifo(path)
     done = take(rennes, usb, 'paris')
-    assert done.incomplete == [IMAGE] and 'is no file' in done.damaged[0]
+    assert (
+        done.incomplete == [IMAGE]
+        and 'is not a regular file' in done.damaged[0]
+    )
 
 
 def test_p7_a_file_that_inflates_is_refused_before_it_does(sites, tmp_path):

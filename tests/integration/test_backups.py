@@ -324,7 +324,7 @@ def test_p1_the_site_writes_nothing_before_all_records_are_here(
         paris.restore()
     monkeypatch.undo()
     paris.records = paris.open_records()
-    with pytest.raises(errors.SiteStale, match='repeat it'):
+    with pytest.raises(errors.SiteStale, match='run it again'):
         paris.records.create('image', OTHER, lambda present: {'name': 'x'})
     paris.records.engine.close()
     paris.restore()
@@ -402,7 +402,7 @@ def test_p2_a_damaged_backup_is_refused_and_named(paris):
 
 
 def test_a_folder_without_a_backup_restores_nothing(paris):
-    with pytest.raises(errors.BackupInvalid, match='no backup that was'):
+    with pytest.raises(errors.BackupInvalid, match='no completed backup'):
         paris.restore()
 
 

@@ -84,4 +84,4 @@ def test_a_site_is_restored_as_itself_alone(sites, tmp_path):
         restore.RestoreTarget('rennes/rennes', '', '', None, None),
         None,
     )
-    assert 'a backup of node paris/paris, and this is rennes/rennes' in why
+    assert 'to node paris/paris, but this node is rennes/rennes' in why

@@ -109,7 +109,7 @@ def test_images_that_nobody_wants_there_come_if_somebody_says_so(
     create(paris, IMAGE, data_of(100_000))
     create(paris, OTHER, b'no', geo_policy='local')
     assert not make(paris, rennes, tmp_path / 'usb').images
-    with pytest.raises(errors.ConfigurationInvalid, match='may not be at'):
+    with pytest.raises(errors.ConfigurationInvalid, match='is not allowed at'):
         make(paris, rennes, tmp_path / 'usb', [OTHER])
     paris.records.create('image', THIRD, lambda present: {'name': 'queued'})
     with pytest.raises(errors.ConfigurationInvalid, match='is not active'):
@@ -309,7 +309,9 @@ def test_p4_a_site_that_went_backwards_takes_no_bundle(
     """It would write again, and not know what was deleted and forgotten."""
     paris, rennes = sites
     make(paris, rennes, tmp_path / 'usb')
-    monkeypatch.setattr(type(rennes.records), 'behind', 'it was put back')
+    monkeypatch.setattr(
+        type(rennes.records), 'stale_reason', 'it was put back'
+    )
     with pytest.raises(errors.SiteStale, match='site resume'):
         opened(rennes, tmp_path / 'usb', 'paris')
     with pytest.raises(errors.SiteStale, match='at another site'):

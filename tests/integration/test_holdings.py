@@ -234,7 +234,7 @@ def test_p9_store_check_asks_metadata_what_is_here(sites):
         assert list(check.check(site.store, expected=expected())) == []
         empty = ChunkStore(site.folder / 'empty')
         (found,) = check.check(empty, expected=expected())
-        assert (found.kind, found.what, found.manifest) == (
+        assert (found.kind, found.subject, found.manifest) == (
             'image',
             IMAGE,
             manifest,

@@ -262,7 +262,7 @@ def test_p7_a_token_opens_nothing_before_it_is_used(tmp_path, paris):
 
 def test_p7_a_token_ends(tmp_path, paris, monkeypatch):
     lyon = New('lyon', tmp_path)
-    with pytest.raises(errors.ConfigurationInvalid, match='token ended'):
+    with pytest.raises(errors.ConfigurationInvalid, match='token expired'):
         lyon.accept(paris.invite('lyon', hours=0))
     # Whoever has a clock that is behind is refused there.
     token = paris.invite('lyon', hours=1 / 3600)

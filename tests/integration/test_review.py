@@ -78,7 +78,7 @@ def test_p4_a_deleted_image_is_restored_under_another_id(store, how):
 def test_nothing_is_restored_over_what_is_there(store):
     one = dropped(store, 'namespace')
     store.create('namespace', 'i', lambda present: {'name': 'new'})
-    with pytest.raises(errors.RecordInvalid, match='not deleted'):
+    with pytest.raises(errors.RecordInvalid, match='would be overwritten'):
         quarantine.restore(store, one.id)
     assert resolved_values(store.get('namespace', 'i'))['name'] == 'new'
     assert quarantine.find(store, one.id) == one

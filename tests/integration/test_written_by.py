@@ -468,7 +468,9 @@ def test_the_commands_say_what_is_wrong(operator, capsys):
     with pytest.raises(SystemExit):
         run('writes', '--since', 'noon')
     assert "'noon' is not a valid time" in capsys.readouterr().err
-    with pytest.raises(errors.ConfigurationInvalid, match='wrote nothing'):
+    with pytest.raises(
+        errors.ConfigurationInvalid, match='no remaining writes'
+    ):
         run('revert', '--record', 'image/none')
     paris.records.update('site', 'nantes', lambda present: {'retired': None})
     with pytest.raises(errors.ConfigurationInvalid, match='site retire'):

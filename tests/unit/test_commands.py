@@ -292,7 +292,7 @@ def test_the_sites_are_listed_with_who_let_them_in(agent, monkeypatch):
         'rennes': ('alive', 700),
         'metz': ('suspect', 700),
     }
-    assert rows[2]['error'] == 'timed out; site rennes reaches it'
+    assert rows[2]['error'] == 'timed out; reachable from site rennes'
     assert rows[5]['release'] == '1.2'
     assert [row['rtt_ms'] for row in rows[-4:]] == [None, None, None, 1.5]
     assert rows[2]['estimated_rtt_ms'] == 12.5
