@@ -245,7 +245,7 @@ def _nodes(conf: cfg.ConfigOpts) -> SiteNodes | None:
     from glance_geo.db.records import node_registry
 
     log = records(conf)
-    if Trait.SHARED not in log.engine.traits:
+    if Trait.SHARED not in log.backend.traits:
         return None
     return node_registry.BackendNodeRegistry(
         log.local_state,

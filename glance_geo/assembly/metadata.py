@@ -51,7 +51,7 @@ def metadata_target(conf: cfg.ConfigOpts, url: str) -> Iterator[RecordStore]:
     try:
         yield records
     finally:
-        records.engine.close()
+        records.backend.close()
 
 
 @contextlib.contextmanager
@@ -92,7 +92,7 @@ def metadata_reader(conf: cfg.ConfigOpts, url: str) -> Iterator[BackendReader]:
     try:
         yield reader
     finally:
-        reader.engine.close()
+        reader.backend.close()
 
 
 @contextlib.contextmanager

@@ -66,7 +66,7 @@ class DBCheck(output.Lister):
         if any(finding.advice for finding in findings):
             self.exit_code = 2
         return ('Check', 'State', 'Advice'), [
-            (finding.what, finding.state, finding.advice)
+            (finding.subject, finding.state, finding.advice)
             for finding in findings
         ]
 
@@ -125,7 +125,7 @@ class DBLocalityPlan(_LocalityCommand):
             )
         return (
             ('Statement', 'Reason', 'Needs Licence'),
-            [(step.statement, step.why, step.licensed) for step in steps],
+            [(step.statement, step.reason, step.licensed) for step in steps],
         )
 
 
@@ -148,5 +148,5 @@ class DBLocalityApply(_LocalityCommand):
             )
             applied = database.apply(engine, steps)
         return ('Applied', 'Reason'), [
-            (step.statement, step.why) for step in applied
+            (step.statement, step.reason) for step in applied
         ]

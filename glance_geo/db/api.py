@@ -162,12 +162,12 @@ class DataAPI:
 
     def reset(self) -> None:
         """Delete all data in the metadata backend. For tests only."""
-        self.records.engine.reset()
+        self.records.backend.reset()
         self.records.renew_incarnation()
 
     def close(self) -> None:
         """Close the connections to the metadata backend."""
-        self.records.engine.close()
+        self.records.backend.close()
 
 
 def load(

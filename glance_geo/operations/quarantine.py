@@ -43,7 +43,7 @@ def list_entries(records: RecordStore) -> Iterator[QuarantineEntry]:
     yield from records.list_quarantine()
     for record in records.all_states():
         if isinstance(record, Unreadable):
-            entry = records.engine.get(record.key)
+            entry = records.backend.get(record.key)
             if entry is not None:
                 yield QuarantineEntry(
                     _make_entry_id(record.key),
@@ -170,7 +170,7 @@ def restore(records: RecordStore, id: str) -> Record:
 
     kind, _, name = target.partition('/')
     restored = records.create(kind, name, change, extra)
-    records.pass_over(entry)
+    records.discard_quarantined(entry)
     return restored
 
 
@@ -210,9 +210,9 @@ def discard(records: RecordStore, id: str) -> QuarantineEntry:
     """
     entry = find(records, id)
     if entry.kind != UNREADABLE:
-        records.pass_over(entry)
+        records.discard_quarantined(entry)
         return entry
-    stored = records.engine.get(entry.key)
+    stored = records.backend.get(entry.key)
     if stored is not None and stored.values[0] == entry.value:
         records.purge(entry.key, stored.token)
         records.unreadable.pop(entry.key, None)
@@ -226,7 +226,7 @@ def reset_metadata(records: RecordStore) -> None:
     to the quarantine.
     """
     entries = list(list_entries(records))
-    records.engine.reset()
+    records.backend.reset()
     records.renew_incarnation()
     for entry in entries:
         records.add_to_quarantine(

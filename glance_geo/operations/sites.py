@@ -232,7 +232,7 @@ def resume(records: RecordStore) -> str | None:
     """
     stale_reason = records.stale_reason
     if stale_reason:
-        records.insist()
+        records.force_writes()
     return stale_reason or None
 
 
@@ -305,7 +305,7 @@ def bootstrap_from(
         progress,
         str(Path(export).absolute().parent),
         lambda count, size: limits.check_free_space(
-            records.engine, count, size
+            records.backend, count, size
         ),
     )
     return SiteBootstrapResult(

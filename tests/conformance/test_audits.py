@@ -29,7 +29,7 @@ def test_p4_an_audit_finds_what_an_engine_lost(name, tmp_path):
     upkeep = Upkeep(paris, Peer(rennes), 60, 3600, digests=own)
     assert not upkeep.audit() and upkeep.last.compared == 30
     for number in (3, 7):
-        paris.engine.delete(f'image/{number}')
+        paris.backend.delete(f'image/{number}')
     paris.create('image', 'new', lambda present: {'name': 'x'})
     assert upkeep.audit() and upkeep.last.merged == 2
     assert all(paris.get('image', f'{number}') for number in range(30))

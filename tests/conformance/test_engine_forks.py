@@ -70,7 +70,7 @@ def test_p1_opened_before_a_fork_used_by_both_sides_the_parent_ends(
         or f'prop:{line}' not in shared.fields
     ]
     listed = {record.id for record in store.list('image')}
-    store.engine.close()
+    store.backend.close()
     assert not lost, f'{len(lost)} of {len(written)}: {lost[:5]}'
     assert set(written) <= listed
     dots = [dot for siblings in shared.fields.values() for dot in siblings]

@@ -59,7 +59,7 @@ def store(request, tmp_path):
         open_backend(engines.url(request.param, tmp_path)), 'paris'
     )
     yield made
-    made.engine.close()
+    made.backend.close()
 
 
 def test_p4_an_index_check_finds_nothing_after_any_writes(store, request):
@@ -77,7 +77,7 @@ def test_p4_an_index_check_finds_nothing_after_any_writes(store, request):
 
 
 def test_p4_an_index_check_finds_nothing_beside_writers(store, request):
-    if Trait.COMPARE_AND_SET not in store.engine.traits:
+    if Trait.COMPARE_AND_SET not in store.backend.traits:
         pytest.skip('does not apply: the backend has no compare-and-set')
     rng = random.Random(seed_of(request.node.name))
     with futures.ThreadPoolExecutor(1) as pool:

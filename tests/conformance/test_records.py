@@ -37,7 +37,7 @@ def open_records(name, folder):
 def log(request, tmp_path):
     made = open_records(request.param, tmp_path)
     yield made
-    made.engine.close()
+    made.backend.close()
 
 
 def write(log, id='paris', **fields):
@@ -102,14 +102,14 @@ def test_p4_what_comes_again_changes_nothing(log):
 
 def test_what_changed_since_it_was_read_is_not_forgotten(log):
     write(log, node='a')
-    stale = log.engine.get('site/paris').token
+    stale = log.backend.get('site/paris').token
     write(log, node='b')
-    if log.engine.get('site/paris').token != stale:
+    if log.backend.get('site/paris').token != stale:
         forgotten = log.purge('site/paris', stale)
         # Where writes meet as siblings, only what was read goes.
-        assert not forgotten or Trait.SIBLINGS in log.engine.traits
+        assert not forgotten or Trait.SIBLINGS in log.backend.traits
         assert resolved_values(log.get('site', 'paris')) == {'node': 'b'}
-    assert log.purge('site/paris', log.engine.get('site/paris').token)
+    assert log.purge('site/paris', log.backend.get('site/paris').token)
     assert log.get('site', 'paris') is None
     assert not log.drop('site/paris')
 
@@ -141,7 +141,7 @@ def test_p1_an_image_is_written_where_it_is_read_or_refused(log, call):
         call(log)
     except errors.ConfigurationInvalid as error:
         assert isinstance(log, SQLRecords) and 'Glance' in str(error)
-        assert log.engine.get(f'image/{IMAGE}') is None
+        assert log.backend.get(f'image/{IMAGE}') is None
     else:
         assert resolved_values(log.get('image', IMAGE))['name'] == 'x'
 

@@ -278,7 +278,7 @@ def test_p1_commands_that_are_killed_are_repeated(tmp_path, authority):
         records, store, 'paris', IMAGE, data, geo_policy='everywhere'
     )
     store.close()
-    records.engine.close()
+    records.backend.close()
     usb = str(tmp_path / 'usb')
     for site, steps, arguments in (
         ('paris', (1, 4), ('create', '--for', 'rennes', usb)),
@@ -295,4 +295,4 @@ def test_p1_commands_that_are_killed_are_repeated(tmp_path, authority):
     stream, _ = ImageReader(store, IMAGE, manifest, NoSource()).read()
     assert b''.join(stream) == data
     store.close()
-    records.engine.close()
+    records.backend.close()

@@ -60,7 +60,7 @@ def check(store, other, readable):
         with pytest.raises(errors.RecordCorrupt, match=f'image {HURT}'):
             store.get('image', HURT)
         assert list(store.get_keys([KEY])) == []
-        assert KEY in store.engine.get_many([KEY])  # it is not absent
+        assert KEY in store.backend.get_many([KEY])  # it is not absent
     for id in IDS:
         if id != HURT:
             assert (
@@ -74,9 +74,9 @@ def check(store, other, readable):
     assert resolved_values(store.get('image', HURT))['name'] == 'new'
     assert [record.id for record in store.list('image')] == IDS
     # Of its former terms none is left.
-    store.engine.delete(KEY)
-    for index in store.engine.indexes(''):
-        assert KEY not in {key for _, key in store.engine.scan(index)}
+    store.backend.delete(KEY)
+    for index in store.backend.indexes(''):
+        assert KEY not in {key for _, key in store.backend.scan(index)}
 
 
 def check_lists(store, hidden=True):
@@ -91,18 +91,18 @@ def check_lists(store, hidden=True):
     assert not (again.missing_entries or again.orphans or again.lost)
     due = {
         (*posting, key)
-        for key, entry in store.engine.entries()
-        for posting in store.engine.postings_of(
+        for key, entry in store.backend.entries()
+        for posting in store.backend.postings_of(
             store.terms_at(key, entry), entry.stamp
         )
     }
-    assert set(store.engine.postings()) == due
+    assert set(store.backend.postings()) == due
     for id in IDS:
         assert (
             resolved_values(store.get('image', id))['name'] == f'name of {id}'
         )
     for index in ('image.name', 'image.created_at', 'kind/image'):
-        assert sorted(key for _, key in store.engine.scan(index)) == [
+        assert sorted(key for _, key in store.backend.scan(index)) == [
             f'image/{id}' for id in IDS
         ]
     sent = {record.key for record in store.newer({})}
@@ -117,7 +117,7 @@ def some(store, rng):
     return rng.choice(
         sorted(
             (index, term, key)
-            for index, term, key in store.engine.postings()
+            for index, term, key in store.backend.postings()
             if key.startswith('image/')
         )
     )
@@ -174,7 +174,7 @@ def path(tmp_path):
 def store(path):
     made = fill(open_backend(f'sqlite:///{path}'))
     yield made
-    made.engine.close()
+    made.backend.close()
 
 
 def sql(path, text, arguments=()):
@@ -193,7 +193,7 @@ def test_p4_a_damaged_row_is_named_and_hides_no_other(store, path, rng, what):
         path, 'SELECT value, stamp, terms FROM entries WHERE key = ?', (KEY,)
     )
     row = dict(zip(('value', 'stamp', 'terms'), found, strict=True))
-    row['other'] = store.engine.get('image/i18').values[0]
+    row['other'] = store.backend.get('image/i18').values[0]
     for column, value in damage(row, rng).items():
         sql(
             path,
@@ -310,11 +310,11 @@ def test_p4_lists_of_terms_that_are_damaged_mislead_no_rebuilding(store, path):
         path, 'UPDATE entries SET terms = ? WHERE key = ?', (other[0][5:], KEY)
     )
     sql(path, "UPDATE entries SET terms = x'00' WHERE key = 'image/i19'")
-    store.engine.close()
+    store.backend.close()
     sql(path, 'DROP TABLE terms')
     again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
     check_lists(again)
-    again.engine.close()
+    again.backend.close()
 
 
 def test_p4_what_only_the_index_knows_is_named(store, path):
@@ -353,7 +353,7 @@ def test_p4_what_was_set_aside_is_found_after_an_audit(store, path):
     check_lists(store)
     assert sorted(store.list_quarantine(), key=str) == before
     for found in before:
-        store.pass_over(found)
+        store.discard_quarantined(found)
     assert not store.check_index().missing_entries
 
 
@@ -367,9 +367,9 @@ def test_p4_a_lost_entry_is_taken_in_again(store, path):
 
 def test_p4_a_lost_index_is_made_anew_from_the_entries(store, path):
     before = {
-        index: store.engine.scan(index) for index in store.engine.indexes('')
+        index: store.backend.scan(index) for index in store.backend.indexes('')
     }
-    store.engine.close()
+    store.backend.close()
     sql(path, 'DROP TABLE terms')
     engine = open_backend(f'sqlite:///{path}')
     assert {
@@ -379,8 +379,8 @@ def test_p4_a_lost_index_is_made_anew_from_the_entries(store, path):
 
 
 def test_p4_a_damaged_page_hides_no_record_on_others(store, path):
-    values = [store.engine.get(f'image/{id}').values[0] for id in IDS]
-    store.engine.close()
+    values = [store.backend.get(f'image/{id}').values[0] for id in IDS]
+    store.backend.close()
     sql(path, 'VACUUM')  # what moved leaves no trace
     raw = bytearray(path.read_bytes())
     pages = [raw.index(value) // 4096 * 4096 for value in values]
@@ -406,7 +406,7 @@ def test_p4_a_damaged_page_hides_no_record_on_others(store, path):
             hurt.append(id)
     assert hurt and len(read) > len(IDS) // 2
     assert {record.id for record in again.list('image')} == set(read)
-    again.engine.close()
+    again.backend.close()
 
 
 FILES = {
@@ -440,7 +440,7 @@ FILES = {
 
 @pytest.mark.parametrize('what', FILES)
 def test_p1_a_damaged_file_is_refused_and_never_begun_anew(store, path, what):
-    store.engine.close()
+    store.backend.close()
     FILES[what](path)
     for _ in range(2):  # nothing is made by the first try
         with pytest.raises(errors.ConfigurationInvalid, match='m.db'):
@@ -524,7 +524,7 @@ def test_p4_a_damaged_hash_is_named_and_hides_no_other(redis, rng, what):
     readable, damage = HASHES[what]
     damage(redis.client(), f'{{{prefix}}}:e:{KEY}', rng)
     check(store, other, readable)
-    store.engine.close()
+    store.backend.close()
 
 
 def test_p4_an_entry_that_is_no_hash_stops_no_list(redis):
@@ -534,22 +534,22 @@ def test_p4_an_entry_that_is_no_hash_stops_no_list(redis):
     with pytest.raises(errors.RecordCorrupt, match=f'image {HURT}'):
         store.get('image', HURT)
     assert len(list(store.list('image'))) == len(IDS) - 1
-    store.engine.close()
+    store.backend.close()
 
 
 def test_p4_positions_of_redis_that_are_lost_come_with_the_next_write(redis):
     store = fill(open_backend(f'{redis.url}?prefix=positions'))
-    before = store.engine.indexes('')
+    before = store.backend.indexes('')
     redis.client().delete('{positions}:indexes')
-    assert store.engine.indexes('') == before
+    assert store.backend.indexes('') == before
     for index in before:
-        for term, key in store.engine.scan(index):
+        for term, key in store.backend.scan(index):
             if key == KEY:
                 redis.client().zrem(
                     f'{{positions}}:i:{index}', term + b'\0' + key.encode()
                 )
     check(store, store.get('image', HURT), True)
-    store.engine.close()
+    store.backend.close()
 
 
 COUNTERS = {
@@ -579,10 +579,10 @@ def test_p4_damaged_counters_give_no_number_out_twice(redis, what):
     stability_rounds.exchange(other, Peer(store))
     pull(other, store)
     COUNTERS[what](redis.client(), f'{{{prefix}}}:n')
-    store.engine.close()
+    store.backend.close()
     again = RecordStore(open_backend(url), 'paris')
     for id in ('j1', 'j2'):
-        again.insist()
+        again.force_writes()
         again.update('image', id, lambda present: {'name': 'new'})
     pull(again, other)
     again.update('image', 'j3', lambda present: {'name': 'new'})
@@ -595,7 +595,7 @@ def test_p4_damaged_counters_give_no_number_out_twice(redis, what):
     )
     for id in (*IDS, 'j1', 'j2', 'j3'):
         assert other.get('image', id) == again.get('image', id)
-    again.engine.close()
+    again.backend.close()
 
 
 INDEXES = {
@@ -645,4 +645,4 @@ def test_p4_lists_show_what_shows_show_after_an_audit_of_redis(
         store.update(
             'image', HURT, lambda present: {'name': f'name of {HURT}'}
         )
-    store.engine.close()
+    store.backend.close()

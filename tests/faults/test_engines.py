@@ -280,7 +280,7 @@ def test_p7_an_acl_user_with_the_rights_of_the_guide_is_enough(tmp_path):
         store = RecordStore(open_backend(address), 'paris')
         store.update('image', 'i', lambda present: {'name': 'x'})
         assert resolved_values(store.get('image', 'i'))['name'] == 'x'
-        assert store.engine.wait(0, 5) == 1
+        assert store.backend.wait(0, 5) == 1
         with pytest.raises(errors.BackendRefused):
             RecordStore(open_backend(f'{address}?prefix=nova'), 'paris')
         with pytest.raises(errors.GeoError) as caught:
@@ -332,13 +332,13 @@ def test_p4_a_restored_sqlite_file_begins_a_new_life(tmp_path):
     store = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
     store.update('image', 'i', lambda present: {'name': 'x'})
     first = store.incarnation
-    store.engine._query(f"VACUUM INTO '{tmp_path}/backup'")
+    store.backend._query(f"VACUUM INTO '{tmp_path}/backup'")
     for number in range(40):
         store.update('image', f'i{number}', lambda present: {'name': 'x'})
-    store.engine.close()
+    store.backend.close()
     again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
     assert again.incarnation == first  # a plain restart
-    again.engine.close()
+    again.backend.close()
     # Put back into the very same file: only its numbers tell.
     for end in ('-wal', '-shm'):
         if os.path.exists(f'{path}{end}'):
@@ -347,12 +347,12 @@ def test_p4_a_restored_sqlite_file_begins_a_new_life(tmp_path):
     again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
     assert again.incarnation != first
     second = again.incarnation
-    again.engine.close()
+    again.backend.close()
     # Another file in its place.
     os.replace(tmp_path / 'backup', path)
     again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
     assert again.incarnation not in (first, second)
-    again.engine.close()
+    again.backend.close()
 
 
 class Silent:
@@ -374,9 +374,9 @@ def test_a_paused_riak_node_is_passed_over_and_then_avoided():
             store.update('image', f'i{number}', lambda present: {'name': 'x'})
         assert len(list(store.list('image'))) == 5
         assert [
-            node.bad_until > 0 for node in store.engine._cluster.nodes
+            node.bad_until > 0 for node in store.backend._cluster.nodes
         ] == [True, False]
-        store.engine.close()
+        store.backend.close()
 
 
 def test_a_riak_node_that_goes_away_is_503_until_it_is_back():

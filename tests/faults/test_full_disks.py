@@ -79,7 +79,7 @@ def test_p3_on_a_full_disk_metadata_can_still_be_deleted(disk):
     )
     assert store.merge(gone)
     assert free_space.free(folder) > 0
-    store.engine.close()
+    store.backend.close()
 
 
 def large(rng, count):
@@ -119,7 +119,7 @@ def test_p1_a_site_begins_anew_only_if_what_it_gets_has_room(disk, rng):
     begun, peer = [], Marked(large(rng, 400))
 
     def check(count, size):
-        limits.check_free_space(store.engine, count, size)
+        limits.check_free_space(store.backend, count, size)
 
     with pytest.raises(errors.DiskFull, match='--export'):
         bootstrap.run(store, peer, begun.append, folder=str(folder))
@@ -131,7 +131,7 @@ def test_p1_a_site_begins_anew_only_if_what_it_gets_has_room(disk, rng):
     (folder / 'something else').unlink()
     bootstrap.run(store, peer, begun.append, check_room=check)
     assert begun and store.get('image', 'i399')
-    store.engine.close()
+    store.backend.close()
 
 
 def test_p8_a_full_disk_without_a_limit_is_made_room_on(

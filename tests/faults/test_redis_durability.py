@@ -163,7 +163,7 @@ def test_p1_a_server_started_again_with_other_settings_gets_no_write(
         with pytest.raises(errors.BackendUnavailable, match='allkeys-lfu'):
             store.update('image', 'i', lambda present: {'name': 'y'})
         assert store.get('image', 'i')
-        store.engine.close()
+        store.backend.close()
 
 
 def test_p1_settings_that_may_not_be_read_are_allowed_by_name():
@@ -237,10 +237,10 @@ def test_p4_a_redis_that_was_emptied_while_it_ran_begins_a_new_life():
     with running('alone') as server:
         store = RecordStore(open_backend(server.url), 'paris')
         store.update('image', 'i', lambda present: {'name': 'x'})
-        first, token = store.incarnation, store.engine.get('image/i').token
+        first, token = store.incarnation, store.backend.get('image/i').token
         server.client().flushall()
         store.update('image', 'i', lambda present: {'name': 'new'})
         assert store.incarnation != first
         assert set(store.get('image', 'i').context) == {store.incarnation}
-        assert store.engine.get('image/i').token != token
-        store.engine.close()
+        assert store.backend.get('image/i').token != token
+        store.backend.close()

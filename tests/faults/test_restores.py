@@ -84,13 +84,13 @@ def test_p4_no_number_is_given_twice_after_a_restore(tmp_path, way, writes):
     folder = tmp_path / 'data'
     store = opened(folder)
     write(store)
-    store.engine.close()
+    store.backend.close()
     kept = contents(folder)
     store = opened(folder)
     first = store.incarnation
     for number in range(writes):
         write(store, f'i{number}')
-    store.engine.close()
+    store.backend.close()
     way(folder, kept)
     again = opened(folder)
     assert again.incarnation != first
@@ -98,7 +98,7 @@ def test_p4_no_number_is_given_twice_after_a_restore(tmp_path, way, writes):
     # Nobody else is known who may have more: nothing to wait for.
     assert not again.stale_reason
     second = again.incarnation
-    again.engine.close()
+    again.backend.close()
     assert opened(folder).incarnation == second  # a plain restart
 
 
@@ -111,7 +111,7 @@ def test_p4_one_backup_is_put_back_again_and_again(tmp_path, way, writes):
     folder = tmp_path / 'data'
     store = opened(folder)
     write(store)
-    store.engine.close()
+    store.backend.close()
     kept = contents(folder)
     names, given = set(), set()
     for _ in range(4):
@@ -122,7 +122,7 @@ def test_p4_one_backup_is_put_back_again_and_again(tmp_path, way, writes):
             (dot,) = write(store, f'i{number}').context.items()
             assert dot not in given
             given.add(dot)
-        store.engine.close()
+        store.backend.close()
         way(folder, kept)
 
 
@@ -131,10 +131,10 @@ def test_p4_a_redis_that_was_put_back_twice(tmp_path, while_open):
     url = engines.url('redis', tmp_path)
     store = RecordStore(open_backend(url), 'paris')
     write(store)
-    server, given = store.engine._runner.client.server(), set()
+    server, given = store.backend._runner.client.server(), set()
     kept = {
         name: server.dump(name)
-        for name in server.keys(f'{store.engine._base}*')
+        for name in server.keys(f'{store.backend._base}*')
     }
     for turn, writes in enumerate((5, 0, 2)):
         for number in range(writes):
@@ -142,13 +142,13 @@ def test_p4_a_redis_that_was_put_back_twice(tmp_path, while_open):
             (dot,) = store.get('image', f'n{number}').fields['name']
             assert dot not in given, turn
             given.add(dot)
-        server.delete(*server.keys(f'{store.engine._base}*'))
+        server.delete(*server.keys(f'{store.backend._base}*'))
         for name, value in kept.items():
             server.restore(name, 0, value)
         if not while_open:
-            store.engine.close()
+            store.backend.close()
             store = RecordStore(open_backend(url), 'paris')
-    store.engine.close()
+    store.backend.close()
 
 
 def test_p4_a_disk_that_was_put_back_while_the_host_was_down(
@@ -159,12 +159,12 @@ def test_p4_a_disk_that_was_put_back_while_the_host_was_down(
     store = opened(folder)
     write(store)
     first = store.incarnation
-    store.engine.close()
+    store.backend.close()
     kept = contents(folder)
     store = opened(folder)
     for number in range(5):
         write(store, f'i{number}')
-    store.engine.close()
+    store.backend.close()
     put_back_in_place(folder, kept)
     for path in os.scandir(fence.DEFAULT_DIRECTORY):
         os.unlink(path)
@@ -173,7 +173,7 @@ def test_p4_a_disk_that_was_put_back_while_the_host_was_down(
     assert again.incarnation != first
     assert again.vector() == {first: 1, again.incarnation: 1}
     second = again.incarnation
-    again.engine.close()
+    again.backend.close()
     assert opened(folder).incarnation == second
 
 
@@ -182,7 +182,7 @@ def test_p4_a_host_that_came_up_again_writes_at_once(tmp_path, monkeypatch):
     store = opened(tmp_path)
     store.advance({'rennes.1': 4})
     write(store)
-    store.engine.close()
+    store.backend.close()
     monkeypatch.setattr(fence, 'boot_id', lambda: 'next-boot')
     again = opened(tmp_path)
     assert again.incarnation != store.incarnation
@@ -231,20 +231,20 @@ def test_p4_a_redis_that_was_put_back(tmp_path, while_open):
     for number in range(9):
         write(store, f'i{number}')
     first = store.incarnation
-    store.engine._runner.client.server().hset(
-        f'{store.engine._base}:n', 'put', 4
+    store.backend._runner.client.server().hset(
+        f'{store.backend._base}:n', 'put', 4
     )
     if not while_open:
-        store.engine.close()
+        store.backend.close()
         store = RecordStore(open_backend(url), 'paris')
         with pytest.raises(errors.SiteStale):
             write(store, 'new')
-        store.insist()
+        store.force_writes()
     write(store, 'new')
     (dot,) = store.get('image', 'new').fields['name']
     assert dot[0] == store.incarnation != first
     assert store.stale_reason
-    store.engine.close()
+    store.backend.close()
 
 
 def test_p4_without_a_place_for_the_fence_each_start_takes_a_new_name(
@@ -321,14 +321,14 @@ def gossip(made):
 
 def roll_back(store, kept):
     """Put everything back, memory and fence too: nothing here can tell."""
-    vars(store.engine).update(copy.deepcopy(kept))
+    vars(store.backend).update(copy.deepcopy(kept))
 
 
 def snapshot(store):
     return copy.deepcopy(
         {
             name: value
-            for name, value in vars(store.engine).items()
+            for name, value in vars(store.backend).items()
             if name != '_lock'
         }
     )
@@ -500,7 +500,7 @@ def test_p3_an_operator_lets_a_site_write_that_reaches_nobody(tmp_path):
     again = opened(tmp_path)
     with pytest.raises(errors.SiteStale):
         write(again)
-    store.insist()  # another process: the command
+    store.force_writes()  # another process: the command
     write(again)
     assert again.stale_reason
     # Until somebody is reached.

@@ -125,7 +125,7 @@ def test_p4_followers_hear_of_what_comes_late(riak, monkeypatch):
         other = RecordStore(engine(riak, 1), 'rennes')
         other.update('image', 'late', lambda present: {'name': 'y'})
     assert not list(store.newer(cursor)), 'the clock was not behind'
-    store._followed._next_pass = 0  # minutes later
+    store._change_feed._next_pass = 0  # minutes later
     assert [record.id for record in store.newer(cursor)] == ['late']
     assert not list(store.newer(cursor))
 

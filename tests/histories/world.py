@@ -202,7 +202,7 @@ class World:
                 yield self
             finally:
                 for site in self.sites.values():
-                    site.records.engine.close()
+                    site.records.backend.close()
 
     def _uuid(self) -> uuid.UUID:
         return uuid.UUID(int=self._rng.getrandbits(128), version=4)
@@ -234,7 +234,7 @@ class World:
         number = peers.born(frame)
         if number in self.model.things and (
             path != '/v1/states'
-            or self.sites[to].records.engine.get(peers.key(frame)) is not None
+            or self.sites[to].records.backend.get(peers.key(frame)) is not None
         ):
             self.model.sent(source, to, number)
 
@@ -361,12 +361,12 @@ class World:
 
         with contextlib.suppress(errors.SiteRetired):
             bootstrap.run(site.records, peer, begin)
-        site.open(site.records.engine)
+        site.open(site.records.backend)
         return {number for number in put_aside if number is not None}
 
     # -- backups ------------------------------------------------------------
     def back_up(self, name: str) -> None:
-        engine = self.at(name).records.engine
+        engine = self.at(name).records.backend
         if self.folder:
             folder = self.folder / f'{name}-{self._uuid()}'
             engine._query('PRAGMA wal_checkpoint(TRUNCATE)')
@@ -390,7 +390,7 @@ class World:
             as by a snapshot of the disk
         """
         site, (kept, known) = self.at(name), self.backups[name]
-        engine = site.records.engine
+        engine = site.records.backend
         if self.folder:
             engine.close()
             _put_back(kept, self.folder / name, how)

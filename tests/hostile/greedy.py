@@ -30,16 +30,16 @@ def running(seed=0, names=SITES):
 
 def bound(site, given):
     """Give a site other limits than the defaults."""
-    site.records._bounds = WriteLimiter(site.records.engine, given)
+    site.records._limiter = WriteLimiter(site.records.backend, given)
 
 
 @contextlib.contextmanager
 def unbounded(site):
     """Write as a site could that had no limits."""
-    kept = site.records._bounds
+    kept = site.records._limiter
     bound(site, UNBOUNDED)
     yield
-    site.records._bounds = kept
+    site.records._limiter = kept
 
 
 def create(site, project=GREEDY, **values):

@@ -90,7 +90,7 @@ def test_p4_lies_about_rounds_hold_nothing_up(met, lie):
     made = write(paris, 7)
     for _ in range(4):
         talk(met)
-    assert paris.records.is_passed(made) and rennes.records.is_passed(made)
+    assert paris.records.is_stable(made) and rennes.records.is_stable(made)
     assert not [
         sync.error for sync in paris.agent.syncs.values() if sync.error
     ]

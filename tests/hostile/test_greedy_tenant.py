@@ -393,7 +393,7 @@ def test_an_oversized_record_is_read_by_commands_too(tmp_path):
     reader = read_only.open_reader(f'sqlite:///{tmp_path}/a.db', 'local')
     assert 'image/i' in {record.key for record in reader.everything()}
     assert not reader.unreadable
-    reader.engine.close()
+    reader.backend.close()
 
 
 # -- generated ----------------------------------------------------------------

@@ -217,12 +217,12 @@ def test_p4_what_a_site_has_seen_it_says_itself(met):
     nantes.lies['/v1/round'] = lie
     pull(nantes.records, nantes.agent.syncs['paris'].peer)
     exchange(paris.agent.syncs['nantes'])
-    assert paris.records.is_passed(made), 'it was told so'
+    assert paris.records.is_stable(made), 'it was told so'
     exchange(paris.agent.syncs['rennes'])
-    assert not paris.records.is_passed(made)
+    assert not paris.records.is_stable(made)
     nantes.lies.clear()
     talk()
-    assert paris.records.is_passed(made)
+    assert paris.records.is_stable(made)
     is_well(paris, rennes, 1)
 
 

@@ -265,7 +265,7 @@ def test_p8_metadata_that_is_older_than_the_store_frees_nothing(sites):
     paris = sites[0]
     data = data_of(500_000)
     manifest = paris.create(data)
-    paris.records.engine.reset()  # as restored from before the image was
+    paris.records.backend.reset()  # as restored from before the image was
     for _ in range(3):
         paris.agent.chunks.collector.collect()
     assert whole(paris, manifest)
@@ -317,8 +317,8 @@ def test_restored_data_takes_a_new_incarnation(sites):
     paris.agent.exchange.written()
     wait(lambda: rennes.records.get('image', IMAGE))
     before = paris.records.incarnation
-    paris.records.engine.reset()
-    paris.records.engine.put('local/identity', before.encode(), None, ())
+    paris.records.backend.reset()
+    paris.records.backend.put('local/identity', before.encode(), None, ())
     wait(lambda: paris.records.incarnation != before)
     wait(lambda: paris.records.get('image', IMAGE))
 
@@ -330,7 +330,7 @@ def test_p9_an_audit_brings_back_what_the_index_lost_and_status_says_so(
     paris.connect([])
     for id in 'abcd':
         paris.records.create('image', id, lambda present: {'name': 'x'})
-    engine = paris.records.engine
+    engine = paris.records.backend
     for positions in engine._indexes.values():
         positions[:] = [each for each in positions if each[1] != 'image/b']
     del engine._entries['image/c']

@@ -48,7 +48,7 @@ def asked(site, monkeypatch):
 
 def lose_and_heal(site, upkeep):
     for number in (3, 7):
-        site.records.engine.delete(f'image/{number}')
+        site.records.backend.delete(f'image/{number}')
     assert upkeep.audit() and upkeep.last.merged == 2
     assert all(site.records.get('image', f'{n}') for n in range(40))
 

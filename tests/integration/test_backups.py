@@ -302,7 +302,7 @@ def test_p1_a_restore_that_is_cut_off_is_repeated(paris, monkeypatch):
         if list((paris.folder / 'chunks').glob('packs/*.pack')):
             with pytest.raises(errors.StoreUnusable, match='rebuild-index'):
                 paris.open()
-            paris.records.engine.close()
+            paris.records.backend.close()
         paris.restore()
         assert left(paris) == before
     monkeypatch.undo()
@@ -326,7 +326,7 @@ def test_p1_the_site_writes_nothing_before_all_records_are_here(
     paris.records = paris.open_records()
     with pytest.raises(errors.SiteStale, match='run it again'):
         paris.records.create('image', OTHER, lambda present: {'name': 'x'})
-    paris.records.engine.close()
+    paris.records.backend.close()
     paris.restore()
     paris.records.create('image', OTHER, lambda present: {'name': 'x'})
 
@@ -493,7 +493,7 @@ def test_p1_commands_back_up_a_running_node_and_restore_it(paris, tmp_path):
     records = paris.open_records()
     paris.lose()
     assert f'(process {os.getpid()}) has' in run('restore', ok=False)
-    records.engine.close()
+    records.backend.close()
     assert run('restore')['images'] == 1
     paris.open()
     assert left(paris) == before

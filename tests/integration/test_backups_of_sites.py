@@ -20,7 +20,7 @@ def sites():
 
 
 def save(sites, name, folder):
-    reader = BackendReader(sites[name].engine, name)
+    reader = BackendReader(sites[name].backend, name)
     backups.create(folder, name, f'{name}/{name}', reader, None)
 
 

@@ -209,4 +209,4 @@ def test_p1_the_command_keeps_what_it_can_not_put_aside(sites, tmp_path):
     assert [one.key for one in quarantine.list_entries(made)] == ['image/z']
     (kept,) = record_files.read(str(there))[1]
     assert kept.id == 'alone'
-    made.engine.close()
+    made.backend.close()

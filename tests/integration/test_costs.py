@@ -102,7 +102,7 @@ class Node:
 
     def close(self):
         self.store.close()
-        self.records.engine.close()
+        self.records.backend.close()
 
 
 @pytest.fixture
@@ -421,7 +421,7 @@ def test_p8_an_unreadable_image_keeps_no_other_from_being_settled(tmp_path):
     for number in range(3):
         node.create(number, bytes([number]) * 20_000)
     node.agent.storage.follower.once()
-    node.records.engine._query(
+    node.records.backend._query(
         'UPDATE entries SET value = ? WHERE key = ?',
         (b'', f'image/{image_id(0)}'),
     )

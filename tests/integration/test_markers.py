@@ -137,8 +137,8 @@ def test_p4_a_live_copy_goes_by_the_evidence_of_a_marker(sites):
     meet(sites)
     rennes = sites['rennes'].records
     stale = codec.decode(
-        rennes.engine.get(f'image/{ID}').values[0],
-        rennes.engine.get(f'image/{ID}').stamp,
+        rennes.backend.get(f'image/{ID}').values[0],
+        rennes.backend.get(f'image/{ID}').stamp,
     )
     delete(sites['paris'], ID)
     meet(sites)
@@ -147,10 +147,10 @@ def test_p4_a_live_copy_goes_by_the_evidence_of_a_marker(sites):
     assert not rennes.is_marked(f'image/{ID}', Creation(1, 'x', 'other'))
     assert not rennes.is_marked('image/unknown', stale.creation)
     # An older copy of rennes, changed before anything was compared.
-    rennes.engine.put(
+    rennes.backend.put(
         f'image/{ID}',
         codec.encode(stale),
-        rennes.engine.get(f'image/{ID}').token,
+        rennes.backend.get(f'image/{ID}').token,
         index_terms.of(stale),
     )
     rennes.update('image', ID, lambda present: {'name': 'patched'})
@@ -228,7 +228,7 @@ def buried(store, id=ID, owner='p'):
             },
         },
     )
-    entry = store.engine.get(f'image/{id}')
+    entry = store.backend.get(f'image/{id}')
     assert store.compact_tombstone(
         store.state(f'image/{id}', entry), entry.token
     )
@@ -282,7 +282,7 @@ def test_every_engine_keeps_markers(name, tmp_path):
     assert list(store.get_keys([f'image/{id}' for id in ids])) == []
     (found,) = store.states([f'image/{ids[1]}'])
     assert store.is_marked(found.key, found.creation)
-    store.engine.close()
+    store.backend.close()
 
 
 @pytest.mark.long
@@ -309,11 +309,11 @@ def test_a_marker_is_small(tmp_path):
                 store.compact_tombstone(*each)
                 for each in list(store.tombstones(1 << 60))
             )
-        with store.engine._transaction():
+        with store.backend._transaction():
             pass
-        store.engine._query(f"VACUUM INTO '{path}.packed'")
+        store.backend._query(f"VACUUM INTO '{path}.packed'")
         sizes[kind] = os.path.getsize(f'{path}.packed')
-        store.engine.close()
+        store.backend.close()
     print(
         {
             kind: (size - sizes['nothing']) / 1000

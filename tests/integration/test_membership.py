@@ -47,7 +47,7 @@ def test_p4_an_audit_heals_a_damaged_database(sites):
     for number in range(50):
         create(sites['paris'], f'i{number}', name='x')
     meet(sites)
-    engine = sites['rennes'].records.engine
+    engine = sites['rennes'].records.backend
     engine.delete('image/i7')
     engine.put('image/i9', b'\1broken', engine.get('image/i9').token, ())
     assert sync(sites, 'rennes', 'paris') == 0  # vectors agree
@@ -110,7 +110,7 @@ def test_p4_a_restored_backup_does_not_bring_back_what_was_forgotten(sites):
     meet(sites)
     rennes = sites['rennes'].records
     kept = {
-        key: rennes.engine.get(key)
+        key: rennes.backend.get(key)
         for key in ('image/i', 'local/rennes/vector')
     }
     delete(sites['nantes'], 'i')
@@ -120,14 +120,16 @@ def test_p4_a_restored_backup_does_not_bring_back_what_was_forgotten(sites):
     from glance_geo.db.records import index_terms
 
     record = codec.decode(kept['image/i'].values[0], kept['image/i'].stamp)
-    rennes.engine.put(
+    rennes.backend.put(
         'image/i',
         codec.encode(record),
-        rennes.engine.get('image/i').token,
+        rennes.backend.get('image/i').token,
         index_terms.of(record),
     )
     at = 'local/rennes/vector'
-    rennes.engine.put(at, kept[at].values[0], rennes.engine.get(at).token, ())
+    rennes.backend.put(
+        at, kept[at].values[0], rennes.backend.get(at).token, ()
+    )
     meet(sites)
     assert sites['paris'].records.get('image', 'i') is None
     assert compare(sites, 'paris', 'rennes', 'nantes') == (0, 0)

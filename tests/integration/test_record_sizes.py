@@ -102,7 +102,7 @@ def test_what_is_at_the_bound_or_merged_beyond_it_can_be_got_rid_of(
 ):
     api.DataAPI(
         RecordStore(
-            data_api.records.engine,
+            data_api.records.backend,
             'local',
             limits=limits.Limits(2 * size, 2 * size, 0),
         ),

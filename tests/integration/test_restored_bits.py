@@ -97,7 +97,7 @@ def test_p8_of_an_image_that_all_have_forgotten_nothing_stays(paris):
     paris.create(IMAGE, data_of(400_000))
     paris.create(OTHER, data_of(400_000, 2))
     paris.delete(IMAGE)
-    entry = paris.records.engine.get(f'image/{IMAGE}')
+    entry = paris.records.backend.get(f'image/{IMAGE}')
     assert paris.records.compact_tombstone(
         paris.records.get('image', IMAGE), entry.token
     )

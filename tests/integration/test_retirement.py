@@ -180,7 +180,7 @@ def at_site(site, tmp_path):
     site.agent.contacts.standing.marker = tmp_path / retired_path(path)
     node_agent = LocalAgent(path)
     made = api.load('memory://', site=site.name, node_agent=node_agent)
-    made.records.engine = site.records.engine
+    made.records.backend = site.records.backend
     made.records._writer = site.records._writer
     return made
 
@@ -236,7 +236,7 @@ def test_p4_a_retired_site_learns_it_and_takes_no_more_writes(sites, tmp_path):
     # It is taken back.
     taken_back(sites)
     nantes = sites['nantes'].records
-    nantes.engine.reset()
+    nantes.backend.reset()
     nantes.renew_incarnation()
     bootstrap.run(nantes, client(sites, 'nantes', 'paris'))
     sites['nantes'].agent.contacts.standing.mark()
@@ -254,7 +254,7 @@ def test_p4_a_peer_that_is_behind_does_not_retire_a_site_again(
     meet(sites, 'paris', 'rennes')
     taken_back(sites)
     nantes = sites['nantes'].records
-    nantes.engine.reset()
+    nantes.backend.reset()
     nantes.renew_incarnation()
     bootstrap.run(nantes, client(sites, 'nantes', 'paris'))
     with pytest.raises(errors.SiteRetired):  # rennes has not heard of it

@@ -30,7 +30,7 @@ def store(request, tmp_path):
         open_backend(engines.url(request.param, str(tmp_path))), 'paris'
     )
     yield made
-    made.engine.close()
+    made.backend.close()
 
 
 def dropped(store, kind='image'):

@@ -80,7 +80,7 @@ def test_p4_a_damaged_row_is_removed_nowhere_and_comes_back(
     (kept,) = made[0].list_quarantine()
     assert (kept.kind, kept.key) == ('damaged', 'image/i')
     for store in made:
-        store.engine.close()
+        store.backend.close()
 
 
 @pytest.mark.parametrize('how', DAMAGES)
@@ -132,7 +132,7 @@ def test_p4_a_forgotten_row_is_asked_back_and_never_removed_elsewhere():
     for count in (2, 3):
         made = sites(count)
         good = made[1].get('image', 'i')
-        made[0].engine.delete('image/i')
+        made[0].backend.delete('image/i')
         for to, source in itertools.permutations(made, 2):
             anti_entropy.audit(to, Peer(source))
         assert [store.get('image', 'i') for store in made] == [good] * count
@@ -145,7 +145,7 @@ def test_p4_two_against_two_is_settled_by_what_there_is():
     for to, source in itertools.permutations(made, 2):
         pull(to, Peer(source))
     for store in made[2:]:
-        store.engine.delete('image/i')
+        store.backend.delete('image/i')
     for to, source in itertools.permutations(made, 2):
         anti_entropy.audit(to, Peer(source))
     assert all(store.get('image', 'i') for store in made)
@@ -162,7 +162,7 @@ def test_p4_tombstones_wait_while_a_sites_record_can_not_be_read():
     with pytest.raises(errors.RecordCorrupt, match='nantes'):
         list(paris.sites())
     with pytest.raises(errors.RecordCorrupt, match='nantes'):
-        paris.is_passed(paris.get('site', 'paris'))
+        paris.is_stable(paris.get('site', 'paris'))
 
 
 def test_p4_tombstones_wait_for_a_site_that_the_index_lost():
@@ -175,13 +175,13 @@ def test_p4_tombstones_wait_for_a_site_that_the_index_lost():
     stability_rounds.exchange(paris, Peer(rennes))
     paris.update('image', 'i', lambda present: {'name': 'x'})
     image = paris.get('image', 'i')
-    assert not paris.is_passed(image)
-    for positions in paris.engine._indexes.values():
+    assert not paris.is_stable(image)
+    for positions in paris.backend._indexes.values():
         positions[:] = [each for each in positions if each[1] != 'site/rennes']
-    assert not paris.is_passed(image)
+    assert not paris.is_stable(image)
     pull(rennes, Peer(paris))
     stability_rounds.exchange(paris, Peer(rennes))
-    assert paris.is_passed(image)
+    assert paris.is_stable(image)
 
 
 def test_p8_locations_of_an_unreadable_image_are_not_given_up():
@@ -234,7 +234,7 @@ def test_p4_a_damaged_vector_claims_nothing(name, value):
     paris, rennes = sites(2)
     stability_rounds.exchange(rennes, Peer(paris))
     at = f'local/rennes/{name}'
-    rennes.engine.put(at, value, rennes.engine.get(at).token, ())
+    rennes.backend.put(at, value, rennes.backend.get(at).token, ())
     before = rennes.vector()
     assert includes(rennes.vector(), {rennes.incarnation: 0})
     pull(rennes, Peer(paris))
@@ -306,9 +306,9 @@ def test_p8_locations_of_an_image_that_the_index_lost_are_not_given_up(noted):
         },
     )
     if not noted:  # by an earlier version, or damaged since
-        paris.engine.delete('local/paris/moved')
+        paris.backend.delete('local/paris/moved')
         paris.check_index()
-    for positions in paris.engine._indexes.values():
+    for positions in paris.backend._indexes.values():
         positions[:] = [each for each in positions if each[1] != aside.key]
     assert aside in paris.images_of('i')
     assert paris.check_index().missing_entries == [aside.key]

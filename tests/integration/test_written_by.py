@@ -384,7 +384,7 @@ def test_p3_what_can_not_be_meant_goes_too(kind, beside):
     good = paris.records.get(*key.split('/', 1))
     for field in good.fields:
         for junk in JUNK:
-            paris.records.engine.delete(key)
+            paris.records.backend.delete(key)
             paris.records.merge(
                 write(good, 'nantes.1', 1 << 50, {field: junk}, 7)
             )

@@ -187,7 +187,9 @@ class Convergence(RuleBasedStateMachine):
     @rule(site=some_site)
     def back_up(self, site):
         site = self.at(site)
-        self.backups[site] = snapshot(self.sites[site].engine, self.urls[site])
+        self.backups[site] = snapshot(
+            self.sites[site].backend, self.urls[site]
+        )
 
     @rule(site=some_site)
     def restore(self, site):
@@ -199,7 +201,7 @@ class Convergence(RuleBasedStateMachine):
         self.open(
             site,
             restored(
-                self.sites[site].engine, self.urls[site], self.backups[site]
+                self.sites[site].backend, self.urls[site], self.backups[site]
             ),
         )
 
@@ -237,7 +239,7 @@ class Convergence(RuleBasedStateMachine):
         with contextlib.suppress(errors.SiteStale):
             membership.admit(self.sites[source], site, source)
         self.backups.pop(site, None)
-        store.engine.reset()
+        store.backend.reset()
         store.renew_incarnation()
         # A source that went backwards lets nobody in before it caught up:
         # its agent answers 503, and the operator tries again.
@@ -282,7 +284,7 @@ class Convergence(RuleBasedStateMachine):
             self.check_indexes()
         finally:
             for store in self.sites.values():
-                store.engine.close()
+                store.backend.close()
             shutil.rmtree(self.folder, ignore_errors=True)
 
     def heal(self):

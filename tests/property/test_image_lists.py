@@ -297,7 +297,7 @@ def many():
     store = RecordStore(engine, 'local')
     # What a project has is counted anew every ten seconds: no call here is to
     # meet that by chance.
-    store._bounds._now = lambda: 0.0
+    store._limiter._now = lambda: 0.0
     data_api = DataAPI(store, NoAgent())
     for number in range(20_000):
         mine = number % 1000 == 7

@@ -90,7 +90,7 @@ def test_p4_siblings_keep_every_value_whatever_replicas_answer(seed):
 
         store.update('image', 'i', change)
         superseded.update(seen)
-        counter = store._writer._memories.get()._counter
+        counter = store._writer._states.get()._counter
         told[store.incarnation, counter] = (field, number)
     found = {}
     for _ in range(3):  # reads unite siblings, and what moved aside
@@ -104,4 +104,4 @@ def test_p4_siblings_keep_every_value_whatever_replicas_answer(seed):
         if dot not in found and dot not in superseded
     }
     assert not lost, (seed, lost)
-    plain.engine.close()
+    plain.backend.close()

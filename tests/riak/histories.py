@@ -136,7 +136,7 @@ class Histories:
             else:
                 self._call(what, self._rng.randrange(len(self._sites)))
         self._recover()
-        engine = self._sites[0].records.engine
+        engine = self._sites[0].records.backend
         keys = [f'image/{id}' for id in self._images]
         until(lambda: not engine.propagate(keys), what='all copies')
         for site in range(len(self._sites)):
@@ -327,7 +327,7 @@ class Histories:
     def _wait(self):
         """Let the time pass for which engines avoid what failed."""
         for site in self._sites:
-            cluster = site.records.engine._clusters.get()
+            cluster = site.records.backend._clusters.get()
             cluster.no_lists_until = 0
             for node in cluster.nodes:
                 node.bad_until = 0

@@ -48,7 +48,7 @@ class Nantes:
         bootstrap.run(made, client(sites, 'nantes', 'paris'))
         made.create('image', 'alone', lambda present: {'name': 'mine'})
         made.add_to_quarantine('damaged', 'image/z', 'a test', b'\1z')
-        made.engine.close()
+        made.backend.close()
         meet(sites)
         retirement.retire(sites['paris'].records, 'nantes', 'paris', True)
         taken_back(sites)

@@ -44,7 +44,7 @@ class Paris:
         )
 
     def close(self):
-        self.records.engine.close()
+        self.records.backend.close()
         self.store.close()
 
     def lose(self):
@@ -86,7 +86,7 @@ class Paris:
                 self.store if packs else None,
             )
         finally:
-            reader.engine.close()
+            reader.backend.close()
 
     def node(self):
         """Return the node as it is to be made anew."""
@@ -122,7 +122,7 @@ class Paris:
             )
         finally:
             if present is not None:
-                present.engine.close()
+                present.backend.close()
 
     def restore(self, merge=False):
         """Make it anew; it is closed, and opened when that is done."""

@@ -67,7 +67,7 @@ def snapshot(store):
     return copy.deepcopy(
         {
             name: value
-            for name, value in vars(store.engine).items()
+            for name, value in vars(store.backend).items()
             if name != '_lock'
         }
     )
@@ -75,8 +75,8 @@ def snapshot(store):
 
 def put_back(made, site, kept):
     """As a restore that only peers can notice."""
-    vars(made[site].engine).update(copy.deepcopy(kept))
-    made[site] = RecordStore(made[site].engine, site)
+    vars(made[site].backend).update(copy.deepcopy(kept))
+    made[site] = RecordStore(made[site].backend, site)
 
 
 def still_sent(made):

@@ -54,15 +54,15 @@ DAMAGES = {
 
 def damage(store, key, how):
     """Change a row's value behind everybody's back, its terms as they were."""
-    entry = store.engine.get(key)
+    entry = store.backend.get(key)
     value = DAMAGES[how](
         codec.encode(codec.decode(entry.values[0], entry.stamp))
     )
-    if isinstance(store.engine, MemoryBackend):
-        store.engine._entries[key] = type(entry)(
+    if isinstance(store.backend, MemoryBackend):
+        store.backend._entries[key] = type(entry)(
             (value,), entry.stamp, entry.token
         )
     else:
-        store.engine._query(
+        store.backend._query(
             'UPDATE entries SET value = ? WHERE key = ?', (value, key)
         )

@@ -65,7 +65,7 @@ class Sites:
             self.meet()
 
     def put_back(self, name, backup):
-        engine = restored(self.stores[name].engine, URL, backup)
+        engine = restored(self.stores[name].backend, URL, backup)
         self.stores[name] = RecordStore(engine, name)
 
     def check_equal(self):

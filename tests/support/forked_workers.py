@@ -103,7 +103,7 @@ def fork(how):
 
 def end(how, store, name):
     if how == 'close':
-        store.engine.close()
+        store.backend.close()
     if how in ('kill', 'threads', 'untold'):
         os.kill(os.getpid(), signal.SIGKILL)
     sys.exit(0)
@@ -114,7 +114,7 @@ def main(url, folder, how):
     store = api.load(url, 'paris').records
     if how == 'outsider':
         write(store, folder, 'outsider', 0)
-        store.engine.close()
+        store.backend.close()
         return
     if how != 'untold':
         write(store, folder, 'master', 0)
@@ -126,7 +126,7 @@ def main(url, folder, how):
             continue
         if how == 'child-close' and number == 0:
             write(store, folder, 'closing', 0)
-            store.engine.close()
+            store.backend.close()
             sys.exit(0)
         name = f'worker{number}'
         me = os.getpid()

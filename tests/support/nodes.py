@@ -146,7 +146,7 @@ class RunningNode:
         if self._store is not None:
             self._store.close()
         if self._records is not None:
-            self._records.engine.close()
+            self._records.backend.close()
         self._records = self._store = None
 
     # -- as its glance-api does -------------------------------------------

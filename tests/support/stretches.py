@@ -62,14 +62,14 @@ class Link(Peer):
 
     @contextlib.contextmanager
     def _call(self):
-        before = self.origin.engine.given
+        before = self.origin.backend.given
         self.calls += 1
         if self.left is not None:
             self.left -= 1
             if self.left < 0:
                 raise errors.Unreachable('cut off')
         yield
-        self.most = max(self.most, self.origin.engine.given - before)
+        self.most = max(self.most, self.origin.backend.given - before)
 
     @contextlib.contextmanager
     def records(self, vector, bootstrap=False, **going_on):

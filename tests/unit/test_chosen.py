@@ -68,15 +68,15 @@ def test_a_decision_goes_with_its_image():
     assert not log.is_deleted_or_expired(record) and not log.is_dead(record)
     record = log.update('placement', ID, lambda _: {replica_set.FIELD: None})
     assert log.is_deleted_or_expired(record)
-    entry = log.engine.get(f'placement/{ID}')
+    entry = log.backend.get(f'placement/{ID}')
     assert not log.compact_tombstone(
         record, entry.token
     )  # it may come back yet
     deletion = {'deletion': {'deleted': True, 'deleted_at': 1}}
     image = log.update('image', ID, lambda present: deletion)
-    assert log.compact_tombstone(image, log.engine.get(f'image/{ID}').token)
+    assert log.compact_tombstone(image, log.backend.get(f'image/{ID}').token)
     assert log.compact_tombstone(record, entry.token)
-    assert log.engine.get(f'placement/{ID}') is None
+    assert log.backend.get(f'placement/{ID}') is None
 
 
 @given(names, names, st.none() | st.sampled_from(NAMES), st.uuids().map(str))

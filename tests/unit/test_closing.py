@@ -213,7 +213,7 @@ def test_p4_what_a_retired_site_alone_has_of_a_closed_name_is_exported():
     assert [
         record.key
         for record in bootstrap.unseen(
-            made['nantes'], made['rennes'].whole_vector()
+            made['nantes'], made['rennes'].expanded_vector()
         )
     ] == ['image/a']
 
@@ -223,15 +223,15 @@ def test_p4_a_round_knows_what_was_written_while_the_vector_was_read(
 ):
     """Such a write has not seen a deletion that the vector has."""
     (paris,) = sites('paris').values()
-    beyond = paris._beyond
+    beyond = paris._gap_digests
 
     def late():
         write(paris, 'late')
         return beyond()
 
-    monkeypatch.setattr(paris, '_beyond', late)
+    monkeypatch.setattr(paris, '_gap_digests', late)
     entered = paris.join_round(None, begin=True)
-    last = paris.engine.last_number()
+    last = paris.backend.last_number()
     assert entered.wrote[paris.incarnation] == last
     assert entered.least[paris.incarnation] == last - 1
 

@@ -139,7 +139,7 @@ def test_p4_markers_of_both_sorts_come_page_by_page(ends, rng):
             )
         for record, token in list(paris.tombstones(10)):
             assert paris.compact_tombstone(record, token)
-        assert paris.engine.scan(index_terms.MARKERS_UNTIL)
+        assert paris.backend.scan(index_terms.MARKERS_UNTIL)
     expected = sorted(found.key for found in paris.markers())
     marked, came = b'', []
     while marked is not None:
@@ -214,8 +214,8 @@ def test_p4_records_that_can_not_be_read_hold_up_no_page(rng):
     (paris,) = sites(rng, 1)
     keys = sorted(record.key for record in paris.everything())
     for key in rng.sample(keys, 3 * STRETCH):
-        entry = paris.engine._entries[key]
-        paris.engine._entries[key] = type(entry)(
+        entry = paris.backend._entries[key]
+        paris.backend._entries[key] = type(entry)(
             (b'',), entry.stamp, entry.token
         )
     rennes = RecordStore(MemoryBackend(), 'rennes')

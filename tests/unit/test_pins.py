@@ -154,7 +154,8 @@ def test_p8_a_file_goes_whose_image_all_have_forgotten(site):
         },
     )
     assert records.compact_tombstone(
-        records.get('image', IMAGE), records.engine.get(f'image/{IMAGE}').token
+        records.get('image', IMAGE),
+        records.backend.get(f'image/{IMAGE}').token,
     )
     pinner.tidy_soon()
     wait(lambda: node.kept == [unknown])

@@ -56,13 +56,13 @@ def run(log, peer, own, since=0.0):
 def test_p4_an_audit_of_equal_sites_reads_no_record(rng, monkeypatch):
     paris, rennes = sites(rng, 2)
     own, link = audits.digests_of(rennes), Ranged(paris)
-    before = rennes.engine.given
+    before = rennes.backend.given
     with monkeypatch.context() as patch:
         patch.setattr(entries.incarnations, 'decode', pytest.fail)
         done = run(rennes, link, own)
     # The sites' own notes tell whether something was written since.
     assert link.calls == 1 and link.bytes < 200
-    assert link.most < 5 and rennes.engine.given - before < 5
+    assert link.most < 5 and rennes.backend.given - before < 5
     assert done.compared == len(own) == sum(1 for _ in rennes.all_states())
     assert (done.merged, done.dropped) == (0, 0)
 
@@ -90,7 +90,7 @@ def test_p4_what_differs_among_100_000_records_is_found_for_little(
         (10, 6500, 3),
     ):
         for number in range(lost):
-            rennes.engine.delete(f'image/{number}')
+            rennes.backend.delete(f'image/{number}')
             own.read_again(f'image/{number}')
         link = Ranged(paris, theirs)
         done = run(rennes, link, own)
@@ -105,7 +105,7 @@ def test_p4_an_audit_by_ranges_that_is_cut_off_goes_on_where_it_was(rng):
     every = {record.key for record in rennes.everything()}
     own, link = OwnDigests(rennes), Ranged(paris)
     for key in rng.sample(sorted(every), 30):
-        rennes.engine.delete(key)
+        rennes.backend.delete(key)
     upkeep = Upkeep(rennes, link, 60.0, 3600.0, digests=own)
     audits.in_spite_of_cuts(upkeep, link, rng, 3)
     assert {record.key for record in rennes.everything()} == every
@@ -154,20 +154,20 @@ def test_a_site_that_lacks_nearly_all_is_read_in_pieces(rng):
     paris, rennes = sites(rng, 2, records=200)
     every = {record.key for record in paris.everything()}
     for key in every:
-        rennes.engine.delete(key)
+        rennes.backend.delete(key)
     link = Ranged(paris)
     run(rennes, link, OwnDigests(rennes))
     assert {record.key for record in rennes.everything()} == every
     assert link.most <= 2 * stretches.STRETCH + 16 * 64
     for key in every:
-        paris.engine.delete(key)
+        paris.backend.delete(key)
     own, most = OwnDigests(rennes), 0
     whole = merkle_ranges.RangeAudit(rennes, Ranged(paris), own)
     own.prepare()
     while True:
-        before = rennes.engine.given
+        before = rennes.backend.given
         more = whole.step()
-        most = max(most, rennes.engine.given - before)
+        most = max(most, rennes.backend.given - before)
         if not more:
             break
     assert most <= 4 * stretches.STRETCH
@@ -280,7 +280,7 @@ def test_digests_follow_every_change(rng):
     """Written, taken in, buried and forgotten; by this process or another."""
     paris, rennes = sites(rng, 2)
     own = audits.digests_of(rennes)
-    glance = RecordStore(rennes.engine, 'rennes')
+    glance = RecordStore(rennes.backend, 'rennes')
     for _ in range(6):
         for store in (paris, glance, rennes):
             store.create(
@@ -313,7 +313,7 @@ def test_digests_are_read_again_and_tell_what_changed_on_disk(rng):
     own = OwnDigests(rennes, 3600.0, lambda: told.append(1))
     own.prepare()
     key = rng.choice(sorted(as_read(rennes)))
-    rennes.engine.delete(key)
+    rennes.backend.delete(key)
     own.prepare()
     assert key in own._tree.records('') and not told
     own.prepare(time.monotonic())
@@ -356,8 +356,8 @@ def test_digests_that_are_wrong_harm_nothing_and_heal(whose, rng):
 def test_digests_are_read_again_when_the_data_was_put_back(rng):
     paris, rennes = sites(rng, 2)
     own = audits.digests_of(rennes)
-    rennes.engine.delete(sorted(as_read(rennes))[0])
-    rennes.engine.renew_generation()
+    rennes.backend.delete(sorted(as_read(rennes))[0])
+    rennes.backend.renew_generation()
     own.prepare()
     assert own._tree.records('') == as_read(rennes)
 
@@ -382,7 +382,7 @@ def test_audits_do_not_wait_for_a_full_look(rng):
     """What the disk lost is found by the reading, not by each audit."""
     paris, rennes = sites(rng, 2)
     own = audits.digests_of(rennes)
-    before = rennes.engine.given
+    before = rennes.backend.given
     for _ in range(5):
         run(rennes, Ranged(paris), own)
-    assert rennes.engine.given - before < 25
+    assert rennes.backend.given - before < 25

@@ -282,7 +282,7 @@ def test_nothing_is_left_of_requests_for_a_deleted_image():
     for key in (f'image/{ID}', f'placement/{ID}'):
         gone = {each.key: token for each, token in log.tombstones(NOW)}
         assert log.compact_tombstone(log.get(*key.split('/')), gone[key])
-    assert log.engine.get(f'placement/{ID}') is None
+    assert log.backend.get(f'placement/{ID}') is None
 
 
 def test_what_is_due_first_comes_first():

@@ -52,7 +52,7 @@ def test_p4_what_all_have_forgotten_stays_deleted(sites, what, name):
     make(sites.api('paris'))
     sites.meet()
     assert sites.live(kind)
-    backup = snapshot(sites[name].engine, URL)
+    backup = snapshot(sites[name].backend, URL)
     delete(sites.api('paris'))
     sites.meet()
     assert not sites.live(kind)
@@ -130,7 +130,7 @@ def test_p4_a_part_that_was_deleted_stays_so(sites, part):
     make, delete, shows = PARTS[part]
     make(sites.api('paris'))
     sites.meet()
-    backup = snapshot(sites['rennes'].engine, URL)
+    backup = snapshot(sites['rennes'].backend, URL)
     assert shows(sites.api('rennes'))
     delete(sites.api('paris'))
     sites.forget()
@@ -200,7 +200,7 @@ def test_p4_a_tasks_marker_goes_when_no_state_of_it_would_show(
     """As long as the task could come back unfinished, and no longer."""
     task(sites['paris'], ID, lifetimes.TASK_DAYS - 1)
     sites.meet()
-    backup = snapshot(sites['rennes'].engine, URL)
+    backup = snapshot(sites['rennes'].backend, URL)
     sites.api('paris').task_delete(ADMIN, ID)
     assert sites.forget() == 3
     assert [len(list(store.markers())) for store in sites.stores.values()] == [
@@ -269,7 +269,7 @@ def test_a_task_that_a_marker_took_can_be_looked_at(sites):
     sites.api('paris').task_delete(ADMIN, ID)
     sites.forget()
     rennes = sites['rennes']
-    rennes.purge(f'task/{ID}', rennes.engine.get(f'task/{ID}').token)
+    rennes.purge(f'task/{ID}', rennes.backend.get(f'task/{ID}').token)
     rennes.merge(live)
     sites.compare()
     assert not sites.live('task')

@@ -203,15 +203,15 @@ def listing(records, image, manifest, owner, home='paris'):
 
 LOST = {
     'nothing': lambda records, key: None,
-    'it is damaged': lambda records, key: records.engine._entries.update(
-        {key: dataclasses.replace(records.engine.get(key), values=(b'x',))}
+    'it is damaged': lambda records, key: records.backend._entries.update(
+        {key: dataclasses.replace(records.backend.get(key), values=(b'x',))}
     ),
-    'it is lost': lambda records, key: records.engine.delete(key),
+    'it is lost': lambda records, key: records.backend.delete(key),
     'its index is lost': lambda records, key: [
         positions.__setitem__(
             slice(None), [each for each in positions if each[1] != key]
         )
-        for positions in records.engine._indexes.values()
+        for positions in records.backend._indexes.values()
     ],
 }
 
@@ -293,7 +293,7 @@ def test_p8_a_rebuild_gives_up_what_metadata_has_deleted(store, records):
         store.directory.index.unlink()
         records.compact_tombstone(
             records.get('image', IMAGE) or Record('image', IMAGE),
-            records.engine.get(f'image/{IMAGE}').token,
+            records.backend.get(f'image/{IMAGE}').token,
         )
 
 

@@ -73,6 +73,6 @@ def test_p1_decisions_on_images_that_are_there_stay(sites):
     assert end(sites) == 0
     # So does one whose image can't be read here.
     for log in sites.stores.values():
-        entry = log.engine.get(f'image/{ID}')
-        log.engine.put(f'image/{ID}', b'x', entry.token, ())
+        entry = log.backend.get(f'image/{ID}')
+        log.backend.put(f'image/{ID}', b'x', entry.token, ())
     assert end(sites) == 0

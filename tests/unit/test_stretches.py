@@ -23,7 +23,7 @@ small = stretches.small  # a fixture, of every test
 def disturb(rng, made, times):
     """Lose, damage and exchange rows, behind everybody's back."""
     for _ in range(times):
-        engine = rng.choice(made).engine
+        engine = rng.choice(made).backend
         key = rng.choice(
             [key for key in engine._entries if not key.startswith('local/')]
         )
@@ -181,7 +181,7 @@ def test_p8_what_an_index_lost_is_not_taken_for_absent(rng, each_way):
         made = sites(rng, 2)
         every = {record.key for record in made[0].everything()}
         for store in made:
-            hide(rng, store.engine)
+            hide(rng, store.backend)
         for to, source in itertools.permutations(made, 2):
             link = Link(source)
             found = anti_entropy.audit(to, link)
@@ -200,7 +200,7 @@ def test_p4_entries_that_both_sites_lost_do_not_end_an_audit(rng, each_way):
     assert len(keys) > STRETCH
     for store in made:
         for key in rng.sample(keys[:STRETCH], 3):
-            del store.engine._entries[key]
+            del store.backend._entries[key]
     id = keys[-1].partition('/')[2]
     made[0].update(kind, id, lambda present: {'name': 'newer'})
     anti_entropy.audit(made[1], Link(made[0]))

@@ -145,8 +145,8 @@ def test_a_malformed_field_is_set_aside_and_holds_up_nothing(origin):
 def test_a_corrupt_record_gives_way_to_what_another_site_has(origin, caplog):
     here = RecordStore(MemoryBackend(), 'rennes')
     pull(here, Sender(origin))
-    entry = here.engine.get('image/i')
-    here.engine.put('image/i', b'\x01broken', entry.token, ())
+    entry = here.backend.get('image/i')
+    here.backend.put('image/i', b'\x01broken', entry.token, ())
     with pytest.raises(errors.RecordCorrupt, match='image i'):
         here.get('image', 'i')
     assert here.merge(origin.get('image', 'i'))

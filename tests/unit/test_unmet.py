@@ -106,7 +106,7 @@ def test_once_it_has_heard_from_one_its_births_are_as_all(sites):
     take(lyon, 'image')
     assert lyon.get('image', ID).creation.hlc < collisions.ISOLATED_OFFSET
     # Also after a restart of its processes.
-    again = RecordStore(lyon.engine, 'lyon', has_peers=True)
+    again = RecordStore(lyon.backend, 'lyon', has_peers=True)
     again.create('image', 'other', lambda present: {'name': 'x'})
     assert (
         again.get('image', 'other').creation.hlc < collisions.ISOLATED_OFFSET

@@ -68,7 +68,7 @@ def test_p4_a_write_built_before_a_renewal_is_in_the_vector(
         tombstone_gc.collect(store, ['paris'], 0, found)
         assert (found.waiting, found.collected) == (0, 1)
     finally:
-        store.engine.close()
+        store.backend.close()
 
 
 def test_p4_writes_and_renewals_of_many_threads_stay_in_the_vector(rng):

@@ -67,7 +67,7 @@ class Node:
 
     def close(self):
         self.store.close()
-        self.records.engine.close()
+        self.records.backend.close()
 
 
 def _fill(folder, images, others, progress):

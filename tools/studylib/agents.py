@@ -178,7 +178,7 @@ class Agents:
                 records.create('image', image, creation(number))
             return time.time()
         finally:
-            records.engine.close()
+            records.backend.close()
 
     def status(self, site: str) -> dict[str, Any]:
         """Return what an agent tells of itself.

@@ -128,7 +128,7 @@ class Cloud:
                 assert isinstance(record, Record)
                 collected.merge(record)
             origins[name] = engine
-            vector[origin.incarnation] = origin.engine.last_number()
+            vector[origin.incarnation] = origin.backend.last_number()
         return origins, vector
 
     def _engine(self, ground: Ground, origin: MemoryBackend) -> LayeredEngine:

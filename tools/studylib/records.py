@@ -23,7 +23,7 @@ class SimulatedRecords(RecordStore):
     :ivar came: how many records other sites sent
     """
 
-    engine: LayeredEngine
+    backend: LayeredEngine
 
     def __init__(self, engine: LayeredEngine, site: str):
         self._found: dict[str, tuple[int, Any, Any]] = {}
@@ -32,10 +32,10 @@ class SimulatedRecords(RecordStore):
 
     def _once(self, name: str, asked: Any, find: Callable[[], _T]) -> _T:
         changes, before, found = self._found.get(name, (-1, None, None))
-        if changes != self.engine.changes or before != asked:
+        if changes != self.backend.changes or before != asked:
             found = find()
             # Finding it may have changed something.
-            self._found[name] = self.engine.changes, asked, found
+            self._found[name] = self.backend.changes, asked, found
         return found  # type: ignore[no-any-return]
 
     def merge(self, incoming: Record) -> bool:
@@ -49,8 +49,8 @@ class SimulatedRecords(RecordStore):
         find = super()._incarnations_newer_than
         return self._once('newer', than, lambda: find(than))
 
-    def _beyond(self) -> dict[str, bytes]:
-        return self._once('beyond', None, super()._beyond)
+    def _gap_digests(self) -> dict[str, bytes]:
+        return self._once('beyond', None, super()._gap_digests)
 
     def join_round(
         self, peer_round: Round | None, peer: str = '', begin: bool = False

@@ -137,7 +137,7 @@ def audits(cloud: Cloud) -> dict[str, int]:
     key = next(f'image/{each.id}' for each in site.records.list('image'))
     for name in ('same', 'one_differs'):
         if name == 'one_differs':
-            site.records.engine.delete(key)
+            site.records.backend.delete(key)
         cloud.network.forget()
         healed = sync.upkeep.healed
         sync.upkeep.audit()

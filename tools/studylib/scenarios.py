@@ -169,7 +169,7 @@ def _one_way(cloud: Cloud, writers: Writers) -> set[str]:
 def _restored(cloud: Cloud, writers: Writers) -> set[str]:
     """One site's data is put back to where it was while others write."""
     name = cloud.chance.choice(sorted(cloud.sites))
-    engine = cloud.sites[name].records.engine
+    engine = cloud.sites[name].records.backend
     backup = engine.copied()
     writers.go_on(_TROUBLE_SECONDS / 2)
     cloud.sites.pop(name).stop()

@@ -44,14 +44,14 @@ class ImageCacheCalls(DataAPICalls):
     """
 
     def _node(self, url: str) -> tuple[dict[str, Any] | None, Any]:
-        entry = self._records.engine.get(f'local/cache/{url}')
+        entry = self._records.backend.get(f'local/cache/{url}')
         if entry is None:
             return None, None
         # Any sibling is acceptable, because cache counters are only estimates.
         return msgpack.unpackb(max(entry.values)), entry.token
 
     def _store(self, url: str, node: dict[str, Any], token: Any) -> None:
-        self._records.engine.put(
+        self._records.backend.put(
             f'local/cache/{url}',
             msgpack.packb(node),
             token,
@@ -144,7 +144,7 @@ class ImageCacheCalls(DataAPICalls):
     def get_cached_nodes(self, context, image_id):
         return [
             term.decode()
-            for term, _ in self._records.engine.scan(_INDEX)
+            for term, _ in self._records.backend.scan(_INDEX)
             if image_id in self._images(term.decode())
         ]
 

@@ -108,7 +108,7 @@ class MemberCalls(DataAPICalls):
         return _format(self._membership(record, member))
 
     def _find_by_id(self, memb_id: int) -> tuple[Entry, Record, Row]:
-        for entry, record in self._records.found(
+        for entry, record in self._records.find_by_prefix(
             'image.member_id', index_terms.ordered(memb_id)
         ):
             for member in image_fields.memberships(record):

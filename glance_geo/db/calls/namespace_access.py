@@ -72,7 +72,7 @@ class NamespaceAccess:
             deleted
         :raises MetadefForbidden: the namespace is not visible to the caller
         """
-        for entry, record in self._records.found(
+        for entry, record in self._records.find_by_prefix(
             'namespace.id', index_terms.ordered(namespace_id)
         ):
             if not resolved_values(record).get('deleted'):

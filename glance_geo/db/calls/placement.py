@@ -254,7 +254,7 @@ class ImagePlacement:
         counter = DemandCounter(self._site_zones())
         return sum(
             counter.bytes(quota.from_term(term))
-            for term, _ in self._records.engine.scan(
+            for term, _ in self._records.backend.scan(
                 index_terms.replica_demand_index(owner)
             )
         )

@@ -117,7 +117,7 @@ class ResourceTypeCalls(DataAPICalls):
             type exists
         """
         keys = [f'namespace/{namespace_name}', f'resource_type/{type_name}']
-        entries = self._records.engine.get_many(keys)
+        entries = self._records.backend.get_many(keys)
         record, type_record = (
             self._records.read(key, entries[key]) if key in entries else None
             for key in keys

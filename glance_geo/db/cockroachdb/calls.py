@@ -180,7 +180,7 @@ class _Call:
                 self._singles -= 1
                 continue
             except database_errors.Committed:
-                return self._answer(arguments, options)
+                return self._read_result(arguments, options)
             except _RETRYABLE as error:
                 if context.committed or time.monotonic() > deadline:
                     events.emit(SQLEvent.FAILURE)
@@ -230,7 +230,7 @@ class _Call:
             }
         return bound.args, bound.kwargs
 
-    def _answer(
+    def _read_result(
         self, arguments: tuple[Any, ...], options: dict[str, Any]
     ) -> Any:
         bound = self._signature.bind(*arguments, **options)

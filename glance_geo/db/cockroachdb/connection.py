@@ -179,11 +179,11 @@ class Connection(extensions.connection):
         timeout.
         """
         self.used = time.monotonic()
-        return _watchdogs.get().over(
+        return _watchdogs.get().guard(
             self.fileno(), 0.0 if self._changed_schema else self.seconds
         )
 
-    def ask(self, text: str) -> Any:
+    def execute_one(self, text: str) -> Any:
         """Run an SQL statement without starting a transaction.
 
         :returns: the first row, or None if there is none

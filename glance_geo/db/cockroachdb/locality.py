@@ -48,7 +48,7 @@ class Step:
     """
 
     statement: str
-    why: str
+    reason: str
     licensed: bool = False
 
 

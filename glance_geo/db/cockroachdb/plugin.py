@@ -220,9 +220,9 @@ class CockroachDBPlugin(CreateEnginePlugin):
     def _connected(self, dbapi_connection: Any, record: Any) -> None:
         if self._ready:
             return
-        check_server(dbapi_connection.ask('SELECT version()')[0])
+        check_server(dbapi_connection.execute_one('SELECT version()')[0])
         if self._wants_certainty:
-            self._kind.certain = commits.prepare(dbapi_connection.ask)
+            self._kind.certain = commits.prepare(dbapi_connection.execute_one)
         self._ready = True
 
     @staticmethod
@@ -233,7 +233,7 @@ class CockroachDBPlugin(CreateEnginePlugin):
                 not lost
                 and time.monotonic() - dbapi_connection.used > _IDLE_SECONDS
             ):
-                dbapi_connection.ask('SELECT 1')
+                dbapi_connection.execute_one('SELECT 1')
         except Exception as error:  # reconnect after any error
             raise exc.DisconnectionError(str(error)) from error
         if lost:

@@ -146,7 +146,7 @@ class Finding:
     :ivar advice: how to fix the problem; empty if the check passed
     """
 
-    what: str
+    subject: str
     state: str
     advice: str = ''
 

@@ -27,7 +27,7 @@ class Watchdog:
         self._watches = False
 
     @contextmanager
-    def over(self, descriptor: int, seconds: float) -> Iterator[None]:
+    def guard(self, descriptor: int, seconds: float) -> Iterator[None]:
         """Shut down a socket if the ``with`` block lasts longer than
         ``seconds``.
 

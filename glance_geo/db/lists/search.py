@@ -74,7 +74,7 @@ class ImageSearch:
         marker: str | None,
     ):
         self._records = records
-        self._backend = records.engine
+        self._backend = records.backend
         self._plan = plan
         self._order = order
         self._accept = accept

@@ -77,7 +77,7 @@ class RecordSource:
         return sum(1 for _ in self._source.all_states())
 
     def close(self) -> None:
-        self._source.engine.close()
+        self._source.backend.close()
 
     def copy_to(self, target: RecordStore, step: Step) -> int:
         # Read the version vector before the records, so that it does not cover
@@ -160,7 +160,7 @@ class GlanceSource:
 
     def _reserve_deleted_ids(self, target: RecordStore) -> None:
         for id, owner in self._source.deleted_images():
-            if target.engine.get(f'image/{id}') is None:
+            if target.backend.get(f'image/{id}') is None:
                 fields = row_fields.deleted_image(
                     target.site, owner, wall_ms() * 1000
                 )

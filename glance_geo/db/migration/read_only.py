@@ -39,7 +39,7 @@ class BackendReader(RecordVectors):
     """Read-only view of the records in a metadata backend."""
 
     def _make_writer(self, fence_dir: str | None) -> Any:
-        return _NoWriter(self.engine, self.site)
+        return _NoWriter(self.backend, self.site)
 
     def vector(self) -> Context:
         seen = super().vector()
@@ -59,7 +59,7 @@ def open_reader(url: str, site: str) -> BackendReader:
         and not url.startswith('sqlite')
         and next(reader.everything(), None) is None
     ):
-        reader.engine.close()
+        reader.backend.close()
         raise errors.ConfigurationInvalid(
             f'{url.rpartition("@")[2]} contains no glance_geo metadata: '
             'check the URL'

@@ -31,7 +31,7 @@ class RecordPages(StabilityTracker):
         self, backend: MetadataBackend, site: str, fence_dir: str | None = None
     ):
         super().__init__(backend, site, fence_dir)
-        self._followed = ChangeIndexPoller()
+        self._change_feed = ChangeIndexPoller()
 
     # -- incremental replication --
     def newer(self, than: Mapping[str, int]) -> Iterator[Record | Unreadable]:
@@ -44,10 +44,12 @@ class RecordPages(StabilityTracker):
         """
         sent: set[str] = set()
         if not self.numbered:
-            for keys in self._followed.pages(self.engine, than.get(CHANGED)):
+            for keys in self._change_feed.pages(
+                self.backend, than.get(CHANGED)
+            ):
                 yield from self._states(keys)
             return
-        for index in self.engine.indexes(index_terms.SEEN):
+        for index in self.backend.indexes(index_terms.SEEN):
             peer_counter = than.get(index[len(index_terms.SEEN) :], 0)
             for _, record in self._of_index(index, peer_counter + 1, sent):
                 yield record
@@ -60,7 +62,7 @@ class RecordPages(StabilityTracker):
         batch = _BATCH
         boundary_keys: set[str] = set()
         while True:
-            page = self.engine.scan(index, start, None, False, batch)
+            page = self.backend.scan(index, start, None, False, batch)
             counters = {
                 key: int(term[:16], 16)
                 for term, key in page
@@ -96,7 +98,7 @@ class RecordPages(StabilityTracker):
         """
         # Read the vector before the records. A concurrent write is then sent
         # twice, whereas the opposite order would skip it.
-        local_vector = self.vector() if than else self.whole_vector()
+        local_vector = self.vector() if than else self.expanded_vector()
         page = RecordPage(local_vector)
         if self.numbered:
             page.records = self._page(page, Vector(than), limit, marked)
@@ -156,9 +158,9 @@ class RecordPages(StabilityTracker):
         """
         names = [
             index.removeprefix(index_terms.SEEN)
-            for index in self.engine.indexes(index_terms.SEEN)
+            for index in self.backend.indexes(index_terms.SEEN)
         ]
-        first_positions, _ = self.engine.scan_and_get(
+        first_positions, _ = self.backend.scan_and_get(
             [
                 Range(
                     index_terms.SEEN + name,
@@ -196,7 +198,7 @@ class RecordPages(StabilityTracker):
         return (
             [index_terms.CHANGED]
             if not self.numbered
-            else self.engine.indexes(index_terms.kind_index(''))
+            else self.backend.indexes(index_terms.kind_index(''))
         )
 
     def list_digests(
@@ -217,7 +219,7 @@ class RecordPages(StabilityTracker):
             False,
             limit,
         )
-        batch: Sequence[Any] = self.engine.fetch(*scan_args)
+        batch: Sequence[Any] = self.backend.fetch(*scan_args)
         record_digests = [
             RecordDigest(term, item.key, digests.digest(item))
             for (term, key, entry) in batch
@@ -226,7 +228,7 @@ class RecordPages(StabilityTracker):
         if len(batch) < limit:
             # A missing entry shortens the batch, but must not end the range
             # early.
-            batch = self.engine.scan(*scan_args)
+            batch = self.backend.scan(*scan_args)
         last = until if len(batch) < limit else batch[-1][0]
         listed_keys = {item.key for item in record_digests}
         for key in set(self.unreadable) - listed_keys:
@@ -235,7 +237,7 @@ class RecordPages(StabilityTracker):
                 index_terms.kind_index(kind) == index
                 and id.encode() > after
                 and (last is None or id.encode() <= last)
-                and self.engine.get(key) is None
+                and self.backend.get(key) is None
             ):
                 del self.unreadable[key]
         return record_digests, last
@@ -248,7 +250,7 @@ class RecordPages(StabilityTracker):
         :returns: the count and the position at which to resume, which is None
             at the end of the index
         """
-        positions = self.engine.scan(
+        positions = self.backend.scan(
             index, _position_after(after), None, False, limit
         )
         return len(positions), positions[-1][0] if len(

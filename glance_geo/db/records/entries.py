@@ -54,7 +54,7 @@ class RecordEntries:
     """
 
     def __init__(self, backend: MetadataBackend, site: str):
-        self.engine = backend
+        self.backend = backend
         self.site = site
         self.numbered = Trait.SIBLINGS not in backend.traits
         self.local_state = LocalStateStore(backend, site)
@@ -76,7 +76,7 @@ class RecordEntries:
         """Whether the metadata backend itself replicates records between
         sites.
         """
-        return Trait.REPLICATES in self.engine.traits
+        return Trait.REPLICATES in self.backend.traits
 
     # -- one record -------------------------------------------------------
     def state(self, key: str, entry: Entry) -> Record:
@@ -132,7 +132,7 @@ class RecordEntries:
         :raises RecordCorrupt, RecordTooNew: the record cannot be decoded
         """
         key = key_of(kind, id)
-        entry = self.engine.get(key)
+        entry = self.backend.get(key)
         record = None if entry is None else self.read(key, entry)
         return None if record is None or record.is_marker else record
 
@@ -141,7 +141,7 @@ class RecordEntries:
 
         The vector is empty if the record is absent or unreadable.
         """
-        entry = self.engine.get(key)
+        entry = self.backend.get(key)
         try:
             return {} if entry is None else self.state(key, entry).seen
         except UNREADABLE:
@@ -154,7 +154,7 @@ class RecordEntries:
         :param creation: identifies the record among those that have used the
             key
         """
-        entry = self.engine.get(key)
+        entry = self.backend.get(key)
         try:
             return entry is not None and deletion_markers.proves_deletion(
                 self.state(key, entry), creation
@@ -175,7 +175,7 @@ class RecordEntries:
         batches.
         """
         while True:
-            page = self.engine.fetch(index, start, stop, reverse, batch)
+            page = self.backend.fetch(index, start, stop, reverse, batch)
             yield from page
             if len(page) < batch:
                 return
@@ -189,7 +189,7 @@ class RecordEntries:
         """Yield the records at ``keys``, including parts from newer releases,
         which replication must forward.
         """
-        entries = self.engine.get_many(keys)
+        entries = self.backend.get_many(keys)
         return self._decoded(
             (key, entries[key]) for key in keys if key in entries
         )
@@ -232,18 +232,20 @@ class RecordEntries:
 
     def get_keys(self, keys: Sequence[str]) -> Iterator[Record]:
         """Yield the records at ``keys``, skipping absent and unreadable ones."""
-        entries = self.engine.get_many(keys)
+        entries = self.backend.get_many(keys)
         return self.readable(
             (key, entries[key]) for key in keys if key in entries
         )
 
-    def found(self, index: str, prefix: bytes) -> list[tuple[Entry, Record]]:
+    def find_by_prefix(
+        self, index: str, prefix: bytes
+    ) -> list[tuple[Entry, Record]]:
         """Return (entry, record) for each index term that starts with
         ``prefix``.
         """
         return [
             (entry, record)
-            for term, key, entry in self.engine.fetch(
+            for term, key, entry in self.backend.fetch(
                 index, prefix, index_terms.after(prefix)
             )
             for record in self.readable([(key, entry)])
@@ -294,7 +296,7 @@ class RecordEntries:
 
         :raises RecordCorrupt, RecordTooNew: a record cannot be decoded
         """
-        for key, entry in self.engine.entries():
+        for key, entry in self.backend.entries():
             if key.startswith(f'{kind}/'):
                 record = self.read(key, entry)
                 if not record.is_marker:
@@ -308,7 +310,7 @@ class RecordEntries:
         unvisited = set(self.unreadable)
         for record in self._decoded(
             (key, entry)
-            for key, entry in self.engine.entries()
+            for key, entry in self.backend.entries()
             if not key.startswith('local/')
         ):
             unvisited.discard(record.key)
@@ -364,7 +366,7 @@ class RecordEntries:
         }
         if present is None or index_terms.deletion_time(present) is not None:
             # A missing index entry must not cause image data to be deleted.
-            moved |= self.engine.get_many(
+            moved |= self.backend.get_many(
                 self.local_state.get('moved').get(id, [])
             )
         moved_records = (self.read(key, entry) for key, entry in moved.items())
@@ -381,7 +383,7 @@ class RecordEntries:
         """
         prefix = index_terms.ordered(id)
         return not self.replicates and bool(
-            self.engine.scan(
+            self.backend.scan(
                 'image.moved_from', prefix, index_terms.after(prefix), limit=1
             )
         )
@@ -411,9 +413,9 @@ class RecordEntries:
         """
         self._quarantine.quarantine_pruned(key, reason, value)
 
-    def pass_over(self, entry: QuarantineEntry) -> None:
+    def discard_quarantined(self, entry: QuarantineEntry) -> None:
         """Discard an entry from the quarantine."""
-        self._quarantine.pass_over(entry)
+        self._quarantine.discard_quarantined(entry)
 
     def list_quarantine(
         self, limit: int | None = None

@@ -45,7 +45,7 @@ class RecordCollector(RecordPages):
         """Free bytes on the database's disk; None if the backend is not a
         file.
         """
-        file = self.engine.file
+        file = self.backend.file
         return None if file is None else free_space.free(file)
 
     # -- garbage collection --
@@ -79,7 +79,7 @@ class RecordCollector(RecordPages):
 
     def _has_marker(self, image: str) -> bool:
         """Return True if only a deletion marker remains of an image."""
-        entry = self.engine.get(f'image/{image}')
+        entry = self.backend.get(f'image/{image}')
         try:
             return (
                 entry is not None
@@ -108,7 +108,7 @@ class RecordCollector(RecordPages):
         return (
             record.kind == 'placement'
             and self.is_deleted_or_expired(record)
-            and self.engine.get(f'image/{record.id}') is None
+            and self.backend.get(f'image/{record.id}') is None
         )
 
     def _page_of(self, report: Record) -> replica_index.IndexPage | None:
@@ -140,7 +140,7 @@ class RecordCollector(RecordPages):
             for image in page.compacted_images
         }
         remaining = set()
-        for key, entry in self.engine.get_many(list(images)).items():
+        for key, entry in self.backend.get_many(list(images)).items():
             try:
                 compacted = page.includes_report(self.state(key, entry))
             except UNREADABLE:
@@ -209,7 +209,7 @@ class RecordCollector(RecordPages):
         :returns: False if the record has changed since it was read
         """
         try:
-            self.engine.delete(key, token)
+            self.backend.delete(key, token)
         except errors.StaleToken:
             return False
         self._on_change(key)
@@ -233,7 +233,7 @@ class RecordCollector(RecordPages):
         if marker is None:
             return self.purge(record.key, token)
         try:
-            self.engine.put(
+            self.backend.put(
                 marker.key,
                 codec.encode(marker),
                 token,
@@ -252,7 +252,7 @@ class RecordCollector(RecordPages):
 
         :returns: whether the record was deleted
         """
-        entry = self.engine.get(key)
+        entry = self.backend.get(key)
         if entry is None:
             return False
         record = self.state(key, entry)

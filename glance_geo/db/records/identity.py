@@ -21,8 +21,8 @@ class Identity:
 
     incarnation: str
     generation: str
-    behind: str = ''
-    insists: bool = False
+    stale_reason: str = ''
+    writes_forced: bool = False
 
     @classmethod
     def decode(cls, value: bytes) -> Identity:
@@ -38,12 +38,12 @@ class Identity:
 
     def encode(self) -> bytes:
         """Return the stored form: space-separated fields in UTF-8."""
-        mark = _FORCED_PREFIX if self.insists else ''
+        mark = _FORCED_PREFIX if self.writes_forced else ''
         return (
-            f'{self.incarnation} {self.generation} {mark}{self.behind}'
+            f'{self.incarnation} {self.generation} {mark}{self.stale_reason}'
         ).encode()
 
     @property
-    def waits(self) -> bool:
+    def blocks_writes(self) -> bool:
         """Whether writes are blocked until the site catches up with a peer."""
-        return bool(self.behind) and not self.insists
+        return bool(self.stale_reason) and not self.writes_forced

@@ -1,13 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The index and the entries, held against each other.
+"""Finds and repairs differences between the index and the stored entries.
 
-Lists, and what is sent to other sites, are answered from an index, records
-from their entries: one that the index lost is hidden, and nobody notices.
+Listings and replication use the index, so a record that is missing from it
+would be hidden without any error.
 
-Keys fall into parts by their hash. One pass over each of the two tells of
-every part whether they agree, by the hashes of all its postings. Only where
-they do not is it looked at key by key. So memory does not grow with the
-records.
+Keys are hashed into buckets. One pass over the entries and one over the index
+compare the XOR of char bucket's postings. Only differing buckets are compared
+key by key, so memory use does not grow with the number of records.
 """
 
 import logging
@@ -26,132 +25,130 @@ from glance_geo.core.interfaces.backend import (
 
 LOG = logging.getLogger(__name__)
 
-_PARTS = 1 << 16
-# Keys, about, whose postings are kept at a time.
-_AT_ONCE = 2000
-_TOLD = 20
+_BUCKETS = 1 << 16
+# Approximate number of keys whose postings are held in memory at once.
+_BATCH_KEYS = 2000
+_MAX_LOGGED_KEYS = 20
 
 
 class Indexed(Protocol):
-    """Records with an index."""
+    """A record store whose index can be checked against indexed entries."""
 
-    engine: MetadataBackend
+    backend: MetadataBackend
 
     def terms_at(self, key: str, entry: Entry) -> tuple[Term, ...] | None:
-        """Return the terms of what is at a key; None: they are not known,
-        and what the index says must do."""
+        """Return the index terms that an entry should have; None if unknown."""
 
 
-def _part(key: str) -> int:
-    return hash(key) % _PARTS
+def _bucket(key: str) -> int:
+    return hash(key) % _BUCKETS
 
 
 def check(records: Indexed) -> IndexCheckResult:
-    """Bring the index in line with the entries; reads all of both.
+    """Scan all entries and the whole index, and repair the index.
 
-    May run beside everything else, be cut off, and be repeated.
+    Safe to run concurrently with writes, to interrupt, and to run again.
 
-    :raises EngineUnavailable: what was mended before stays so
+    :raises BackendUnavailable: the backend failed; earlier repairs are kept
     """
-    engine, done = records.engine, IndexCheckResult()
-    left = array('q', bytes(8 * _PARTS))
+    backend, result = records.backend, IndexCheckResult()
+    checksums = array('q', bytes(8 * _BUCKETS))
     unknown = set()
-    for key, entry in engine.entries():
-        done.entries += 1
+    for key, entry in backend.entries():
+        result.entries += 1
         terms = records.terms_at(key, entry)
         if terms is None:
             unknown.add(key)
             continue
-        part = _part(key)
-        for index, term in engine.postings_of(terms, entry.stamp):
-            left[part] ^= hash((index, term, key))
-    for index, term, key in engine.postings():
+        bucket = _bucket(key)
+        for index, term in backend.postings_of(terms, entry.stamp):
+            checksums[bucket] ^= hash((index, term, key))
+    for index, term, key in backend.postings():
         if key not in unknown:
-            left[_part(key)] ^= hash((index, term, key))
-    differing = [part for part, its in enumerate(left) if its]
-    together = max(1, _AT_ONCE * _PARTS // max(1, done.entries))
-    for start in range(0, len(differing), together):
-        parts = frozenset(differing[start : start + together])
-        for repair in _repairs(records, parts):
-            if engine.repair(repair):
-                _note(repair, done)
-    _tell(done)
-    return done
+            checksums[_bucket(key)] ^= hash((index, term, key))
+    differing = [bucket for bucket, xor in enumerate(checksums) if xor]
+    batch_size = max(1, _BATCH_KEYS * _BUCKETS // max(1, result.entries))
+    for start in range(0, len(differing), batch_size):
+        buckets = frozenset(differing[start : start + batch_size])
+        for repair in _repairs(records, buckets):
+            if backend.repair(repair):
+                _add_to_result(repair, result)
+    _log_result(result)
+    return result
 
 
 def _is_text(key: str) -> bool:
-    """Say whether a key can be one: of a damaged one, half a character may
-    be left."""
-    return not any('\ud800' <= each <= '\udfff' for each in key)
+    """Return False if a corrupt key contains a lone surrogate."""
+    return not any('\ud800' <= char <= '\udfff' for char in key)
 
 
-def _repairs(records: Indexed, parts: Collection[int]) -> Iterator[Repair]:
-    """Yield what is wrong with the postings of the keys of some parts.
+def _repairs(records: Indexed, buckets: Collection[int]) -> Iterator[Repair]:
+    """Yield the index repairs for the keys in the given hash buckets.
 
-    Entries are read before and after their postings: of one that changed
-    meanwhile nothing is known. What changes later the engine refuses.
+    Entries are read before and after their postings, and skipped if they
+    changed in between. The backend rejects a repair after a later change.
     """
-    engine = records.engine
-    keys = [key for key, _ in engine.entries() if _part(key) in parts]
-    found = engine.get_many(keys)
+    backend = records.backend
+    keys = [key for key, _ in backend.entries() if _bucket(key) in buckets]
+    entries = backend.get_many(keys)
     present: dict[str, set[Posting]] = {key: set() for key in keys}
-    for index, term, key in engine.postings():
-        if _part(key) in parts:
+    for index, term, key in backend.postings():
+        if _bucket(key) in buckets:
             present.setdefault(key, set()).add((index, term))
-    now = engine.get_many([key for key in present if _is_text(key)])
-    for key, its in present.items():
-        entry = found.get(key)
+    now = backend.get_many([key for key in present if _is_text(key)])
+    for key, indexed in present.items():
+        entry = entries.get(key)
         if now.get(key) != entry:
             continue
         terms = () if entry is None else records.terms_at(key, entry)
         if terms is None:
             continue
-        due = records.engine.postings_of(terms, entry.stamp if entry else 0)
-        if due != its:
+        expected = records.backend.postings_of(
+            terms, entry.stamp if entry else 0
+        )
+        if expected != indexed:
             yield Repair(
                 key,
                 entry,
-                due,
-                frozenset(its - due),
-                frozenset(due - its),
+                expected,
+                frozenset(indexed - expected),
+                frozenset(expected - indexed),
                 terms,
             )
 
 
-def _note(repair: Repair, done: IndexCheckResult) -> None:
+def _add_to_result(repair: Repair, result: IndexCheckResult) -> None:
     if repair.missing:
-        done.missing_entries.append(repair.key)
-    if repair.entry is None and _names(repair):
-        done.lost.append(repair.key)
+        result.missing_entries.append(repair.key)
+    if repair.entry is None and _is_in_kind_index(repair):
+        result.lost.append(repair.key)
     elif repair.orphans:
-        done.orphans.append(repair.key)
+        result.orphans.append(repair.key)
 
 
-def _names(repair: Repair) -> bool:
-    """Say whether the index names a record by what it is found by most: not
-    only by a posting of another one that was damaged."""
+def _is_in_kind_index(repair: Repair) -> bool:
+    """Return True if the key is in the index of its kind.
+
+    This distinguishes a lost record from another record's corrupt posting.
+    """
     kind, _, id = repair.key.partition('/')
     return (f'kind/{kind}', id.encode(errors='replace')) in repair.orphans
 
 
-def _tell(done: IndexCheckResult) -> None:
+def _log_result(result: IndexCheckResult) -> None:
     for keys, text in (
         (
-            done.missing_entries,
-            'were lacking in the index that lists '
-            'are answered from; they are in it '
-            'again',
+            result.missing_entries,
+            'were missing from the index and have been added',
         ),
         (
-            done.orphans,
-            'were in the index where they do not '
-            'belong; they are not any more',
+            result.orphans,
+            'had incorrect index entries, which have been removed',
         ),
         (
-            done.lost,
-            'were lost here, all but their place in '
-            'the index: an audit brings them back if '
-            'another site has them',
+            result.lost,
+            'were lost and remained only in the index; an audit restores '
+            'them if another site has them',
         ),
     ):
         if keys:
@@ -159,6 +156,6 @@ def _tell(done: IndexCheckResult) -> None:
                 '%d records %s: %s%s',
                 len(keys),
                 text,
-                ', '.join(map(repr, keys[:_TOLD])),
-                ', …' if len(keys) > _TOLD else '',
+                ', '.join(map(repr, keys[:_MAX_LOGGED_KEYS])),
+                ', ...' if len(keys) > _MAX_LOGGED_KEYS else '',
             )

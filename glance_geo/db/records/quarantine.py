@@ -166,7 +166,7 @@ class QuarantineStore:
                 entry.id,
                 entry.key,
             )
-            self.pass_over(entry)
+            self.discard_quarantined(entry)
         self.add(TAKEN_OUT, key, reason, value)
 
     def all(self, limit: int | None = None) -> Iterator[QuarantineEntry]:
@@ -193,7 +193,7 @@ class QuarantineStore:
             )
         )
 
-    def pass_over(self, entry: QuarantineEntry) -> None:
+    def discard_quarantined(self, entry: QuarantineEntry) -> None:
         """Discard a quarantine entry.
 
         A record rejected from a peer is remembered, so that it is not

@@ -69,14 +69,14 @@ class RecordStore(RecordCollector):
         self.changed = changed
         self._check = check
         self._may_be_isolated = has_peers
-        self._bounds = WriteLimiter(backend, limits or Limits())
+        self._limiter = WriteLimiter(backend, limits or Limits())
 
     @property
     def has_change_feed(self) -> bool:
         """Whether other nodes share the backend and ``wait`` reports their
         writes.
         """
-        return {Trait.SHARED, Trait.CHANGE_FEED} <= self.engine.traits
+        return {Trait.SHARED, Trait.CHANGE_FEED} <= self.backend.traits
 
     def wait(self, number: int, timeout: float) -> int:
         """Block until a write after sequence number ``number``, or for
@@ -84,7 +84,7 @@ class RecordStore(RecordCollector):
 
         :returns: the backend's latest sequence number
         """
-        return self.engine.wait(number, timeout)
+        return self.backend.wait(number, timeout)
 
     # -- writing ----------------------------------------------------------
     def update(
@@ -148,7 +148,7 @@ class RecordStore(RecordCollector):
             for attempt in range(_ATTEMPTS):
                 assumes_new_key = blind and attempt == 0
                 if entry is None and not assumes_new_key:
-                    entry = self.engine.get(key)
+                    entry = self.backend.get(key)
                 present = self._writer.seen(
                     key, None if entry is None else self.read(key, entry)
                 )
@@ -176,7 +176,7 @@ class RecordStore(RecordCollector):
                 after.extra = join_extra(after.extra, extra)
                 try:
                     if kind not in AGENT_KINDS:
-                        self._bounds.check(present, after, changes, entry)
+                        self._limiter.check(present, after, changes, entry)
                     validation.check_write(after, changes)
                 except (errors.GeoError, ValueError, OverflowError):
                     if not assumes_new_key:
@@ -222,7 +222,7 @@ class RecordStore(RecordCollector):
                 extra={
                     **(create or {}),
                     **collisions.replacement_entries(
-                        present, self.creation_is_passed
+                        present, self.is_creation_stable
                     ),
                 },
             )
@@ -266,7 +266,7 @@ class RecordStore(RecordCollector):
         :raises BackendUnavailable: the record could not be stored
         :raises RecordInvalid: the merged record would be invalid
         """
-        self._bounds.check_incoming(incoming)
+        self._limiter.check_incoming(incoming)
         for siblings in incoming.fields.values():
             for value in siblings.values():
                 self.clock.observe(value.hlc)
@@ -296,7 +296,7 @@ class RecordStore(RecordCollector):
         before: dict[str, Record | None] = {}
 
         def present(key: str) -> Record | None:
-            entries[key] = self.engine.get(key)
+            entries[key] = self.backend.get(key)
             before[key] = self._writer.seen(
                 key, self._mergeable(key, entries[key])
             )
@@ -320,7 +320,7 @@ class RecordStore(RecordCollector):
             if len(encoded) > codec.MAX_RECORD_BYTES:
                 self.large.add(key)
             entry = entries[key]
-            self.engine.put(
+            self.backend.put(
                 key,
                 encoded,
                 entry.token if entry else None,
@@ -353,7 +353,7 @@ class RecordStore(RecordCollector):
         try:
             for loser in displaced:
                 self.merge(loser)
-            self.engine.put(
+            self.backend.put(
                 record.key,
                 codec.encode(record),
                 entry.token,

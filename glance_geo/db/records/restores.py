@@ -79,14 +79,14 @@ class RollbackDetector(RecordVectors):
         """
         if self.numbered:
             self._writer.refresh()
-        return self._writer.identity.behind
+        return self._writer.identity.stale_reason
 
-    def insist(self) -> None:
+    def force_writes(self) -> None:
         """Allow writes at a rolled-back site before it has caught up with a
         peer.
         """
         if isinstance(self._writer, NumberingWriter):
-            self._writer.insist()
+            self._writer.force_writes()
 
     def mark_caught_up(self) -> None:
         """Record that a rolled-back site has caught up with a peer, and allow
@@ -239,7 +239,7 @@ class RollbackDetector(RecordVectors):
         ]
         if (
             not lagging
-            or identity.behind
+            or identity.stale_reason
             and identity.incarnation not in lagging
         ):
             return False

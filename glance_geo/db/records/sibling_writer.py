@@ -74,11 +74,11 @@ class SiblingWriter:
         self._backend = backend
         self._site = site
         # Forked processes must not share an incarnation.
-        self._memories = forks.PerProcess(lambda: _ProcessState(site))
+        self._states = forks.PerProcess(lambda: _ProcessState(site))
 
     def refresh(self) -> None:
         """Start a new incarnation for this process."""
-        self._memories.get().rename()
+        self._states.get().rename()
 
     def check(self) -> None:
         """Do nothing: a self-replicating backend never needs writes to be
@@ -88,14 +88,14 @@ class SiblingWriter:
     @property
     def incarnation(self) -> str:
         """The name under which this process numbers its writes."""
-        return self._memories.get().name
+        return self._states.get().name
 
     @contextmanager
     def writing(self, key: str) -> Iterator[None]:
         """Return a context manager that serializes this process's writes to a
         key.
         """
-        locks = self._memories.get().locks
+        locks = self._states.get().locks
         with locks[hash(key) % len(locks)]:
             yield
 
@@ -103,7 +103,7 @@ class SiblingWriter:
         """Merge this process's cached write of ``key`` into a possibly stale
         read.
         """
-        cached = self._memories.get().written.get(key)
+        cached = self._states.get().written.get(key)
         if cached is None:
             return record
         if record is None:
@@ -114,7 +114,7 @@ class SiblingWriter:
 
     def name(self) -> WriteName:
         """Allocate the incarnation and sequence number for the next write."""
-        return self._memories.get().next(self.remember)
+        return self._states.get().next(self.remember)
 
     def put(
         self, after: Record, entry: Entry | None, name: WriteName
@@ -125,7 +125,7 @@ class SiblingWriter:
         """
         # Cache the record first, because a failed put may still have been
         # stored.
-        self._memories.get().written[after.key] = after
+        self._states.get().written[after.key] = after
         result = self._backend.put(
             after.key,
             codec.encode(after),

@@ -64,13 +64,13 @@ class StabilityTracker(RollbackDetector):
         if peer_round is not None:
             stability_rounds.check_number(peer_round, wall_ms() / 1000)
             self.detect_rollback(peer_round.wrote, peer, relayed=True)
-        local_vector, beyond = self.vector(), self._beyond()
+        local_vector, beyond = self.vector(), self._gap_digests()
         entry = RoundEntry(
             self.site,
             local_vector,
             {**beyond, **self._pruning_digests(local_vector, beyond)},
             bool(self.stale_reason),
-            {self.incarnation: self.engine.last_number()},
+            {self.incarnation: self.backend.last_number()},
         )
         sites = self._member_names()
         now, ended = vectors.digest(entry.vector), self._ended_with_gaps(entry)
@@ -134,7 +134,7 @@ class StabilityTracker(RollbackDetector):
         }
 
     # -- sealing and pruning --
-    def _beyond(self) -> dict[str, bytes]:
+    def _gap_digests(self) -> dict[str, bytes]:
         """Return a digest for each incarnation with local writes beyond a gap.
 
         The digest covers the vector entry and those writes. Sealed
@@ -143,9 +143,9 @@ class StabilityTracker(RollbackDetector):
         local_vector = vectors.without_seals(self.vector())
         names = [
             index.removeprefix(index_terms.SEEN)
-            for index in self.engine.indexes(index_terms.SEEN)
+            for index in self.backend.indexes(index_terms.SEEN)
         ]
-        scans, _ = self.engine.scan_and_get(
+        scans, _ = self.backend.scan_and_get(
             [
                 Range(
                     index_terms.SEEN + name,
@@ -178,7 +178,7 @@ class StabilityTracker(RollbackDetector):
         names = [
             name for ended_names in ended.values() for name in ended_names
         ]
-        scans, _ = self.engine.scan_and_get(
+        scans, _ = self.backend.scan_and_get(
             [
                 Range(index_terms.SEEN + name, reverse=True, limit=1)
                 for name in names
@@ -225,7 +225,7 @@ class StabilityTracker(RollbackDetector):
                 record.id
                 for record in self._sites()
                 if resolved_values(record).get('retired')
-                and self.is_passed(record)
+                and self.is_stable(record)
             ),
         }
         return {

@@ -37,13 +37,13 @@ class ProjectUsageCache:
         """
         used, until = self._totals.get(project, (0, 0.0))
         if self._now() >= until:
-            used, until = self._counted(project)
+            used, until = self._recount(project)
         if used + amount > limit:
             return used
         self._totals[project] = used + amount, until
         return None
 
-    def _counted(self, project: str) -> tuple[int, float]:
+    def _recount(self, project: str) -> tuple[int, float]:
         started = self._now()
         used = self._count(project)
         duration = self._now() - started

@@ -47,7 +47,7 @@ class RecordVectors(RecordEntries):
 
     def _make_writer(self, fence_dir: str | None) -> writers.Writer:
         return writers.create_writer(
-            self.engine,
+            self.backend,
             self.site,
             self._ended,
             self._needs_catch_up,
@@ -75,7 +75,7 @@ class RecordVectors(RecordEntries):
         name = self.incarnation
         # Read the local number first. Concurrent writes are then sent twice,
         # whereas the opposite order would lose them.
-        own = self.engine.last_number()
+        own = self.backend.last_number()
         # Only this site is authoritative for its current incarnation.
         return Vector({**self.local_state.get('vector'), name: own})
 
@@ -114,7 +114,7 @@ class RecordVectors(RecordEntries):
                 ),
             )
 
-    def whole_vector(self) -> Context:
+    def expanded_vector(self) -> Context:
         """Return the version vector with a separate entry for each pruned
         incarnation.
 
@@ -149,7 +149,7 @@ class RecordVectors(RecordEntries):
             or (current_round and current_round.entered - {self.site})
             or any(
                 key != f'site/{self.site}'
-                for _, key in self.engine.scan(
+                for _, key in self.backend.scan(
                     index_terms.kind_index('site'), limit=2
                 )
             )
@@ -199,12 +199,12 @@ class RecordVectors(RecordEntries):
 
     def _site_entries(self) -> dict[str, Entry]:
         keys = {
-            key for _, key in self.engine.scan(index_terms.kind_index('site'))
+            key for _, key in self.backend.scan(index_terms.kind_index('site'))
         }
         completed_round = self.round('done')
         if completed_round is not None:
             keys |= {f'site/{name}' for name in completed_round.entered}
-        return self.engine.get_many(sorted(keys))
+        return self.backend.get_many(sorted(keys))
 
     def _members(self) -> list[str]:
         """Return the names of the member sites.
@@ -228,12 +228,12 @@ class RecordVectors(RecordEntries):
             if is_member
         ]
 
-    def is_passed(self, record: Record) -> bool:
+    def is_stable(self, record: Record) -> bool:
         """Return True if every member site has this version of a record."""
         stable = self.stable_vector()
         return stable is not None and includes(stable, record.seen)
 
-    def creation_is_passed(self, record: Record) -> bool:
+    def is_creation_stable(self, record: Record) -> bool:
         """Return True if every member site has seen a record's creation.
 
         In that case all records that those sites created earlier are also

@@ -123,7 +123,7 @@ class NumberingWriter:
                 # Invalidate the writes that other processes have prepared.
                 self._backend.renew_generation()
                 generation = self._backend.generation()
-            stale_reason = stored.behind if stored else ''
+            stale_reason = stored.stale_reason if stored else ''
             if lost and self._needs_catch_up():
                 stale_reason = (
                     f'the last stored write has number {last}, but number '
@@ -203,7 +203,7 @@ class NumberingWriter:
         if stale_reason:
             self._change(
                 lambda stored: dataclasses.replace(
-                    stored, behind=stale_reason, insists=False
+                    stored, behind=stale_reason, writes_forced=False
                 )
             )
         self._backend.renew_generation()
@@ -229,13 +229,13 @@ class NumberingWriter:
             f'cannot update {self._key}: too many concurrent writes'
         )
 
-    def insist(self) -> None:
+    def force_writes(self) -> None:
         """Allow writes at a rolled-back site before it has caught up with a
         peer.
         """
         self._change(
             lambda stored: dataclasses.replace(
-                stored, insists=bool(stored.behind)
+                stored, writes_forced=bool(stored.stale_reason)
             )
         )
 
@@ -243,7 +243,7 @@ class NumberingWriter:
         """Record that the site has caught up with a peer, and allow writes."""
         self._change(
             lambda stored: dataclasses.replace(
-                stored, behind='', insists=False
+                stored, behind='', writes_forced=False
             )
         )
 
@@ -271,12 +271,12 @@ class NumberingWriter:
         if not self._numbers_unused:
             self._begin_boot()
             self._numbers_unused = True
-        if self._identity.waits:
+        if self._identity.blocks_writes:
             self.refresh()  # another process may have caught up
-        if self._identity.waits:
+        if self._identity.blocks_writes:
             raise errors.SiteStale(
                 f'site {self._site} has an older copy of its metadata '
-                f'({self._identity.behind}) and is read-only until it has '
+                f'({self._identity.stale_reason}) and is read-only until it has '
                 'caught up with another site. If no other site is '
                 'reachable, run "glance-geo site resume" to allow writes'
             )
