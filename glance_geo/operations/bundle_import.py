@@ -36,7 +36,7 @@ from glance_geo.replication.pki.signing import Signer
 from glance_geo.replication.replicas.chunk_backend import ARRIVED
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import claim_verification, ingest
-from glance_geo.replication.sync.attestations import Latest
+from glance_geo.replication.sync.attestations import LatestWrite
 from glance_geo.replication.sync.pull import pull
 from glance_geo.store.chunks.chunkstore import ChunkStore
 
@@ -380,7 +380,7 @@ def _pull(
     """Merge the bundle's records, and return how many local records changed."""
     done = 0
 
-    def ask(site: str) -> Latest | None:
+    def ask(site: str) -> LatestWrite | None:
         # If a site is reachable, only its own statement about its writes is
         # trusted.
         return (

@@ -60,7 +60,7 @@ from glance_geo.replication.rpc.throttled_response import ResponseThrottle
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.sync import claim_verification, home
 from glance_geo.replication.sync.gossip import Intervals
-from glance_geo.replication.sync.service import SiteExchange
+from glance_geo.replication.sync.service import MetadataSyncService
 from glance_geo.replication.transfer.service import TransferService
 
 LOG = logging.getLogger(__name__)
@@ -106,7 +106,7 @@ class Agent:
             nodes,
             self._nodes_changed,
         )
-        self.exchange = SiteExchange(
+        self.exchange = MetadataSyncService(
             self.contacts,
             records,
             peers,

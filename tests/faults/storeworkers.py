@@ -106,10 +106,12 @@ def tidy(folder, pipe, seed):
         rng.choice((store.collect, store.compact))()
 
 
-def run(role, folder, pipe, seed):
+def run(role, directory, pipe, seed):
     small()
     try:
-        {'write': write, 'read': read, 'tidy': tidy}[role](folder, pipe, seed)
+        {'write': write, 'read': read, 'tidy': tidy}[role](
+            directory, pipe, seed
+        )
     except BaseException as error:
         _tell(pipe, 'bad', role, repr(error)[:300].replace('\n', ' '))
         raise

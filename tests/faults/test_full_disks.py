@@ -122,14 +122,14 @@ def test_p1_a_site_begins_anew_only_if_what_it_gets_has_room(disk, rng):
         limits.check_free_space(store.backend, count, size)
 
     with pytest.raises(errors.DiskFull, match='--export'):
-        bootstrap.run(store, peer, begun.append, folder=str(folder))
+        bootstrap.run(store, peer, begun.append, directory=str(folder))
     assert free_space.free(folder) > 50 * MB, 'nothing is left of it'
     fill(folder, 30 * MB)
     with pytest.raises(errors.DiskFull, match='Nothing was changed'):
-        bootstrap.run(store, peer, begun.append, check_room=check)
+        bootstrap.run(store, peer, begun.append, check_space=check)
     assert not begun and store.get('image', 'mine')
     (folder / 'something else').unlink()
-    bootstrap.run(store, peer, begun.append, check_room=check)
+    bootstrap.run(store, peer, begun.append, check_space=check)
     assert begun and store.get('image', 'i399')
     store.backend.close()
 

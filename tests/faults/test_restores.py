@@ -20,7 +20,7 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import fence
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync import stability_rounds, tombstone_gc
-from glance_geo.replication.sync.peer_maintenance import Upkeep
+from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 from glance_geo.replication.sync.peer_sync import PeerSync
 from glance_geo.replication.sync.pull import pull
 from tests.support import engines
@@ -412,7 +412,9 @@ def test_p4_a_peer_that_only_asks_is_evidence_enough():
 def forget(made):
     gossip(made)
     for store in made.values():
-        tombstone_gc.collect(store, list(made), 0, tombstone_gc.Tombstones())
+        tombstone_gc.collect(
+            store, list(made), 0, tombstone_gc.TombstoneStats()
+        )
 
 
 def peer_sync(made, at, to):
@@ -422,7 +424,7 @@ def peer_sync(made, at, to):
         made[at],
         peer,
         1.0,
-        Upkeep(made[at], peer, 60, 3600),
+        PeerMaintenance(made[at], peer, 60, 3600),
         lambda sync: None,
     )
 
@@ -530,7 +532,7 @@ def test_p4_tombstones_wait_again_for_a_site_that_went_back():
     stability_rounds.exchange(
         made['paris'], Wire(made['paris'], made['rennes'])
     )
-    found = tombstone_gc.Tombstones()
+    found = tombstone_gc.TombstoneStats()
     tombstone_gc.collect(made['paris'], SITES, 0, found)
     assert found.blocked_by == {'nantes': 1}
     meet(made)

@@ -89,10 +89,10 @@ def contents(folder):
     }
 
 
-def run(folder, kind, **environment):
+def run(directory, kind, **environment):
     script = (
-        f'mount --bind {folder}/etc /etc && exec {sys.executable} -m '
-        f'tests.support.beside_site {kind} {folder}/lab'
+        f'mount --bind {directory}/etc /etc && exec {sys.executable} -m '
+        f'tests.support.beside_site {kind} {directory}/lab'
     )
     done = subprocess.run(
         [*_UNSHARE, 'sh', '-c', script],
@@ -104,7 +104,7 @@ def run(folder, kind, **environment):
     assert done.returncode == 0, done.stdout + done.stderr
     return {
         path: path.read_text()
-        for path in (folder / 'lab').glob('*/log/glance-api.log')
+        for path in (directory / 'lab').glob('*/log/glance-api.log')
     }
 
 

@@ -41,7 +41,7 @@ from glance_geo.replication.sync import (
     stability_rounds,
     tombstone_gc,
 )
-from glance_geo.replication.sync.digest_cache import OwnDigests
+from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.pull import pull
 from tests.histories import peers
 from tests.histories.model import Model
@@ -118,7 +118,7 @@ class Site:
         self.digests = (
             None
             if self.site == self._world.names[0]
-            else OwnDigests(self._log)
+            else DigestCache(self._log)
         )
         self.server = PeerServer(
             self.site,
@@ -295,13 +295,15 @@ class World:
         self.free(at)
         self.gossip(at)
         site = self.at(at)
-        found = tombstone_gc.Tombstones()
+        found = tombstone_gc.TombstoneStats()
         tombstone_gc.collect(
             site.records, site.members(), _ANY_AGE_DAYS, found
         )
         self.forgot = self.forgot or found.collected > 0
-        record_compaction.relieve(site.records, at, site.members())
-        record_compaction.fold(site.records, at, site.members())
+        record_compaction.prune_siblings(site.records, at, site.members())
+        record_compaction.collect_field_tombstones(
+            site.records, at, site.members()
+        )
         return found.waiting
 
     def retire(self, by: str, site: str) -> None:

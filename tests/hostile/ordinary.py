@@ -215,8 +215,10 @@ def upkeep(agent):
     tombstone_gc.collect(
         log, agent.syncs.members(), 0, agent.exchange.tombstones
     )
-    record_compaction.fold(log, agent.site, agent.syncs.members())
-    record_compaction.relieve(log, agent.site, agent.syncs.members())
+    record_compaction.collect_field_tombstones(
+        log, agent.site, agent.syncs.members()
+    )
+    record_compaction.prune_siblings(log, agent.site, agent.syncs.members())
     retirement.find_sole_replicas(log, 'nantes')
     agent.storage.own_stores.tidy()
     agent.contacts.standing.announce()

@@ -180,7 +180,9 @@ def test_p4_a_removal_is_folded_only_once_what_met_it_is_here():
                 paris.records.join_round(None, begin=True)
             )
             paris.records.join_round(said)
-        record_compaction.fold(paris.records, 'paris', SITES)
+        record_compaction.collect_field_tombstones(
+            paris.records, 'paris', SITES
+        )
         world.cuts = set()
         settle(world)
         for site in world.sites.values():

@@ -349,7 +349,9 @@ def test_p4_sites_that_all_have_what_they_cannot_send_come_to_an_end(
             for site in sites:
                 # What an agent meets as it looks after its records.
                 assert site.records.digests()
-                record_compaction.relieve(site.records, site.site, SITES, rng)
+                record_compaction.prune_siblings(
+                    site.records, site.site, SITES, rng
+                )
             held = [size(site, 'image', id) for site in sites]
             if (
                 max(held) <= framing.RECORD_MAXIMUM
@@ -372,7 +374,9 @@ def test_p4_what_makes_a_deleted_image_smaller_is_no_change_it_met(scaled):
         )
         site.api.image_destroy(user(GREEDY), id)
         assert site.records.digests()
-        assert record_compaction.relieve(site.records, 'paris', SITES) == 1
+        assert (
+            record_compaction.prune_siblings(site.records, 'paris', SITES) == 1
+        )
         left = site.records.get('image', id)
         assert len(codec.encode(left)) < PART
         assert resolution.conflicting_deletion_time(left) is None

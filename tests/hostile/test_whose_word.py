@@ -125,7 +125,7 @@ def signed_by(liar, forge):
 def own(liar, name, number):
     """Return what a site signs of another one's writes."""
     signed = liar.credentials.signer.sign(
-        attestations._text(attestations.Latest(name, number))
+        attestations._text(attestations.LatestWrite(name, number))
     )
     return attestations.MARK + framing.pack([name, number, *signed])
 

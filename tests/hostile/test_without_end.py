@@ -42,7 +42,7 @@ def test_p7_pages_end(met, count):
 
 def test_p7_an_audit_ends(met, monkeypatch):
     """Of digests that never agree, over records that never come."""
-    monkeypatch.setattr(anti_entropy, '_IN_VAIN_MAXIMUM', 20)
+    monkeypatch.setattr(anti_entropy, '_MAX_EMPTY_BATCHES', 20)
     paris, rennes, nantes = met
     number = 0
 

@@ -3,7 +3,7 @@
 
 import pytest
 
-from glance_geo.replication.sync.peer_maintenance import Upkeep
+from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 from tests.support import agents
 from tests.support.agents import Site
 
@@ -79,5 +79,5 @@ def test_p4_a_site_without_range_digests_audits(pair, monkeypatch):
     paris.agent.exchange.digests.prepare()
     paths = asked(paris, monkeypatch)
     peer = rennes.agent.syncs['paris'].peer
-    lose_and_heal(rennes, Upkeep(rennes.records, peer, 60, 3600))
+    lose_and_heal(rennes, PeerMaintenance(rennes.records, peer, 60, 3600))
     assert set(paths) == {'/v1/digest', '/v1/states'}

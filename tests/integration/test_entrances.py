@@ -31,7 +31,7 @@ from glance_geo.db.records import quarantine
 from glance_geo.operations import backups, conflicts, metadata, restore
 from glance_geo.operations import quarantine as operations_quarantine
 from glance_geo.operations.adoption import copier
-from glance_geo.replication.sync.ingest import Intake
+from glance_geo.replication.sync.ingest import RecordIngester
 from tests.support import agents, bundles, forgery
 from tests.support.callers import ADMIN
 
@@ -182,7 +182,7 @@ def bundle_import(world, offer):
 
 
 def replication(world, offer):
-    intake = Intake(world.site.records, world.other.name)
+    intake = RecordIngester(world.site.records, world.other.name)
     intake.take(codec.encode(world.forge(offer)))
 
 
@@ -355,7 +355,7 @@ def test_p4_a_quarantined_record_holds_the_vector_for_a_limited_time(
     theirs = world.other.records.vector()
 
     def counted_as_seen():
-        intake = Intake(world.site.records, world.other.name)
+        intake = RecordIngester(world.site.records, world.other.name)
         intake.take(frame)
         return intake.seen(theirs, world.site.name)
 

@@ -422,7 +422,7 @@ def test_tombstones_of_images_become_markers_by_themselves():
         },
     )
     store.join_round(None, begin=True)
-    found = tombstone_gc.Tombstones()
+    found = tombstone_gc.TombstoneStats()
     store.join_round(None, begin=True)
     tombstone_gc.collect(store, ['paris'], 0, found)
     assert found.collected == 1

@@ -172,7 +172,7 @@ def test_what_can_not_be_freed_now_is_freed_later(sites):
     for one, other in (sites, sites[::-1]):
         one.records.advance(other.records.vector())
     for data_api in sites:
-        found = tombstone_gc.Tombstones()
+        found = tombstone_gc.TombstoneStats()
         tombstone_gc.collect(data_api.records, ['paris'], 0, found)
         assert found.blocked_by == {'paris': 1}
         # Not for the sake of a site that does not take part any more.
@@ -181,7 +181,7 @@ def test_what_can_not_be_freed_now_is_freed_later(sites):
         )
     assert freed_by(paris) == [(FILE, 'file')]
     paris.records.join_round(None, begin=True)
-    found = tombstone_gc.Tombstones()
+    found = tombstone_gc.TombstoneStats()
     tombstone_gc.collect(paris.records, ['paris'], 0, found)
     assert found.collected == 1
 

@@ -268,7 +268,7 @@ class Convergence(RuleBasedStateMachine):
             store,
             [s for s in self.names if s not in gone],
             0,
-            tombstone_gc.Tombstones(),
+            tombstone_gc.TombstoneStats(),
         )
         # A deletion that everybody has passed is a write that saw it.
         self.told -= before - set(facts(store))

@@ -8,7 +8,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.replication.sync import anti_entropy, merkle_ranges
-from glance_geo.replication.sync.digest_cache import OwnDigests
+from glance_geo.replication.sync.digest_cache import DigestCache
 
 _honest = merkle_ranges.answer
 BY_RECORD, BY_RANGES = 'by record', 'by ranges'
@@ -19,7 +19,7 @@ def by_ranges(log, peer, own=None):
 
     :param own: what is known of its records; None: they are read
     """
-    whole = merkle_ranges.RangeAudit(log, peer, own or OwnDigests(log))
+    whole = merkle_ranges.RangeAudit(log, peer, own or DigestCache(log))
     while whole.step():
         pass
     assert whole._by_record is None, 'it was not audited by ranges'
@@ -42,7 +42,7 @@ def compare(log, peer, own):
 
 def digests_of(store):
     """Return the digests of what a site has now."""
-    own = OwnDigests(store)
+    own = DigestCache(store)
     own.prepare()
     return own
 
@@ -51,7 +51,7 @@ def kept(store):
     """Return the digests of a site as its agent keeps them: read once, and
     then followed."""
     if not hasattr(store, 'kept_digests'):
-        store.kept_digests = OwnDigests(store)
+        store.kept_digests = DigestCache(store)
     store.kept_digests.prepare()
     return store.kept_digests
 

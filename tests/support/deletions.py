@@ -52,7 +52,7 @@ class Sites:
         self.meet()
         for to, source in itertools.permutations(self.stores.values(), 2):
             stability_rounds.exchange(to, Peer(source))
-        found = tombstone_gc.Tombstones()
+        found = tombstone_gc.TombstoneStats()
         for store in self.stores.values():
             tombstone_gc.collect(store, SITES, 0, found)
             assert not found.waiting

@@ -98,11 +98,11 @@ class Link(Peer):
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch):
-    monkeypatch.setattr(anti_entropy, 'STRETCH', STRETCH)
+    monkeypatch.setattr(anti_entropy, 'BATCH_SIZE', STRETCH)
     monkeypatch.setattr(anti_entropy, '_COUNTED', STRETCH)
     monkeypatch.setattr(framing, 'PAGE', STRETCH)
     monkeypatch.setattr(pieces, '_BATCH', STRETCH)
-    monkeypatch.setattr(bootstrap, '_PAUSES', (0.0, 0.0))
+    monkeypatch.setattr(bootstrap, '_RETRY_DELAYS', (0.0, 0.0))
 
 
 def sites(rng, count, records=60):

@@ -8,8 +8,12 @@ from glance_geo.core.records import fields
 from glance_geo.replication.pki import identity
 from glance_geo.replication.pki.credentials import Credentials
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.sync.attestations import MARK, Attestations, Latest
-from glance_geo.replication.sync.claim_verification import Testimony
+from glance_geo.replication.sync.attestations import (
+    MARK,
+    Attestations,
+    LatestWrite,
+)
+from glance_geo.replication.sync.claim_verification import ClaimVerifier
 
 FIRST, SECOND = 'rennes.1-0123456789ab', 'rennes.2-0123456789ab'
 
@@ -53,31 +57,31 @@ def test_p6_what_a_site_signed_goes_from_site_to_site(make):
         assert not told(source, own, mine, mine)
         (frame,) = told(source, own, mine, {FIRST: 4})
         to.take(frame)
-        assert to.of('rennes') == Latest(FIRST, 5)
+        assert to.of('rennes') == LatestWrite(FIRST, 5)
 
 
 def test_p6_what_a_site_signed_last_counts(make):
     rennes, paris = make('rennes'), make('paris')
     frames = {
-        latest: rennes.own(Latest(*latest))
+        latest: rennes.own(LatestWrite(*latest))
         for latest in ((FIRST, 5), (FIRST, 7), (SECOND, 6))
     }
     for latest in ((FIRST, 5), (FIRST, 7), (FIRST, 5), (SECOND, 6)):
         paris.take(frames[latest])
     paris.take(frames[FIRST, 7])
-    assert paris.of('rennes') == Latest(SECOND, 6)
+    assert paris.of('rennes') == LatestWrite(SECOND, 6)
 
 
 def test_p7_what_another_authority_certified_is_not_taken(make):
     paris = make('paris')
-    paris.take(make('rennes', 'other').own(Latest(FIRST, 5)))
+    paris.take(make('rennes', 'other').own(LatestWrite(FIRST, 5)))
     assert paris.of('rennes') is None
 
 
 def test_p7_a_site_takes_nothing_of_itself(make):
     """Its data may have been put back since."""
     rennes = make('rennes')
-    rennes.take(make('rennes').own(Latest(FIRST, 5)))
+    rennes.take(make('rennes').own(LatestWrite(FIRST, 5)))
     assert rennes.of('rennes') is None
 
 
@@ -98,7 +102,7 @@ def test_p7_what_is_malformed_ends_the_exchange(make, found):
 
 
 def test_p7_nobody_has_another_check_signatures_without_end(make):
-    testimony = Testimony(
+    testimony = ClaimVerifier(
         'nantes', 'paris', {}, lambda site: None, make('paris')
     )
     frame = MARK + framing.pack([FIRST, 5, b'', b''])
@@ -122,7 +126,7 @@ def test_p7_nobody_has_another_check_signatures_without_end(make):
 )
 def test_p4_what_was_signed_needs_no_question(make, claim, is_believed):
     paris, asked = make('paris'), []
-    paris.take(make('rennes').own(Latest(SECOND, 6)))
-    testimony = Testimony('nantes', 'paris', {}, asked.append, paris)
+    paris.take(make('rennes').own(LatestWrite(SECOND, 6)))
+    testimony = ClaimVerifier('nantes', 'paris', {}, asked.append, paris)
     testimony.believed(claim)
     assert asked == ([] if is_believed else ['rennes'])

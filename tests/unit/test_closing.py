@@ -69,7 +69,7 @@ def test_p4_tombstones_do_not_wait_for_what_is_closed():
         for source in made:
             if to != source:
                 gossip(made, to, source)
-    found = tombstone_gc.Tombstones()
+    found = tombstone_gc.TombstoneStats()
     tombstone_gc.collect(made['nantes'], list(made), 0, found)
     assert (found.waiting, found.collected) == (0, 1)
 

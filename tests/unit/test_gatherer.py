@@ -250,7 +250,7 @@ def heard(node, site):
 def forget(log, monkeypatch):
     """Forget what was deleted, as if every site had passed it."""
     monkeypatch.setattr(log, 'stable_vector', lambda sites: log.vector())
-    tombstone_gc.collect(log, ['paris'], -1, tombstone_gc.Tombstones())
+    tombstone_gc.collect(log, ['paris'], -1, tombstone_gc.TombstoneStats())
 
 
 def test_many_images_that_come_and_go_leave_few_pages(node, monkeypatch):

@@ -53,7 +53,7 @@ def now(monkeypatch):
 
 
 def test_p4_one_peer_is_asked_for_news_and_others_if_it_takes_long(now):
-    asked = notifications.Asked()
+    asked = notifications.PendingPulls()
     assert asked.pause({A: 5}) == 0
     now[0] += 0.25
     assert asked.pause({A: 5}) == 0.75

@@ -88,7 +88,7 @@ def test_p1_a_fetch_that_stays_cut_off_changes_nothing(rng):
         with pytest.raises(errors.Unreachable):
             bootstrap.run(new, link, begun.append)
         assert not begun and (new.digests(), new.vector()) == before
-        assert link.calls <= left + 1 + len(bootstrap._PAUSES)
+        assert link.calls <= left + 1 + len(bootstrap._RETRY_DELAYS)
 
 
 class Flickering(Marked):

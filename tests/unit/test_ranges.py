@@ -16,8 +16,8 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import anti_entropy, merkle_ranges
 from glance_geo.replication.sync import peer_maintenance as sync_upkeep
-from glance_geo.replication.sync.digest_cache import OwnDigests
-from glance_geo.replication.sync.peer_maintenance import Upkeep
+from glance_geo.replication.sync.digest_cache import DigestCache
+from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 from tests.property.sync import pull
 from tests.support import audits, stretches
 from tests.support.stretches import Counting, Link, sites, together
@@ -71,7 +71,7 @@ def test_p4_what_differs_among_100_000_records_is_found_for_little(
     rng, monkeypatch
 ):
     """Questions and answers together; the records that came are besides."""
-    monkeypatch.setattr(anti_entropy, 'STRETCH', 1000)  # as it is
+    monkeypatch.setattr(anti_entropy, 'BATCH_SIZE', 1000)  # as it is
     paris, rennes = (RecordStore(Counting(), name) for name in ('paris', 'b'))
     for number in range(12):
         paris.create('image', f'{number}', lambda present: {'name': 'x'})
@@ -103,10 +103,10 @@ def test_p4_what_differs_among_100_000_records_is_found_for_little(
 def test_p4_an_audit_by_ranges_that_is_cut_off_goes_on_where_it_was(rng):
     paris, rennes = sites(rng, 2)
     every = {record.key for record in rennes.everything()}
-    own, link = OwnDigests(rennes), Ranged(paris)
+    own, link = DigestCache(rennes), Ranged(paris)
     for key in rng.sample(sorted(every), 30):
         rennes.backend.delete(key)
-    upkeep = Upkeep(rennes, link, 60.0, 3600.0, digests=own)
+    upkeep = PeerMaintenance(rennes, link, 60.0, 3600.0, digests=own)
     audits.in_spite_of_cuts(upkeep, link, rng, 3)
     assert {record.key for record in rennes.everything()} == every
     assert upkeep.last.merged == upkeep.healed == 30
@@ -115,11 +115,11 @@ def test_p4_an_audit_by_ranges_that_is_cut_off_goes_on_where_it_was(rng):
 
 
 def test_p4_pulls_come_between_the_steps(rng, monkeypatch):
-    monkeypatch.setattr(sync_upkeep, '_STRETCHES', 1)
+    monkeypatch.setattr(sync_upkeep, '_AUDIT_STEPS', 1)
     paris, rennes = sites(rng, 2)
     paris.create('image', 'new', lambda present: {'name': 'new'})
-    upkeep = Upkeep(
-        rennes, Ranged(paris), 60, 3600, digests=OwnDigests(rennes)
+    upkeep = PeerMaintenance(
+        rennes, Ranged(paris), 60, 3600, digests=DigestCache(rennes)
     )
     assert not upkeep.once()
     upkeep.audit_soon()
@@ -139,11 +139,11 @@ def test_a_peer_that_has_no_sums_is_audited_by_record(rng):
     class Starting(Link):
         def ranges(self, sums):
             return merkle_ranges.answer(
-                OwnDigests(self.origin), {'ranges': sums}
+                DigestCache(self.origin), {'ranges': sums}
             )['ranges']
 
-    upkeep = Upkeep(
-        rennes, Starting(paris), 60, 3600, digests=OwnDigests(rennes)
+    upkeep = PeerMaintenance(
+        rennes, Starting(paris), 60, 3600, digests=DigestCache(rennes)
     )
     assert upkeep.audit() and upkeep.last.merged == upkeep.healed == 1
     assert rennes.get('image', 'new')
@@ -156,12 +156,12 @@ def test_a_site_that_lacks_nearly_all_is_read_in_pieces(rng):
     for key in every:
         rennes.backend.delete(key)
     link = Ranged(paris)
-    run(rennes, link, OwnDigests(rennes))
+    run(rennes, link, DigestCache(rennes))
     assert {record.key for record in rennes.everything()} == every
     assert link.most <= 2 * stretches.STRETCH + 16 * 64
     for key in every:
         paris.backend.delete(key)
-    own, most = OwnDigests(rennes), 0
+    own, most = DigestCache(rennes), 0
     whole = merkle_ranges.RangeAudit(rennes, Ranged(paris), own)
     own.prepare()
     while True:
@@ -205,7 +205,9 @@ def test_p7_garbage_about_ranges_is_refused(what, rng):
     before = rennes.digests()
     link = Ranged(paris)
     link.ranges = lambda sums: WRONG[what]
-    upkeep = Upkeep(rennes, link, 60, 3600, digests=OwnDigests(rennes))
+    upkeep = PeerMaintenance(
+        rennes, link, 60, 3600, digests=DigestCache(rennes)
+    )
     with pytest.raises(errors.PeerMisbehaved):
         upkeep.audit()
     assert rennes.digests() == before and not upkeep.unfinished
@@ -214,7 +216,7 @@ def test_p7_garbage_about_ranges_is_refused(what, rng):
 @pytest.mark.parametrize('how', ['all', 'one at a time', 'records'])
 def test_p7_ranges_without_end_end(how, rng, monkeypatch):
     """Sums that never agree, or records that nobody has."""
-    monkeypatch.setattr(merkle_ranges, '_IN_VAIN_MAXIMUM', 20)
+    monkeypatch.setattr(merkle_ranges, '_BASE_REQUEST_LIMIT', 20)
     paris, rennes = sites(rng, 2)
     link, asked = Ranged(paris), 0
     names = {f'image/{n}' for n in range(3000)}
@@ -240,7 +242,7 @@ def test_p7_ranges_without_end_end(how, rng, monkeypatch):
         }
 
     link.ranges = answer
-    own = OwnDigests(rennes)
+    own = DigestCache(rennes)
     whole = merkle_ranges.RangeAudit(rennes, link, own)
     with pytest.raises(errors.PeerMisbehaved, match='without end'):
         while whole.step():
@@ -310,7 +312,7 @@ def test_digests_follow_every_change(rng):
 def test_digests_are_read_again_and_tell_what_changed_on_disk(rng):
     paris, rennes = sites(rng, 2)
     told = []
-    own = OwnDigests(rennes, 3600.0, lambda: told.append(1))
+    own = DigestCache(rennes, 3600.0, lambda: told.append(1))
     own.prepare()
     key = rng.choice(sorted(as_read(rennes)))
     rennes.backend.delete(key)
@@ -364,7 +366,7 @@ def test_digests_are_read_again_when_the_data_was_put_back(rng):
 
 def test_what_is_written_while_all_is_read_is_known(rng):
     _, rennes = sites(rng, 2)
-    own = OwnDigests(rennes)
+    own = DigestCache(rennes)
     while own._read_on():
         rennes.create(
             'image',

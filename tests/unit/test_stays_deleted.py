@@ -212,7 +212,9 @@ def test_p4_a_tasks_marker_goes_when_no_state_of_it_would_show(
     later = wall_ms() + 2 * DAY_US // 1000
     monkeypatch.setattr('time.time_ns', lambda: later * 1_000_000)
     # Each by itself: whoever has it still does not give it to the others.
-    tombstone_gc.collect(sites['paris'], SITES, 0, tombstone_gc.Tombstones())
+    tombstone_gc.collect(
+        sites['paris'], SITES, 0, tombstone_gc.TombstoneStats()
+    )
     sites.compare()
     assert list(sites['paris'].markers()) == []
     assert sites.forget() == 2

@@ -11,7 +11,7 @@ from glance_geo.core import errors
 from glance_geo.core.records.record import Unreadable
 from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync import peer_maintenance as sync_upkeep
-from glance_geo.replication.sync.peer_maintenance import Upkeep
+from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 from tests.support import audits, stretches
 from tests.support.stretches import STRETCH, Link, sites, together
 
@@ -77,7 +77,7 @@ def test_p4_an_audit_that_is_cut_off_goes_on_where_it_was(rng):
     anti_entropy.audit(rennes, whole)
     disturb(rng, [rennes], 12)
     link = Link(paris)
-    upkeep = Upkeep(rennes, link, 60.0, 3600.0)
+    upkeep = PeerMaintenance(rennes, link, 60.0, 3600.0)
     cuts = audits.in_spite_of_cuts(upkeep, link, rng, 4)
     assert alike([paris, rennes])
     assert upkeep.last.merged == upkeep.healed > 0
@@ -92,9 +92,9 @@ def test_p4_an_audit_that_is_cut_off_goes_on_where_it_was(rng):
 def test_p4_an_audit_lets_pulls_come_between(rng, monkeypatch):
     """And is not due again before it is through; what can't be asked holds
     up no later one."""
-    monkeypatch.setattr(sync_upkeep, '_STRETCHES', 2)
+    monkeypatch.setattr(sync_upkeep, '_AUDIT_STEPS', 2)
     paris, rennes = sites(rng, 2)
-    upkeep = Upkeep(rennes, Link(paris), 60.0, 3600.0)
+    upkeep = PeerMaintenance(rennes, Link(paris), 60.0, 3600.0)
     upkeep._audit_due = 0.0
     steps = 0
     while not upkeep.audits:
@@ -114,7 +114,7 @@ def test_p4_an_audit_lets_pulls_come_between(rng, monkeypatch):
 
 def test_p4_what_is_written_between_two_stretches_is_no_difference(rng):
     paris, rennes = sites(rng, 2)
-    running = anti_entropy.Audit(rennes, Link(paris))
+    running = anti_entropy.FullScanAudit(rennes, Link(paris))
     while running.step():
         for store in (paris, rennes):
             for _ in range(STRETCH + 2):

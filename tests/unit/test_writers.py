@@ -64,7 +64,7 @@ def test_p4_a_write_built_before_a_renewal_is_in_the_vector(
         )
         assert not list(store.newer(vector))
         store.join_round(None, begin=True)
-        found = tombstone_gc.Tombstones()
+        found = tombstone_gc.TombstoneStats()
         tombstone_gc.collect(store, ['paris'], 0, found)
         assert (found.waiting, found.collected) == (0, 1)
     finally:

@@ -270,15 +270,15 @@ def _peers(node, folder, found):
     other.close()
 
 
-def run(images, records, chunks, packs, folder, progress):
+def run(images, records, chunks, packs, directory, progress):
     """Return what the upkeep of so much costs.
 
-    :param folder: made-up records are kept here for the next time; None: no
+    :param directory: made-up records are kept here for the next time; None: no
     """
     work = Path(
         tempfile.mkdtemp(prefix='geo-upkeep-', dir=os.environ.get('TMPDIR'))
     )
-    made = (folder or work) / f'made-{images}-{records}'
+    made = (directory or work) / f'made-{images}-{records}'
     try:
         if not made.exists():
             (made / 'new').mkdir(parents=True)

@@ -26,9 +26,9 @@ from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.rpc.peer_server import PeerServer
 from glance_geo.replication.sync.attestations import Attestations
-from glance_geo.replication.sync.digest_cache import OwnDigests
+from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.gossip import Intervals, PeerSyncs
-from glance_geo.replication.sync.tombstone_gc import Tombstones
+from glance_geo.replication.sync.tombstone_gc import TombstoneStats
 from glance_geo.store.chunks.null_store import NullChunkStore
 from studylib.clock import Clock, Process, SimulatedPool
 from studylib.layers import LayeredEngine
@@ -135,7 +135,7 @@ class Node:
             changed=self._came,
             reached=lambda: None,
             worker=pool.worker,
-            leads=self.presence.is_leader,
+            is_leader=self.presence.is_leader,
             attested=attested,
         )
         led = leader_tasks.leader_only(self.records, self._look)
@@ -153,7 +153,7 @@ class Node:
             ),
             site_keys.SiteKeys(site, self.records, site_keys.no_keys),
             _TRASH_DAYS,
-            Tombstones(),
+            TombstoneStats(),
             self.presence.is_leader,
         )
         self._forgetting = pool.worker('tombstones', self._forget)
@@ -193,7 +193,7 @@ class Node:
     def read_records(self) -> None:
         """Have the digests of all records at hand for audits, as agents have
         soon after they start."""
-        digests = OwnDigests(self.records)
+        digests = DigestCache(self.records)
         digests.prepare()
         self._server._digests = digests
         for sync in self.syncs.values():

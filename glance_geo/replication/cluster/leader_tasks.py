@@ -91,7 +91,7 @@ class LeaderTasks:
         publisher: SiteRecordPublisher,
         location_keys: SiteKeys,
         trash_days: float,
-        tombstone_stats: tombstone_gc.Tombstones,
+        tombstone_stats: tombstone_gc.TombstoneStats,
         is_leader: Callable[[], bool],
     ):
         self._site = site
@@ -122,7 +122,7 @@ class LeaderTasks:
         self._records.join_round(None, begin=True)
         if self._records.stale_reason:
             return
-        record_compaction.relieve(
+        record_compaction.prune_siblings(
             self._records, self._site, self._syncs.members()
         )
         if self._records.replicates:
@@ -133,6 +133,6 @@ class LeaderTasks:
             self._trash_days,
             self._tombstone_stats,
         )
-        record_compaction.fold(
+        record_compaction.collect_field_tombstones(
             self._records, self._site, self._syncs.members()
         )

@@ -35,7 +35,7 @@ from glance_geo.replication.replicas.remote_progress import Watching
 from glance_geo.replication.replicas.report_compaction import Gatherer
 from glance_geo.replication.replicas.watcher import ImageFollower
 from glance_geo.replication.runtime.worker import Worker
-from glance_geo.replication.sync.service import SiteExchange
+from glance_geo.replication.sync.service import MetadataSyncService
 from glance_geo.replication.transfer.pass_through import PassThroughReader
 from glance_geo.replication.transfer.read_stats import ReadStats
 from glance_geo.replication.transfer.service import TransferService
@@ -58,7 +58,7 @@ class Storage:
     def __init__(
         self,
         contacts: PeerDirectory,
-        exchange: SiteExchange,
+        exchange: MetadataSyncService,
         transfers: TransferService,
         log: SiteRecords,
         store: LocalChunks,

@@ -15,7 +15,7 @@ from glance_geo.replication.replicas.chunk_backend import ChunkBackend
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.replication.sync.gossip import PeerSyncs
-from glance_geo.replication.sync.index_check import IndexWatch
+from glance_geo.replication.sync.index_check import PeriodicIndexCheck
 
 
 class LocalActions:
@@ -30,7 +30,7 @@ class LocalActions:
         site: str,
         records: SiteRecords,
         syncs: PeerSyncs,
-        index: IndexWatch,
+        index: PeriodicIndexCheck,
         location_keys: SiteKeys,
         chunks: ChunkBackend,
         evictor: Evictor,

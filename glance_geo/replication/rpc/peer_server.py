@@ -39,8 +39,8 @@ from glance_geo.replication.rpc.rejection_counters import RejectionCounters
 from glance_geo.replication.rpc.throttled_response import ResponseThrottle
 from glance_geo.replication.rpc.vector_cache import SentVectorCache
 from glance_geo.replication.sync import anti_entropy, home, merkle_ranges
-from glance_geo.replication.sync.attestations import Attestations, Latest
-from glance_geo.replication.sync.digest_cache import OwnDigests
+from glance_geo.replication.sync.attestations import Attestations, LatestWrite
+from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.transfer.seeding_logs import SeedingLogs
 
 LOG = logging.getLogger(__name__)
@@ -150,7 +150,7 @@ class PeerServer:
         ),
         joins: Callable[[Certificate], dict[str, Any]] = _reject_join,
         handlers: Mapping[str, PeerHandler] = MappingProxyType({}),
-        digests: OwnDigests | None = None,
+        digests: DigestCache | None = None,
         attested: Attestations | None = None,
         throttle: ResponseThrottle | None = None,
         seeding_logs: SeedingLogs | None = None,
@@ -280,7 +280,7 @@ class PeerServer:
         response = anti_entropy.answer(self._records, message)
         if message.get('latest'):
             name = response['incarnation']
-            latest = Latest(name, response['vector'][name] or 0)
+            latest = LatestWrite(name, response['vector'][name] or 0)
             response['attested'] = self._attested.own(latest)
         return messages.packed(response)
 

@@ -1,18 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records from site to site.
+"""Replication of metadata records between sites.
 
-- ``peers``: with whom; ``peer_sync``, ``hints``: when; ``feed``: what other
-  nodes of this site write; ``pull``: what is newer there; ``paging``,
-  ``intake``: taken in pieces, and checked; ``hearsay``, ``attestations``: what
-  one site says of another's writes
-- ``upkeep``: now and then; ``audit`` finds what the exchange can't;
-  ``ranges``, ``own_digests``: and reads no record where sites are equal;
-  ``indexes``: those of this site
-- ``membership``, ``admission``: which sites take part; ``discovery`` finds
-  them; ``reach``: which of them run; ``absences``: which have not for long;
-  ``distances``: how far they are;
-  ``invitations`` let new ones in; ``retirement``: one leaves; ``bootstrap``
-  begins one anew; ``site_keys``: which location keys each accepts
-- ``standing``: what a site says of itself; ``home``: who may fill an image
-- ``rounds``: what every site has passed; ``tombstones``, ``tidying`` forget it
+- ``service``: assembles the components
+- ``gossip``, ``peer_sync``, ``notifications``: with which peers to sync, and
+  when
+- ``pull``, ``paging``, ``ingest``: fetching, validating and merging records
+- ``claim_verification``, ``attestations``: verifying claims about a third
+  site's writes
+- ``change_feed``: writes by other nodes of this site
+- ``peer_maintenance``: schedules stability rounds and anti-entropy
+- ``anti_entropy``, ``merkle_ranges``, ``digest_cache``: finding and repairing
+  differences
+- ``index_check``: consistency of the local search index
+- ``bootstrap``: initializing a site from another site
+- ``home``: transferring the right to upload an image's data
+- ``stability_rounds``: finding the writes that every site has applied
+- ``tombstone_gc``, ``record_compaction``: metadata garbage collection
 """

@@ -1,16 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Audit by digests: finds what the exchange of newer records can't.
+"""Anti-entropy: compares record digests with a peer to repair what replication
+missed.
 
-Two sites whose vectors agree should have the same records. Where they do not
-(a restored backup, a damaged database, a fault of ours), the audit brings
-them together. What the other has differently, or is unreadable here, is
-merged in. What one has and the other lacks was lost there: it takes it back.
-That somebody lacks a record is never a reason to remove it; only a tombstone
-is, or what is left of one.
+Sites with equal version vectors should have equal records, but a restored
+backup, a damaged database or a bug can break this. An audit merges the peer's
+copy of each record that differs, is unreadable or is missing locally. A
+record's absence at the peer alone never causes a deletion: that requires
+evidence of a tombstone or deletion marker.
 
-Sites are compared by ranges (``ranges``), and healed by ``heal`` here.
-``Audit``, which reads all records of both, is for peers that have just
-started, and where the engine replicates.
+Sites are normally compared by Merkle ranges (``merkle_ranges``) and repaired
+by ``repair``. ``FullScanAudit`` reads all records at both sites. It is used
+for peers that have just started, and for backends that replicate themselves.
 """
 
 import dataclasses
@@ -25,27 +25,34 @@ from glance_geo.core.records.digests import RecordDigest
 from glance_geo.core.records.record import Record
 from glance_geo.core.topology import incarnation_site
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.sync.claim_verification import Ask, Testimony
-from glance_geo.replication.sync.ingest import Intake
+from glance_geo.replication.sync.claim_verification import (
+    ClaimVerifier,
+    LatestWriteQuery,
+)
+from glance_geo.replication.sync.ingest import RecordIngester
 
 LOG = logging.getLogger(__name__)
 
-STRETCH = 1000
-"""Records that are compared at a time: one request reads no more."""
+BATCH_SIZE = 1000
+"""Maximum number of records that one comparison request reads."""
 _COUNTED = 50_000
-# So many stretches may follow each other with nothing here, nor to bring.
-_IN_VAIN_MAXIMUM = 1000
+# Maximum number of consecutive batches in which no record is compared or
+# merged.
+_MAX_EMPTY_BATCHES = 1000
 
 
 @dataclasses.dataclass
-class Audited:
-    """What an audit found.
+class AuditResult:
+    """The result of an anti-entropy comparison of this site's records with a
+    peer's.
 
-    :ivar compared: records here
-    :ivar merged: records that differed, and changed here
-    :ivar dropped: records that were deleted elsewhere, without a tombstone
-    :ivar unreadable: records here that can't be read, nor from the peer
-    :ivar lacking: keys of those that the peer has and can't read either
+    :ivar compared: number of local records compared
+    :ivar merged: number of local records that were repaired from the peer
+    :ivar dropped: number of local records removed because they had been
+        deleted elsewhere and no tombstone remains
+    :ivar unreadable: number of local records that remain unreadable
+    :ivar lacking: keys of records that are unreadable at the peer and have no
+        readable local copy
     """
 
     compared: int = 0
@@ -55,74 +62,86 @@ class Audited:
     lacking: list[str] = dataclasses.field(default_factory=list)
 
 
-class Audit:
-    """Compares this site's records with a peer's, and heals this site.
+class FullScanAudit:
+    """Compares all local records with a peer's, batch by batch, and repairs
+    the local ones.
 
-    Stretch by stretch: the records of an index from one position to another,
-    which both sites read then. What is cut off goes on where it was. The peer
-    heals itself by its own audit.
+    Both sites read the same range of an index for each batch. An interrupted
+    audit resumes at the current batch. The peer repairs itself in its own
+    audit.
 
-    :param ask: asks a third site what it wrote last
+    :param ask: queries a third site for its latest write, to verify the peer's
+        claims
     """
 
     def __init__(
-        self, log: SiteRecords, peer: PeerClient, ask: Ask = lambda site: None
+        self,
+        records: SiteRecords,
+        peer: PeerClient,
+        ask: LatestWriteQuery = lambda site: None,
     ):
         self._ask = ask
-        self._log = log
+        self._records = records
         self._peer = peer
-        self.done = Audited()
+        self.done = AuditResult()
         self._indexes: list[str] | None = None
         self._after = b''
-        self._in_vain = 0
+        self._empty_batches = 0
 
     def step(self) -> bool:
-        """Compare one stretch; say whether there is more.
+        """Compare and repair one batch of records. Return True if more remain.
 
-        :raises Unreachable: it is to be repeated
-        :raises PeerMisbehaved: the peer never ends
+        :raises Unreachable: the peer did not respond; call again to resume
+        :raises PeerMisbehaved: the peer keeps listing records that it does not
+            send
         """
         if self._indexes is None:
-            theirs = validation.parse_indexes(
+            peer_indexes = validation.parse_indexes(
                 self._peer.digest({}).get('indexes')
             )
-            self._indexes = sorted({*self._log.kind_indexes(), *theirs})
+            self._indexes = sorted(
+                {*self._records.kind_indexes(), *peer_indexes}
+            )
         if self._indexes:
             before = self.done.compared + self.done.merged
             self._compare(self._indexes[0])
-            self._in_vain = (
-                self._in_vain + 1
+            self._empty_batches = (
+                self._empty_batches + 1
                 if before == (self.done.compared + self.done.merged)
                 else 0
             )
-            if self._in_vain > _IN_VAIN_MAXIMUM:
+            if self._empty_batches > _MAX_EMPTY_BATCHES:
                 raise errors.PeerMisbehaved(
-                    f'site {self._peer.site} names records without end that '
-                    f'it does not have'
+                    f'anti-entropy with site {self._peer.site} was aborted: '
+                    'the site keeps listing records that it does not send'
                 )
         if not self._indexes:
-            conclude(self._log, self._peer, self.done)
+            conclude(self._records, self._peer, self.done)
         return bool(self._indexes)
 
     def _compare(self, index: str) -> None:
-        here, until = self._log.list_digests(index, self._after, None, STRETCH)
-        asked = {'index': index, 'after': self._after, 'until': until}
-        answer = self._peer.digest(asked)
+        local, until = self._records.list_digests(
+            index, self._after, None, BATCH_SIZE
+        )
+        request = {'index': index, 'after': self._after, 'until': until}
+        answer = self._peer.digest(request)
         digest, count = validation.parse_range_digest(answer)
-        # The peer may have more there than it reads at a time.
+        # The peer may have more than one batch of records in this range.
         until = validation.parse_range_end(answer, self._after, until)
-        here = _up_to(here, until)
-        if digests.combine(here) != digest or len(here) != count:
-            until = self._heal(index, until)
+        local = _up_to(local, until)
+        if digests.combine(local) != digest or len(local) != count:
+            until = self._repair(index, until)
         else:
-            self.done.compared += len(here)
+            self.done.compared += len(local)
         if until is None:
             assert self._indexes
             self._indexes.pop(0)
         self._after = until or b''
 
-    def _heal(self, index: str, until: bytes | None) -> bytes | None:
-        """Bring in what differs; return up to where that was looked for."""
+    def _repair(self, index: str, until: bytes | None) -> bytes | None:
+        """Repair the differing records in a range, and return the position up
+        to which they were compared.
+        """
         answer = self._peer.digest(
             {
                 'index': index,
@@ -131,100 +150,118 @@ class Audit:
                 'each': True,
             }
         )
-        there = validation.parse_bucket(answer.get('records'))
+        remote = validation.parse_bucket(answer.get('records'))
         until = validation.parse_range_end(answer, self._after, until)
-        # Read anew: the two were not read at one time.
-        here, until = self._log.list_digests(
-            index, self._after, until, STRETCH
+        # Read the local digests again, because the peer's list is newer than
+        # the first read.
+        local, until = self._records.list_digests(
+            index, self._after, until, BATCH_SIZE
         )
-        self.done.compared += len(here)
-        heal(
-            self._log,
+        self.done.compared += len(local)
+        repair(
+            self._records,
             self._peer,
-            {each.key: each.digest for each in here},
-            there,
+            {entry.key: entry.digest for entry in local},
+            remote,
             self.done,
             self._ask,
         )
         return until
 
 
-def conclude(log: SiteRecords, peer: PeerClient, done: Audited) -> None:
-    """End an audit: say what it changed here."""
-    done.unreadable = len(log.unreadable)
-    if done.merged or done.dropped:
+def conclude(
+    records: SiteRecords, peer: PeerClient, result: AuditResult
+) -> None:
+    """Finish an audit: count the unreadable records into ``result``, and log
+    any repairs.
+    """
+    result.unreadable = len(records.unreadable)
+    if result.merged or result.dropped:
         LOG.warning(
-            'Audit with site %s: %d records merged, %d removed',
+            'Anti-entropy with site %s repaired local metadata: %d records '
+            'merged, %d removed',
             peer.site,
-            done.merged,
-            done.dropped,
+            result.merged,
+            result.dropped,
         )
 
 
 def _up_to(
-    found: list[RecordDigest] | Any, until: bytes | None
+    entries: list[RecordDigest] | Any, until: bytes | None
 ) -> list[RecordDigest]:
-    return [each for each in found if until is None or each.position <= until]
+    return [
+        entry for entry in entries if until is None or entry.position <= until
+    ]
 
 
-def audit(log: SiteRecords, peer: PeerClient) -> Audited:
-    """Compare all of this site's records with a peer's; see ``Audit``.
+def audit(records: SiteRecords, peer: PeerClient) -> AuditResult:
+    """Compare all local records with a peer's, and repair the local ones; see
+    ``FullScanAudit``.
 
-    :raises Unreachable: what was healed before stays so
+    :raises Unreachable: the peer did not respond; repairs made so far are kept
     """
-    whole = Audit(log, peer)
-    while whole.step():
+    comparison = FullScanAudit(records, peer)
+    while comparison.step():
         pass
-    return whole.done
+    return comparison.done
 
 
-def answer(log: SiteRecords, document: Mapping[str, Any]) -> dict[str, Any]:
-    """Answer a peer that compares its records with those here.
+def answer(
+    records: SiteRecords, document: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Handle a peer's anti-entropy request.
 
-    :raises PeerMisbehaved: the question is malformed
+    Without ``index`` in the request, return this site's incarnation, version
+    vector and index names. Otherwise return, for a range of that index, the
+    combined digest, the number of records (``counts``) or each record's digest
+    (``each``).
+
+    :raises PeerMisbehaved: the request is malformed
     """
     if 'index' not in document:
-        # In this order: the vector may have more of it, never less.
-        name, vector = log.incarnation, log.vector()
+        # Read the incarnation first, so that the vector is at least as new.
+        name, vector = records.incarnation, records.vector()
         if document.get('latest'):
-            # Hundreds of sites ask whoever has written something.
+            # Keep the response small: hundreds of sites may ask after each
+            # write.
             return {'incarnation': name, 'vector': {name: vector.get(name)}}
         return {
             'incarnation': name,
             'vector': vector,
-            'indexes': list(log.kind_indexes()),
+            'indexes': list(records.kind_indexes()),
         }
     index, after, until = validation.parse_index_range(document)
-    if index not in log.kind_indexes():
+    if index not in records.kind_indexes():
         return {'digest': digests.combine(()), 'count': 0, 'records': {}}
     if document.get('counts'):
-        count, through = log.count_records(index, after, _COUNTED)
+        count, through = records.count_records(index, after, _COUNTED)
         return {'count': count, 'through': through}
-    found, through = log.list_digests(index, after, until, STRETCH)
+    entries, through = records.list_digests(index, after, until, BATCH_SIZE)
     if through == until:
         through = None
     if document.get('each'):
         return {
-            'records': {each.key: each.digest for each in found},
+            'records': {entry.key: entry.digest for entry in entries},
             'through': through,
         }
     return {
-        'digest': digests.combine(found),
-        'count': len(found),
+        'digest': digests.combine(entries),
+        'count': len(entries),
         'through': through,
     }
 
 
 def total(peer: PeerClient, indexes: object) -> int:
-    """Return how many records a peer has that lets this site bootstrap.
+    """Return the number of records at the peer from which this site
+    bootstraps.
 
-    :param indexes: those that it says it has
+    :param indexes: the unvalidated list of index names that the peer sent
     """
     records = 0
     for index in validation.parse_indexes(indexes):
         after: bytes | None = b''
         while after is not None:
-            said = peer.digest(
+            response = peer.digest(
                 {
                     'bootstrap': True,
                     'index': index,
@@ -233,66 +270,74 @@ def total(peer: PeerClient, indexes: object) -> int:
                 }
             )
             after = validation.parse_range_end(
-                {'through': said.get('through')}, after, None
+                {'through': response.get('through')}, after, None
             )
-            records += validation.parse_count(said.get('count'))
+            records += validation.parse_count(response.get('count'))
     return records
 
 
-def heal(
-    log: SiteRecords,
+def repair(
+    records: SiteRecords,
     peer: PeerClient,
-    here: Mapping[str, bytes],
-    there: Mapping[str, bytes],
-    done: Audited,
-    ask: Ask,
+    local: Mapping[str, bytes],
+    remote: Mapping[str, bytes],
+    result: AuditResult,
+    ask: LatestWriteQuery,
 ) -> None:
-    """Bring in what a peer has differently, or what is lost here.
+    """Repair the local records in one range by fetching those that differ from
+    a peer's or are missing.
 
-    :param here: key -> digest of the records here, of a part of all
-    :param there: of those that the peer has in that part
-    :param done: what changed is added to it
-    :raises Unreachable: what came before stays
+    :param local: digest of each local record in the range, by key
+    :param remote: digest of each of the peer's records in the range, by key
+    :param result: its counters are updated
+    :param ask: queries a third site for its latest write
+    :raises Unreachable: the peer did not respond; repairs made so far are kept
     """
-    for record in log.states(sorted(here.keys() - there.keys())):
-        if isinstance(record, Record) and log.is_dead(record):
-            done.dropped += log.drop(record.key)
-    # What the index lost, or has elsewhere, is here all the same.
-    here = {
-        **here,
+    for record in records.states(sorted(local.keys() - remote.keys())):
+        if isinstance(record, Record) and records.is_dead(record):
+            result.dropped += records.drop(record.key)
+    # A record may exist locally although its index entry is missing or
+    # misplaced.
+    local = {
+        **local,
         **{
-            found.key: digests.digest(found)
-            for found in log.states(sorted(there.keys() - here.keys()))
+            state.key: digests.digest(state)
+            for state in records.states(sorted(remote.keys() - local.keys()))
         },
     }
-    wanted = sorted(
+    differing = sorted(
         key
-        for key, digest in there.items()
-        if digest not in (digests.UNREADABLE, here.get(key))
+        for key, digest in remote.items()
+        if digest not in (digests.UNREADABLE, local.get(key))
     )
-    done.lacking += [
+    result.lacking += [
         key
-        for key, digest in there.items()
+        for key, digest in remote.items()
         if digest == digests.UNREADABLE
-        and here.get(key, digests.UNREADABLE) == digests.UNREADABLE
+        and local.get(key, digests.UNREADABLE) == digests.UNREADABLE
     ]
-    if not wanted:
+    if not differing:
         return
-    intake = Intake(
-        log,
+    ingester = RecordIngester(
+        records,
         peer.site,
-        check=Testimony(
-            peer.site, incarnation_site(log.incarnation), log.vector(), ask
+        check=ClaimVerifier(
+            peer.site,
+            incarnation_site(records.incarnation),
+            records.vector(),
+            ask,
         ).check,
     )
-    asked = frozenset(wanted)
+    requested = frozenset(differing)
 
     def missing(record: Record) -> bool:
-        if record.key not in asked:
-            raise errors.RecordInvalid('it was not asked for')
-        return record.key in here or not log.may_have_been_purged(record)
+        if record.key not in requested:
+            raise errors.RecordInvalid(
+                'the peer sent a record that was not requested'
+            )
+        return record.key in local or not records.may_have_been_purged(record)
 
-    with peer.states(wanted) as frames:
+    with peer.states(differing) as frames:
         for frame in frames:
-            intake.take(frame, missing)
-    done.merged += intake.changed
+            ingester.take(frame, missing)
+    result.merged += ingester.changed

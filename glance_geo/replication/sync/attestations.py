@@ -1,6 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites sign how many writes they have made. That is passed on with the
-writes, so that nobody needs to ask a site itself whether it made them."""
+"""Attestations: signed statements by which a site confirms the number of its
+latest write.
+
+They are forwarded with the records, so a receiver can verify a third site's
+writes without contacting that site.
+"""
 
 import threading
 from collections.abc import Callable, Iterator, Mapping
@@ -14,54 +18,60 @@ from glance_geo.replication.pki.signing import Signed, Signer
 from glance_geo.replication.rpc import framing
 
 MARK = b'\xff'
-"""Begins a frame with an attestation, in the place of a record's version."""
+"""First byte of an attestation frame, where a record frame has its format
+version.
+"""
 
 
-class Latest(NamedTuple):
-    """The last write of a site, as it says itself."""
+class LatestWrite(NamedTuple):
+    """A site's latest write: its current incarnation (writer ID) and the
+    write's sequence number.
+    """
 
     incarnation: str
     number: int
 
 
-class _Kept(NamedTuple):
-    latest: Latest
+class _CachedAttestation(NamedTuple):
+    latest: LatestWrite
     frame: bytes
 
 
 class Attestations:
-    """What sites have signed, as far as it came here. Safe for several
-    threads.
+    """Signs this site's latest write number, and caches the signed numbers of
+    other sites. Thread-safe.
 
-    :param site: this one
-    :param check: called with the certificate of who signed; raises
-        PeerRefused where it does not count any more
-    :ivar signer: returns what signs for this site; None: nothing does, and
-        what others signed is not taken either
+    :param site: name of this site
+    :param check: called with a signer's certificate; raises PeerRefused if it
+        has expired or is revoked
+    :ivar signer: returns this site's signer; if that is None, attestations are
+        neither created nor accepted
     """
 
     def __init__(
         self,
         site: str,
-        check: Callable[[Certificate], object] = lambda its: None,
+        check: Callable[[Certificate], object] = lambda certificate: None,
     ):
         self.signer: Callable[[], Signer | None] = lambda: None
         self._site = site
         self._check = check
         self._lock = threading.Lock()
-        self._kept: dict[str, _Kept] = {}
-        self._own: tuple[Latest, Signer, bytes] | None = None
+        self._cache: dict[str, _CachedAttestation] = {}
+        self._own: tuple[LatestWrite, Signer, bytes] | None = None
 
-    def of(self, site: str) -> Latest | None:
-        """Return the last write of a site that it signed for; None: none is
-        known here."""
-        kept = self._kept.get(site)
-        return None if kept is None else kept.latest
+    def of(self, site: str) -> LatestWrite | None:
+        """Return the latest write that a site has signed, or None if no
+        attestation is cached.
+        """
+        cached = self._cache.get(site)
+        return None if cached is None else cached.latest
 
-    # -- telling ----------------------------------------------------------
-    def own(self, latest: Latest) -> bytes | None:
-        """Return a frame by which this site says what it wrote last; None:
-        it signs nothing."""
+    # -- sending ----------------------------------------------------------
+    def own(self, latest: LatestWrite) -> bytes | None:
+        """Return a frame with this site's signed statement of its latest
+        write, or None if it cannot sign.
+        """
         signer, own = self.signer(), self._own
         if signer is None:
             return None
@@ -74,32 +84,37 @@ class Attestations:
         return own[-1]
 
     def frames(
-        self, own: str, mine: Mapping[str, int], than: Mapping[str, int]
+        self,
+        own: str,
+        local_vector: Mapping[str, int],
+        peer_vector: Mapping[str, int],
     ) -> Iterator[bytes]:
-        """Yield what shows another site that there are the writes that it
-        lacks.
+        """Yield the signed frames that prove to a peer that the writes it
+        lacks exist.
 
-        :param own: the incarnation under which this site writes
-        :param mine: the vector that it is told
-        :param than: the one that it has
+        :param own: this site's current incarnation (writer ID)
+        :param local_vector: the version vector that is sent to the peer
+        :param peer_vector: the peer's version vector
         """
-        if mine == than:
+        if local_vector == peer_vector:
             return
-        differing = dict(mine).items() - dict(than).items()
+        differing = dict(local_vector).items() - dict(peer_vector).items()
         for site in sorted({incarnation_site(name) for name, _ in differing}):
             if site == self._site:
-                frame = self.own(Latest(own, mine.get(own, 0)))
+                frame = self.own(LatestWrite(own, local_vector.get(own, 0)))
             else:
-                frame = kept.frame if (kept := self._kept.get(site)) else None
+                frame = (
+                    cached.frame if (cached := self._cache.get(site)) else None
+                )
             if frame is not None:
                 yield frame
 
-    # -- hearing ----------------------------------------------------------
+    # -- receiving --------------------------------------------------------
     def take(self, frame: bytes) -> None:
-        """Keep an attestation that somebody brings, if it is new, and of the
-        site that it is about.
+        """Cache a received attestation if it is newer than the cached one and
+        validly signed by the site that it describes.
 
-        :raises PeerMisbehaved: it is malformed
+        :raises PeerMisbehaved: the frame is malformed
         """
         latest, signed = _parsed(frame)
         site = incarnation_site(latest.incarnation)
@@ -111,37 +126,39 @@ class Attestations:
         ):
             return
         try:
-            its = signer.verify(_text(latest), signed)
-            if its.site != site:
+            certificate = signer.verify(_text(latest), signed)
+            if certificate.site != site:
                 return
-            self._check(its)
+            self._check(certificate)
         except errors.PeerRefused:
-            # Who brings it may trust an authority that this site does not.
+            # The sender may trust a CA that this site does not trust.
             return
         with self._lock:
             if _is_newer(latest, self.of(site)):
-                self._kept[site] = _Kept(latest, frame)
+                self._cache[site] = _CachedAttestation(latest, frame)
 
 
-def _text(latest: Latest) -> bytes:
+def _text(latest: LatestWrite) -> bytes:
     return b'wrote\0' + framing.pack([*latest])
 
 
-def _parsed(frame: bytes) -> tuple[Latest, Signed]:
-    found = framing.unpack(frame[len(MARK) :])
+def _parsed(frame: bytes) -> tuple[LatestWrite, Signed]:
+    items = framing.unpack(frame[len(MARK) :])
     if not (
-        isinstance(found, list)
-        and len(found) == 4
-        and fields.is_name(found[0])
-        and fields.is_count(found[1])
-        and all(isinstance(each, bytes) for each in found[2:])
+        isinstance(items, list)
+        and len(items) == 4
+        and fields.is_name(items[0])
+        and fields.is_count(items[1])
+        and all(isinstance(item, bytes) for item in items[2:])
     ):
-        raise errors.PeerMisbehaved('what a site signed is malformed')
-    return Latest(*found[:2]), Signed(*found[2:])
+        raise errors.PeerMisbehaved(
+            "the peer sent a malformed attestation of a site's latest write"
+        )
+    return LatestWrite(*items[:2]), Signed(*items[2:])
 
 
-def _is_newer(latest: Latest, than: Latest | None) -> bool:
-    """Say whether a site said something later than something else."""
+def _is_newer(latest: LatestWrite, than: LatestWrite | None) -> bool:
+    """Return True if ``latest`` supersedes ``than``."""
     if than is None:
         return True
     if latest.incarnation == than.incarnation:

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Begins a site's metadata anew from any other site: a new site, one that
-was retired, or one whose data can't be trusted.
+"""Initializes a site's metadata from another site.
 
-All that the other site has is brought to this node first. Only then what is
-here goes: a link that is cut, or a site that refuses, changes nothing here.
+This is used for a new site, a readmitted site, or a site with damaged
+metadata. All records are downloaded before the local ones are deleted, so a
+failed link or a rejected request changes nothing locally.
 """
 
 import contextlib
@@ -36,21 +36,21 @@ from glance_geo.replication.sync.pull import pull
 
 LOG = logging.getLogger(__name__)
 
-_PIECE = 256 * 1024
-# How long to wait for a site that was cut off, each time that it is still.
-_PAUSES = (1.0, 2.0, 4.0, 8.0, 15.0)
+_READ_BYTES = 256 * 1024
+# Successive retry delays in seconds after the link to the peer fails.
+_RETRY_DELAYS = (1.0, 2.0, 4.0, 8.0, 15.0)
 
-"""Called with what is done, how far, and how much there is."""
+"""Called with the name of the phase, the amount completed and the total."""
 
 
-class Fetched:
-    """All that a site had, in a file at this node: to pull from, as often as
-    need be.
+class RecordSnapshot:
+    """A snapshot of another site's records in a local file, which can be
+    pulled from repeatedly like a peer.
 
-    :ivar last: as a site sends it last, its vector
-    :ivar vector: what it had seen: all of that is here
-    :ivar count: how many records came; a few of them may be there twice
-    :ivar size: what they have as bytes
+    :ivar last: the encoded version vector, as in the final frame from a peer
+    :ivar vector: the version vector that the snapshot covers completely
+    :ivar count: number of records, which may include a few duplicates
+    :ivar size: total size of the records in bytes
     """
 
     def __init__(
@@ -74,14 +74,17 @@ class Fetched:
         vector: dict[str, int],
         bootstrap: bool | str = False,
         **going_on: Any,
-    ) -> Iterator['Fetched']:
-        """Give all records, like ``PeerClient.records``."""
+    ) -> Iterator['RecordSnapshot']:
+        """Provide all records of the snapshot, with the interface of
+        ``PeerClient.records``. The arguments are ignored.
+        """
         yield self
 
     def __iter__(self) -> Iterator[bytes]:
         self._file.seek(0)
         yield from framing.FrameReader(
-            iter(lambda: self._file.read(_PIECE), b''), framing.RECORD_MAXIMUM
+            iter(lambda: self._file.read(_READ_BYTES), b''),
+            framing.RECORD_MAXIMUM,
         )
 
 
@@ -89,16 +92,15 @@ def fetch(
     peer: PeerClient,
     file: IO[bytes],
     progress: ProgressReporter = ignore_progress,
-) -> Fetched:
-    """Bring all that a peer has into a file, page by page. The peer does not
-    take this site back yet.
+) -> RecordSnapshot:
+    """Download all of a peer's records into a file, page by page.
 
-    A link that is cut once a page came is waited for: it goes on behind the
-    last page that came whole.
+    This does not yet reinstate a retired site at the peer. If the link fails
+    after the first page, the download is retried from the last complete page.
 
-    :raises Unreachable: the peer is cut off, or must sync in itself
-    :raises PeerMisbehaved: nothing of what it sends can be read here
-    :raises DiskFull: the file would take room that the site needs
+    :raises Unreachable: the peer is unreachable, or its own metadata is stale
+    :raises PeerMisbehaved: none of the peer's records is readable
+    :raises DiskFull: the file would use disk space that the site needs
     """
     total = anti_entropy.total(
         peer, peer.digest({'bootstrap': True}).get('indexes')
@@ -122,46 +124,54 @@ def fetch(
     free_space.write(
         framing.frames(counted(), b''),
         file,
-        f'what site {peer.site} sends is kept beside --export',
+        f'the records from site {peer.site} are stored temporarily in the '
+        'directory of --export',
     )
     if done and not readable:
         raise errors.PeerMisbehaved(
-            f'site {peer.site} sends {done} records, and this release can '
-            f'read none of them'
+            f'site {peer.site} sent {done} records, but this release cannot '
+            'read any of them: check that both sites run compatible releases'
         )
-    return Fetched(peer.site, file, paging.vector or {}, done, size)
+    return RecordSnapshot(peer.site, file, paging.vector or {}, done, size)
 
 
 def _pages(paging: Paging) -> Iterator[bytes]:
-    """Yield the frames of all pages; of one that was cut off, again.
+    """Yield the frames of all pages. The frames of an interrupted page are
+    yielded again.
 
-    :raises Unreachable: nothing came at all, or not for long
+    :raises Unreachable: the first page failed, or all retries failed
     """
     pauses: Iterator[float] = iter(())
     while paging.more:
         try:
             yield from paging.page()
-            pauses = iter(_PAUSES)
+            pauses = iter(_RETRY_DELAYS)
         except errors.Unreachable as error:
             pause = next(pauses, None)
             if pause is None:
                 raise
-            LOG.warning('%s: going on in %s s', error, pause)
+            LOG.warning(
+                'Downloading records failed: %s; retrying in %s s',
+                error,
+                pause,
+            )
             time.sleep(pause)
 
 
-def unseen(log: SiteRecords, seen: Context) -> list[Record]:
-    """Return the records with writes that a site has not seen.
+def unseen(records: SiteRecords, seen: Context) -> list[Record]:
+    """Return the local records with writes that version vector ``seen`` does
+    not cover.
 
-    Only what beginning anew would lose: to be put aside first. What can't be
-    read here is not among them.
+    A bootstrap would lose these writes, so they should be exported first.
+    Unreadable records, replica reports, site records and placement records are
+    omitted.
     """
-    # What was closed or settled without a retired site says nothing of what it
-    # has: only the numbers count, one by one.
+    # Incarnations may have been sealed or pruned without the retired site, so
+    # compare only the plain write numbers.
     seen = dict(vectors.without_seals(seen))
     return [
         record
-        for record in log.newer(seen)
+        for record in records.newer(seen)
         if isinstance(record, Record)
         and not includes(seen, record.seen)
         and record.kind not in ('holding', 'site', 'placement')
@@ -169,53 +179,54 @@ def unseen(log: SiteRecords, seen: Context) -> list[Record]:
 
 
 def run(
-    log: SiteRecords,
+    records: SiteRecords,
     peer: PeerClient,
     begin: Callable[[Context], Any] = lambda seen: None,
     progress: ProgressReporter = ignore_progress,
-    folder: str | None = None,
-    check_room: Callable[[int, int], Any] = lambda count, size: None,
-) -> anti_entropy.Audited:
-    """Bring in all that a peer has, and compare.
+    directory: str | None = None,
+    check_space: Callable[[int, int], Any] = lambda count, size: None,
+) -> anti_entropy.AuditResult:
+    """Bootstrap this site: download a peer's records, load them, and verify
+    them by anti-entropy.
 
-    May be repeated, also after it was cut off.
+    Safe to run again after an interruption.
 
-    :param begin: empties the site; called with what the peer has seen, when
-        all of that is at this node
-    :param folder: where there is room for it
-    :param check_room: called before with how many records that is, and their
-        bytes; raises if they do not fit
-    :returns: what the comparison found; its ``lacking`` names the records
-        that the peer has and could not send: they come from other sites, if
-        any has them
-    :raises Unreachable: the peer is cut off, or must sync in itself
+    :param begin: empties the local site; called with the peer's version vector
+        after the download
+    :param directory: location of the temporary download file
+    :param check_space: called before ``begin`` with the number of records and
+        their size in bytes; raises if they do not fit
+    :returns: the comparison result; its ``lacking`` lists the records that the
+        peer could not send, which other sites may supply later
+    :raises Unreachable: the peer is unreachable, or its own metadata is stale
     """
     lacking: set[str] = set()
 
-    def unsent(word: Unreadable) -> None:
-        lacking.add(word.key)
+    def unsent(notice: Unreadable) -> None:
+        lacking.add(notice.key)
 
-    with tempfile.TemporaryFile(dir=folder) as file:
+    with tempfile.TemporaryFile(dir=directory) as file:
         fetched = fetch(peer, file, progress)
-        check_room(fetched.count, fetched.size)
+        check_space(fetched.count, fetched.size)
         begin(fetched.vector)
-        came = itertools.count(1)
+        counter = itertools.count(1)
         pull(
-            log,
+            records,
             fetched,
             bootstrap=True,
             unsent=unsent,
-            progress=lambda: progress('load', next(came), fetched.count),
+            progress=lambda: progress('load', next(counter), fetched.count),
         )
     try:
-        # What the peer wrote meanwhile, and its readmission of this site.
-        pull(log, peer, bootstrap=True, unsent=unsent)
-        found = merkle_ranges.compare(log, peer)
+        # Fetch the peer's newer writes, including the reinstatement of this
+        # site.
+        pull(records, peer, bootstrap=True, unsent=unsent)
+        result = merkle_ranges.compare(records, peer)
     except errors.Unreachable as error:
         raise errors.Unreachable(
-            f'{error}. What site {peer.site} had is here, and was not '
-            f'compared yet; if this site was retired, it is not taken back '
-            f'yet either. Repeat this when the site answers'
+            f'{error}. The records from site {peer.site} were loaded but not '
+            'yet verified, and a retired site may not have rejoined yet. '
+            'Run the command again when that site is reachable'
         ) from error
-    found.lacking = sorted(lacking.union(found.lacking))
-    return found
+    result.lacking = sorted(lacking.union(result.lacking))
+    return result

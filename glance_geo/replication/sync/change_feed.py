@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What other nodes of this site write, where the engine tells of it."""
+"""Detects writes by other nodes of this site through the metadata backend's
+change feed.
+"""
 
 from collections.abc import Callable, Sequence
 
@@ -9,20 +11,21 @@ from glance_geo.replication.runtime.worker import Worker
 _FEED_SECONDS = 10.0
 
 
-class Feed:
-    """Waits for writes, in a thread of its own.
+class ChangeFeedWatcher:
+    """Background worker that follows the metadata backend's change feed, if it
+    has one.
 
-    :param written: called when there were some
+    :param written: called after new writes
     """
 
-    def __init__(self, log: SiteRecords, written: Callable[[], None]):
-        self._log = log
+    def __init__(self, records: SiteRecords, written: Callable[[], None]):
+        self._records = records
         self._written = written
-        self._fed = 0
+        self._position = 0
         self._worker = Worker('feed', self._follow)
 
     def start(self) -> None:
-        if self._log.has_change_feed:
+        if self._records.has_change_feed:
             self._worker.start()
 
     def stop(self) -> None:
@@ -30,13 +33,19 @@ class Feed:
 
     @property
     def workers(self) -> Sequence[Worker]:
-        return [self._worker] if self._log.has_change_feed else []
+        return [self._worker] if self._records.has_change_feed else []
 
     def _follow(self) -> float:
-        return 0.0 if self._worker.attempt('Change feed', self._wait) else 1.0
+        return (
+            0.0
+            if self._worker.attempt(
+                'Reading the change feed of the metadata backend', self._wait
+            )
+            else 1.0
+        )
 
     def _wait(self) -> None:
-        last = self._log.wait(self._fed, _FEED_SECONDS)
-        if last > self._fed > 0:
+        last = self._records.wait(self._position, _FEED_SECONDS)
+        if last > self._position > 0:
             self._written()
-        self._fed = max(self._fed, last)
+        self._position = max(self._position, last)

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What one site says of another one's writes.
+"""Verifies a peer's claims about the writes of third sites.
 
-The numbers of a site's writes are its own: nobody else knows the last one. If
-a third site were believed that claims more of them than there are, what the
-site writes next would pass for seen here, and never come. So whoever tells of
-them shows what the site has signed. If it can't, the site is asked itself,
-where it answers; while it is cut off, others are believed, since its news may
-come by them alone.
+Only a site itself knows the number of its latest write. If a peer could claim
+a higher number, this site would treat the third site's next writes as already
+seen and never pull them. The peer must therefore present the third site's
+signed attestation. Without one, the third site is asked directly. If it is
+unreachable, the claim is accepted, because its writes may only arrive through
+other sites.
 """
 
 from collections.abc import Callable, Mapping
@@ -24,19 +24,21 @@ from glance_geo.core.topology import (
 )
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync import attestations
-from glance_geo.replication.sync.attestations import Attestations, Latest
+from glance_geo.replication.sync.attestations import Attestations, LatestWrite
 
 CALL = '/latest'
-Ask = Callable[[str], Latest | None]
-"""Asks a site for its last write; None: it can't be asked."""
+LatestWriteQuery = Callable[[str], LatestWrite | None]
+"""Queries a site for its latest write. Returns None if the site cannot be
+queried.
+"""
 
 
-def ask(peer: PeerClient, attested: Attestations) -> Latest | None:
-    """Ask a site for its last write; None: it does not say.
+def ask(peer: PeerClient, attested: Attestations) -> LatestWrite | None:
+    """Query a peer for its latest write. Return None if the request fails or
+    the response has no write number.
 
-    May be repeated.
-
-    :param attested: keeps what the site signs, for those that ask this one
+    :param attested: caches the peer's signed statement, for forwarding to
+        other sites
     """
     try:
         answer = peer.digest({'latest': True})
@@ -46,82 +48,93 @@ def ask(peer: PeerClient, attested: Attestations) -> Latest | None:
             attested.take(signed)
     except errors.GeoError:
         return None
-    return None if number is None else Latest(str(name), number)
+    return None if number is None else LatestWrite(str(name), number)
 
 
-def answer(ask: Ask, asked: dict[str, Any]) -> dict[str, Any]:
-    """Answer the local call by which a command has the agent ask a site."""
-    return {'latest': ask(asked['site'])}
+def answer(ask: LatestWriteQuery, request: dict[str, Any]) -> dict[str, Any]:
+    """Handle a local command's request to query the site ``request['site']``
+    for its latest write.
+    """
+    return {'latest': ask(request['site'])}
 
 
-def ask_by(agent: AgentCalls, site: str) -> Latest | None:
-    """Have this node's agent ask a site for its last write; None: it does not
-    say, or no agent runs."""
+def ask_by(agent: AgentCalls, site: str) -> LatestWrite | None:
+    """Query a site for its latest write through the local agent.
+
+    Return None if the site does not report one, or if no agent is running.
+    """
     try:
-        found = agent.call(CALL, {'site': site})['latest']
+        latest = agent.call(CALL, {'site': site})['latest']
     except errors.GeoError:
         return None
-    return None if found is None else Latest(*found)
+    return None if latest is None else LatestWrite(*latest)
 
 
-class Testimony:
-    """What one peer claims of others, during one exchange.
+class ClaimVerifier:
+    """Checks, during one exchange, that the third-site writes a peer refers to
+    really exist.
 
-    :param teller: the peer; its own numbers are its to tell
-    :param site: this one, which knows its own
-    :param mine: its vector: what is here needs nobody's word
-    :param attested: what sites signed; None: nothing
-    :ivar refuted: why claims are not believed: incarnation -> a sentence
+    :param peer_site: name of the peer, which is trusted about its own writes
+    :param site: name of this site, whose writes are not checked here
+    :param local_vector: this site's version vector; writes in it need no proof
+    :param ask: queries a third site for its latest write
+    :param attested: cache of signed write numbers, or None
+    :ivar refuted: the reason for each rejected claim, by incarnation
     """
 
     def __init__(
         self,
-        teller: str,
+        peer_site: str,
         site: str,
-        mine: Context,
-        ask: Ask,
+        local_vector: Context,
+        ask: LatestWriteQuery,
         attested: Attestations | None = None,
     ):
-        self._trusted = (teller, site)
+        self._trusted = (peer_site, site)
         self._ask = ask
         self._attested = attested
-        self._shown = 0
-        self._latest = Vector(mine)
-        self._believed: set[str] = set()
-        self._told: dict[str, Latest | None] = {}
+        self._attestation_count = 0
+        self._latest = Vector(local_vector)
+        self._accepted: set[str] = set()
+        self._reported: dict[str, LatestWrite | None] = {}
         self.refuted: dict[str, str] = {}
 
     def shows(self, frame: bytes) -> bool:
-        """Take what a site has signed; False: the frame is something else.
+        """Consume a frame if it is an attestation (a site's signed write
+        number). Return False for any other frame.
 
-        :raises PeerMisbehaved: it is malformed, or one of too many
+        :raises PeerMisbehaved: the attestation is malformed, or there are too
+            many
         """
         if self._attested is None or not frame.startswith(attestations.MARK):
             return False
-        self._shown += 1
-        if self._shown > fields.SITES_MAXIMUM:
-            raise errors.PeerMisbehaved('more is signed than there are sites')
+        self._attestation_count += 1
+        if self._attestation_count > fields.SITES_MAXIMUM:
+            raise errors.PeerMisbehaved(
+                'the peer sent more attestations than the maximum number of '
+                'sites'
+            )
         self._attested.take(frame)
         return True
 
     def _is_attested(self, name: str, number: int) -> bool:
-        """Say whether a site has signed that there is such a write."""
+        """Return True if a signed attestation proves that the write exists."""
         site = incarnation_site(name)
         latest = self._attested.of(site) if self._attested else None
         if latest is None:
             return False
         if latest.incarnation == name:
             return number <= latest.number
-        # It writes nothing more under a name that it has left.
+        # A site never writes under an earlier incarnation again.
         present = incarnation_order(latest.incarnation) or 0
         order = number if name == pruned_key(site) else incarnation_order(name)
         return order is not None and order < present
 
     def _exceeds(self, name: str, number: int) -> bool:
-        """Say whether there is no such write yet."""
+        """Return True if the claimed write is known not to exist yet."""
         site = incarnation_site(name)
         if (
-            name in self._believed
+            name in self._accepted
             or site in self._trusted
             or number <= self._latest.get(name, -1)
         ):
@@ -131,49 +144,57 @@ class Testimony:
         if self._is_attested(name, number):
             self._latest[name] = max(number, self._latest.get(name, 0))
             return False
-        latest = self._told.get(site)
-        if site not in self._told or (latest and latest.incarnation == name):
-            # Asked again: it may have written since. Not for each name that
-            # somebody made up for it, though.
-            latest = self._told[site] = self._ask(site)
+        latest = self._reported.get(site)
+        if site not in self._reported or (
+            latest and latest.incarnation == name
+        ):
+            # Ask again, because the site may have written since, but not for
+            # every incarnation that a peer might invent.
+            latest = self._reported[site] = self._ask(site)
         if latest is not None and name == pruned_key(site):
-            return self._settles_too_much(latest, name, number)
+            return self._prunes_current_incarnation(latest, name, number)
         if latest is None or latest.incarnation != name:
-            self._believed.add(name)
+            self._accepted.add(name)
             return False
         self._latest[name] = latest.number
         if number <= latest.number:
             return False
         self.refuted[name] = (
-            f'it has seen write {number} of site {site}, which says that '
-            f'{latest.number} is its last'
+            f'the peer claims write {number} of site {site}, but that site '
+            f'reports that {latest.number} is its last'
         )
         return True
 
-    def _settles_too_much(self, latest: Latest, name: str, order: int) -> bool:
-        """Say whether a site still writes under what is told to be settled."""
+    def _prunes_current_incarnation(
+        self, latest: LatestWrite, name: str, order: int
+    ) -> bool:
+        """Return True if the peer claims that a site's current incarnation has
+        been pruned.
+        """
         present = incarnation_order(latest.incarnation)
         if present is None or order < present:
-            self._believed.add(name)
+            self._accepted.add(name)
             return False
         self.refuted[name] = (
-            f'it has all that site {incarnation_site(name)} wrote up to its '
-            f'incarnation {order}, and that site writes under its '
-            f'incarnation {present}'
+            'the peer claims to have all writes of site '
+            f'{incarnation_site(name)} up to its incarnation {order}, but '
+            f'that site still writes under its incarnation {present}'
         )
         return True
 
     def check(self, seen: Mapping[str, int]) -> None:
-        """Check the writes that a record has seen.
+        """Verify the version vector of a received record.
 
-        :raises RecordInvalid: there is no such write
+        :raises RecordInvalid: the vector includes a write that does not exist
         """
         for name, number in seen.items():
             if self._exceeds(name, number):
                 raise errors.RecordInvalid(self.refuted[name])
 
     def believed(self, vector: Context) -> Context:
-        """Return what can be believed of a vector."""
+        """Return a version vector with each refuted entry lowered to the
+        latest verified write.
+        """
         return {
             name: self._latest.get(name, 0)
             if self._exceeds(name, number)

@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The digests of this site's records, kept at hand for all audits.
+"""In-memory digests of the local records, shared by all anti-entropy audits.
 
-They come from reading all records once when an agent starts. What changes is
-read again then, and everything again now and then, a stretch at a time: disks
-change records without a write. That is local work, however many sites compare
-their records with these.
+The agent scans all records at startup, and then rereads those that change. It
+also repeats the full scan periodically, in batches, to detect disk corruption.
+This work is local and does not grow with the number of peers.
 """
 
 import dataclasses
@@ -19,25 +18,25 @@ from glance_geo.core.records.digest_tree import DigestTree
 from glance_geo.core.records.record import Context, Record, Unreadable
 from glance_geo.replication.runtime.worker import Worker
 
-_STRETCH = 500
-# Several writes in a row are looked at together.
-_GATHER_SECONDS = 1.0
+_BATCH_SIZE = 500
+# Delay that combines a burst of writes into one update.
+_DEBOUNCE_SECONDS = 1.0
 _FOLLOW_SECONDS = 10.0
-# Of the time that reading takes, so much more is left to others: the first
-# time audits wait for it, later nobody does.
+# Pause between batches, as a multiple of the batch's duration. Audits wait for
+# the first scan, so it pauses less.
 _FIRST_PAUSE = 1.0
 _LATER_PAUSE = 9.0
 
 
 @dataclasses.dataclass
-class _Reading:
-    """All records being read, a stretch at a time.
+class _FullScan:
+    """State of a full scan of the records.
 
-    :ivar began: when, in seconds of the monotonic clock
-    :ivar incarnation: under which the site wrote then: another one may mean
-        that its data was put back
-    :ivar indexes: those that are not through yet
-    :ivar after: how far the first of them is
+    :ivar began: start time on the monotonic clock, in seconds
+    :ivar incarnation: the site's incarnation at the start; a change may mean
+        that a backup was restored
+    :ivar indexes: the indexes that remain to be scanned
+    :ivar after: the position reached in the first of these indexes
     """
 
     began: float
@@ -47,104 +46,115 @@ class _Reading:
     tree: DigestTree = dataclasses.field(default_factory=DigestTree)
 
 
-class OwnDigests:
-    """Knows the digest of each record here. Safe for several threads.
+class DigestCache:
+    """Merkle tree of the digests of all local records, kept up to date for
+    anti-entropy. Thread-safe.
 
-    :param interval: seconds between the times that all is read; 0: once
-    :param found: called when reading all showed that records had changed
-        without a write: they were damaged or lost
+    :param interval: seconds between full scans; 0 scans only once
+    :param on_mismatch: called when a full scan finds records that were damaged
+        or lost without a write
     """
 
     def __init__(
         self,
-        log: SiteRecords,
+        records: SiteRecords,
         interval: float = 0.0,
-        found: Callable[[], None] = lambda: None,
+        on_mismatch: Callable[[], None] = lambda: None,
     ):
-        self._log = log
+        self._records = records
         self._interval = interval
-        self._found = found
-        # Held from reading records until their digests are noted, so that
-        # no older one replaces a newer one.
+        self._on_mismatch = on_mismatch
+        # Held from reading records until their digests are stored, so that an
+        # older digest never replaces a newer one.
         self._reads = threading.RLock()
         self._lock = threading.Lock()
         self._tree = DigestTree()
         self._touched: set[str] = set()
         self._cursor: Context = {}
-        self._now: _Reading | None = None
-        # Of the last time that all was read: when, and of which data.
+        self._now: _FullScan | None = None
+        # Start time and incarnation of the last complete scan.
         self._began = 0.0
         self._incarnation: str | None = None
         self._next = 0.0
-        self.worker = Worker('digests', self._run, debounce=_GATHER_SECONDS)
-        log.watch(self.read_again)
+        self.worker = Worker('digests', self._run, debounce=_DEBOUNCE_SECONDS)
+        records.watch(self.read_again)
 
     def start(self) -> None:
-        # Where an engine replicates, nothing is audited.
-        if not self._log.replicates:
+        # A backend that replicates itself needs no periodic audits.
+        if not self._records.replicates:
             self.worker.start()
 
     def stop(self) -> None:
         self.worker.stop(0)
 
-    # -- what is known ------------------------------------------------------
+    # -- queries ------------------------------------------------------------
     @property
     def is_ready(self) -> bool:
-        """Whether all records were read, of the data that is here now."""
-        return self._incarnation == self._log.incarnation
+        """True if a full scan has completed under the site's current
+        incarnation (writer ID).
+        """
+        return self._incarnation == self._records.incarnation
 
     def __len__(self) -> int:
         with self._lock:
             return len(self._tree)
 
     def count(self, name: str) -> int:
-        """Return how many records a range has."""
+        """Return the number of records whose key hash starts with the prefix
+        ``name``.
+        """
         with self._lock:
             return self._tree.count(name)
 
     def sums(self, name: str) -> bytes:
-        """Return the sums of the ranges that make up one, in their order."""
+        """Return the concatenated checksums of the subranges of the key hash
+        prefix ``name``, in order.
+        """
         with self._lock:
             return b''.join(self._tree.sums(name))
 
     def read(self, names: Sequence[str]) -> list[dict[str, bytes]]:
-        """Return key -> digest of the records in some ranges, which are read
-        for it.
+        """Reread the records under the given key hash prefixes, and return a
+        key-to-digest mapping for each prefix.
 
-        :raises EngineUnavailable: they can't be
+        :raises BackendUnavailable: the records cannot be read
         """
         with self._lock:
-            known = [self._tree.records(name) for name in names]
-        there = {
-            found.key: digests.digest(found)
-            for found in self._log.states(
-                [key for its in known for key in its]
+            cached = [self._tree.records(name) for name in names]
+        current = {
+            state.key: digests.digest(state)
+            for state in self._records.states(
+                [key for range_digests in cached for key in range_digests]
             )
         }
-        for its in known:
-            for key, digest in its.items():
-                if there.get(key) != digest:
+        for range_digests in cached:
+            for key, digest in range_digests.items():
+                if current.get(key) != digest:
                     self.read_again(key)
         return [
-            {key: there[key] for key in its if key in there} for its in known
+            {key: current[key] for key in range_digests if key in current}
+            for range_digests in cached
         ]
 
-    # -- keeping it so ------------------------------------------------------
+    # -- incremental updates ------------------------------------------------
     def read_again(self, key: str) -> None:
-        """A record may have changed: it is to be read again."""
+        """Mark a record as possibly changed, so that the next update
+        recomputes its digest.
+        """
         with self._lock:
             self._touched.add(key)
 
     def changed(self) -> None:
-        """Records changed: look at them soon."""
+        """Wake the background worker to update the digests of changed records."""
         self.worker.wake()
 
     def prepare(self, since: float = 0.0) -> None:
-        """Read what is needed before records are compared.
+        """Bring the digests up to date before a comparison, scanning all
+        records if necessary.
 
-        :param since: everything, unless it was read after this time (seconds
-            of the monotonic clock)
-        :raises EngineUnavailable: repeat it
+        :param since: monotonic time in seconds; scan again if the last full
+            scan started earlier
+        :raises BackendUnavailable: the records cannot be read; retry later
         """
         with self._reads:
             self.follow()
@@ -156,16 +166,18 @@ class OwnDigests:
                 pass
 
     def follow(self, waits: bool = True) -> None:
-        """Take in what changed since the last time.
+        """Update the digests of the records that changed since the last
+        update.
 
-        :param waits: whether to wait for who is reading records already
-        :raises EngineUnavailable: repeat it
+        :param waits: if False, return immediately when another thread is
+            reading records
+        :raises BackendUnavailable: the records cannot be read; retry later
         """
         if not self._reads.acquire(blocking=waits):
             return
         try:
             if self._incarnation is None and self._now is None:
-                return  # all is to be read yet
+                return  # the first scan has not started
             with self._lock:
                 touched, self._touched = self._touched, set()
             try:
@@ -178,16 +190,17 @@ class OwnDigests:
             self._reads.release()
 
     def _follow(self, touched: set[str]) -> None:
-        # What is closed may still come, by an audit.
-        vector = vectors.without_seals(self._log.vector())
+        # Ignore seals: an audit may still deliver writes of a sealed
+        # incarnation.
+        vector = vectors.without_seals(self._records.vector())
         if vector != self._cursor:
-            for found in self._log.newer(self._cursor):
-                self._note(found)
-                touched.discard(found.key)
+            for state in self._records.newer(self._cursor):
+                self._store_digest(state)
+                touched.discard(state.key)
             self._cursor = vector
         keys = iter(touched)
-        while some := list(itertools.islice(keys, _STRETCH)):
-            self._read_again(some)
+        while batch := list(itertools.islice(keys, _BATCH_SIZE)):
+            self._read_again(batch)
 
     def _trees(self) -> Iterable[DigestTree]:
         return (
@@ -196,76 +209,80 @@ class OwnDigests:
             else (self._tree, self._now.tree)
         )
 
-    def _note(self, found: Record | Unreadable) -> None:
-        digest = digests.digest(found)
+    def _store_digest(self, state: Record | Unreadable) -> None:
+        digest = digests.digest(state)
         with self._lock:
             for tree in self._trees():
-                tree.set(found.key, digest)
+                tree.set(state.key, digest)
 
     def _read_again(self, keys: Sequence[str]) -> None:
-        gone = set(keys)
-        for found in self._log.states(keys):
-            self._note(found)
-            gone.discard(found.key)
+        missing = set(keys)
+        for state in self._records.states(keys):
+            self._store_digest(state)
+            missing.discard(state.key)
         with self._lock:
             for tree in self._trees():
-                for key in gone:
+                for key in missing:
                     tree.remove(key)
 
-    # -- reading everything -------------------------------------------------
+    # -- full scan ----------------------------------------------------------
     def _read_on(self) -> bool:
-        """Read one stretch; say whether there is more."""
+        """Scan one batch of records. Return True if more remain."""
         with self._reads:
             if (
                 self._now is None
-                or self._now.incarnation != self._log.incarnation
+                or self._now.incarnation != self._records.incarnation
             ):
                 self._begin()
-            now = self._now
-            assert now is not None
-            if now.indexes:
-                found, last = self._log.list_digests(
-                    now.indexes[0], now.after, None, _STRETCH
+            scan = self._now
+            assert scan is not None
+            if scan.indexes:
+                entries, last = self._records.list_digests(
+                    scan.indexes[0], scan.after, None, _BATCH_SIZE
                 )
                 with self._lock:
-                    for each in found:
-                        now.tree.set(each.key, each.digest, self._tree)
-                now.after = last or b''
+                    for entry in entries:
+                        scan.tree.set(entry.key, entry.digest, self._tree)
+                scan.after = last or b''
                 if last is None:
-                    now.indexes.pop(0)
-            if not now.indexes:
-                self._end(now)
+                    scan.indexes.pop(0)
+            if not scan.indexes:
+                self._end(scan)
             return self._now is not None
 
     def _begin(self) -> None:
         began = time.monotonic()
-        vector = vectors.without_seals(self._log.vector())
-        incarnation = self._log.incarnation
+        vector = vectors.without_seals(self._records.vector())
+        incarnation = self._records.incarnation
         if self._incarnation != incarnation:
             self._cursor = vector
-        self._now = _Reading(began, incarnation, [*self._log.kind_indexes()])
+        self._now = _FullScan(
+            began, incarnation, [*self._records.kind_indexes()]
+        )
 
-    def _end(self, now: _Reading) -> None:
+    def _end(self, scan: _FullScan) -> None:
         self.follow()
         with self._lock:
-            differs = self.is_ready and self._tree.total != now.tree.total
-            self._tree, self._now = now.tree, None
-        self._began, self._incarnation = now.began, now.incarnation
+            differs = self.is_ready and self._tree.total != scan.tree.total
+            self._tree, self._now = scan.tree, None
+        self._began, self._incarnation = scan.began, scan.incarnation
         self._next = time.monotonic() + self._interval
         if differs:
-            self._found()
+            self._on_mismatch()
 
     def _run(self) -> float:
-        self.worker.attempt('Following changed records', self.follow)
+        self.worker.attempt(
+            'Updating the digests of changed records', self.follow
+        )
         if self.is_ready and self._now is None and not self._interval:
             return _FOLLOW_SECONDS
         if time.monotonic() < self._next:
             return min(_FOLLOW_SECONDS, self._next - time.monotonic())
         began = time.monotonic()
         first = not self.is_ready
-        if self.worker.attempt('Reading all records', self._read_on) and (
-            self._now is not None
-        ):
+        if self.worker.attempt(
+            'Scanning all records for anti-entropy', self._read_on
+        ) and (self._now is not None):
             took = time.monotonic() - began
             pause = took * (_FIRST_PAUSE if first else _LATER_PAUSE)
             self._next = time.monotonic() + pause

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The exchange of records with all peers of a node, and what is told about
-sites among them."""
+"""Gossip: selects the peers with which a node syncs regularly, and forwards
+change notifications.
+"""
 
 import dataclasses
 import math
@@ -26,26 +27,31 @@ from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.worker import Worker, WorkerFactory
 from glance_geo.replication.runtime.worker_pool import WorkerPool
 from glance_geo.replication.sync import claim_verification, notifications
-from glance_geo.replication.sync.attestations import Attestations, Latest
-from glance_geo.replication.sync.digest_cache import OwnDigests
-from glance_geo.replication.sync.peer_maintenance import Upkeep
+from glance_geo.replication.sync.attestations import Attestations, LatestWrite
+from glance_geo.replication.sync.digest_cache import DigestCache
+from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 from glance_geo.replication.sync.peer_sync import PeerSync
 
-# How often random partners are drawn anew.
+# Interval at which the random gossip peers are selected again.
 _DRAW_SECONDS = 600.0
-# What came is passed on after so long: so it takes the way with the fewest
-# sites on it, not the one over the shortest links, and what comes together is
-# told at once. Who finds it before anybody hints at it waits twice as long.
-_GATHER_SECONDS = 0.2
-# Who pulled from this site within so many intervals is told of its news.
+# Delay before received changes are announced to other peers. It batches
+# notifications, and favours paths with few hops over paths with short links.
+# Changes found without a notification wait twice as long.
+_BATCH_SECONDS = 0.2
+# Sites that pulled within this many sync intervals receive change
+# notifications.
 _ASKED_INTERVALS = 3.0
 
 
 @dataclasses.dataclass(frozen=True)
 class Intervals:
-    """How often an agent does what: seconds.
+    """Intervals of the agent's periodic replication tasks, in seconds.
 
-    :ivar silence: without an answer, that mean nothing yet
+    :ivar sync: between pulls from a gossip peer
+    :ivar audit: between anti-entropy comparisons
+    :ivar tombstones: between the stability rounds that allow tombstone
+        collection
+    :ivar silence: time without a response before a peer counts as unreachable
     """
 
     sync: float = 10.0
@@ -55,37 +61,41 @@ class Intervals:
 
 
 class PeerSyncs(Mapping[str, PeerSync]):
-    """The exchange with each peer, by the name of its site. Peers come and go;
-    whoever goes through them sees those that there were when it began.
+    """Maps each peer site's name to its ``PeerSync``, and coordinates
+    replication with all peers.
 
-    :param changed: called when records came that are new here
-    :param reached: called when a peer answers that did not
-    :param worker: makes all workers; None: the threads of a pool exchange,
-        and one of its own chooses partners, however many peers hang
-    :param leads: says whether this node does what its site does once: it
-        exchanges with partners; another one pulls when it is hinted
-    :param digests: of this site's records; None: each audit reads them
-    :param attested: what sites have signed of their writes; None: nothing
+    Iteration uses a snapshot, so peers can be added and removed concurrently.
+
+    :param changed: called when a peer delivered new records
+    :param reached: called when a peer becomes reachable
+    :param worker: creates all workers; by default, exchanges use a thread pool
+        and peer selection has its own thread, so that hanging peers cannot
+        block it
+    :param is_leader: returns True on the site's leader node, which syncs
+        regularly; other nodes pull only when notified
+    :param digests: cache of local record digests; if None, each audit reads
+        all records
+    :param attested: cache of the sites' signed write numbers; empty by default
     """
 
     def __init__(
         self,
         site: str,
-        log: SiteRecords,
+        records: SiteRecords,
         peers: Sequence[PeerClient],
         intervals: Intervals,
         changed: Callable[[], None],
         reached: Callable[[], None],
         worker: WorkerFactory | None = None,
-        leads: Callable[[], bool] = lambda: True,
-        digests: OwnDigests | None = None,
+        is_leader: Callable[[], bool] = lambda: True,
+        digests: DigestCache | None = None,
         attested: Attestations | None = None,
     ):
         self._attested = attested or Attestations(site)
-        self._leads = leads
+        self._is_leader = is_leader
         self._digests = digests
         self._site = site
-        self._log = log
+        self._records = records
         self._changed = changed
         self._reached = reached
         self._intervals = intervals
@@ -93,27 +103,27 @@ class PeerSyncs(Mapping[str, PeerSync]):
         self._asked: dict[str, float] = {}
         self._drawn = 0
         self._distances: dict[str, float | None] = {}
-        # What partners were chosen by last, and who they are.
+        # The inputs and the result of the last gossip peer selection.
         self._chosen: tuple[Any, Collection[str]] = (None, ())
         self._pool = WorkerPool('sync')
         self._exchanging = worker or self._pool.worker
-        self._wanted = notifications.Asked()
+        self._wanted = notifications.PendingPulls()
         self._sources: set[PeerSync] = set()
         self._passes_on_at = math.inf
         self._passing = self._exchanging('news', self._pass_on)
         self._choosing = (worker or Worker)('partners', self._choose)
         self._lock = threading.Lock()
         self._runs = False
-        # Never changed, but replaced.
+        # Copy-on-write: replaced, never modified.
         self._syncs = {peer.site: self._sync_with(peer) for peer in peers}
 
     def _sync_with(self, peer: PeerClient) -> PeerSync:
         return PeerSync(
-            self._log,
+            self._records,
             peer,
             self._intervals.sync,
-            Upkeep(
-                self._log,
+            PeerMaintenance(
+                self._records,
                 peer,
                 self._intervals.tombstones,
                 self._intervals.audit,
@@ -124,7 +134,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
             self._reached,
             self._exchanging,
             self._wanted,
-            self._leads,
+            self._is_leader,
             self._attested,
             self._intervals.silence,
         )
@@ -145,7 +155,8 @@ class PeerSyncs(Mapping[str, PeerSync]):
         return self._syncs.values()
 
     def start(self) -> None:
-        # First: to begin with, hundreds of others need not be asked.
+        # Select the gossip peers first, to avoid contacting hundreds of sites
+        # at startup.
         self._choose()
         self._choosing.start()
         with self._lock:
@@ -163,8 +174,9 @@ class PeerSyncs(Mapping[str, PeerSync]):
         self._pool.stop()
 
     def add(self, peer: PeerClient) -> None:
-        """Exchange with another site too, which is none of the peers yet. It
-        is asked once, and from then on if it is chosen."""
+        """Add a site that is not a peer yet. It is synced regularly only if it
+        is selected as a gossip peer.
+        """
         sync = self._sync_with(peer)
         sync.is_partner = False
         with self._lock:
@@ -174,13 +186,13 @@ class PeerSyncs(Mapping[str, PeerSync]):
         self._choosing.wake()
 
     def remove(self, site: str) -> None:
-        """End the exchange with a site, and what is asked of it now."""
+        """Remove a peer, and abort the requests to it that are in progress."""
         with self._lock:
             rest = dict(self._syncs)
-            gone = rest.pop(site)
+            removed = rest.pop(site)
             self._syncs = rest
-        gone.peer.close()
-        gone.stop()
+        removed.peer.close()
+        removed.stop()
         self._choosing.wake()
 
     @property
@@ -190,103 +202,114 @@ class PeerSyncs(Mapping[str, PeerSync]):
             *(sync.worker for sync in self.values() if sync.is_partner),
         ]
 
-    # -- partners ---------------------------------------------------------
+    # -- gossip peer selection --------------------------------------------
     def _choose(self) -> float:
-        """Choose with whom this node exchanges without being asked to."""
-        away = {
+        """Select the peers with which this node syncs regularly."""
+        unreachable = {
             site
             for site, sync in self.items()
             if sync.reachable is False and not sync.retired
         }
         chosen: Collection[str] = ()
-        if self._leads():
+        if self._is_leader():
             draw = int(time.time() // _DRAW_SECONDS)
             if draw != self._drawn:
-                # Measured anew each time, they would change partners for
-                # nothing.
+                # Keep the distances fixed between draws, so that jitter does
+                # not change the selection.
                 self._distances = {
                     site: sync.distance for site, sync in self.items()
                 }
                 self._drawn = draw
-            down = {site for site in away if not self.has_asked(site)}
-            chosen = self._partners(down, draw)
-        self._ask_one([site for site in away if site not in chosen])
+            down = {site for site in unreachable if not self.has_asked(site)}
+            chosen = self._gossip_peers(down, draw)
+        self._ask_one([site for site in unreachable if site not in chosen])
         for site, sync in self.items():
             if sync.is_partner != (site in chosen):
                 sync.is_partner = site in chosen
                 sync.worker.wake()
         return self._interval
 
-    def _partners(self, down: Collection[str], draw: int) -> Collection[str]:
-        by = (draw, down, self._syncs)
-        if self._chosen[0] != by:
-            found = overlay.select_gossip_peers(
+    def _gossip_peers(
+        self, down: Collection[str], draw: int
+    ) -> Collection[str]:
+        inputs = (draw, down, self._syncs)
+        if self._chosen[0] != inputs:
+            selected = overlay.select_gossip_peers(
                 self._site,
                 {site: self._distances.get(site) for site in self},
                 down,
                 draw,
             )
-            self._chosen = by, found
+            self._chosen = inputs, selected
         return self._chosen[1]
 
-    def _ask_one(self, away: Collection[str]) -> None:
-        """Find out whether one of those answers again with whom this node
-        does not exchange: nothing else would tell. Each has its turn."""
-        if away:
-            turn = int(time.monotonic() / self._interval) % len(away)
-            self._syncs[sorted(away)[turn]].ask_soon()
+    def _ask_one(self, unreachable: Collection[str]) -> None:
+        """Probe one of the unreachable sites that are not gossip peers, in
+        rotation, to notice when it recovers.
+        """
+        if unreachable:
+            turn = int(time.monotonic() / self._interval) % len(unreachable)
+            self._syncs[sorted(unreachable)[turn]].ask_soon()
 
     def choose_soon(self) -> None:
-        """This node leads its site, or does not any more."""
+        """Schedule a new selection of gossip peers, for example after the
+        site's leader changed.
+        """
         self._choosing.wake()
 
     def has_asked(self, site: str) -> bool:
-        """Say whether a site pulled from this one of late."""
+        """Return True if a site has pulled from this site within the last
+        three sync intervals.
+        """
         return (
             time.monotonic() - self._asked.get(site, -math.inf)
             < _ASKED_INTERVALS * self._interval
         )
 
     def asked(self, site: str, vector: Context) -> None:
-        """A site pulls from this one.
+        """Record that a site has just pulled from this site.
 
-        :param vector: what it has
+        :param vector: the version vector that the site sent
         """
         self._asked[site] = time.monotonic()
         if site in self:
             self[site].shown = vector
 
     def _audience(self) -> Iterator[PeerSync]:
-        """Yield those who are told of news: partners, and sites that have
-        this one for a partner."""
+        """Yield the peers that receive change notifications: gossip peers, and
+        sites that pulled recently.
+        """
         for site, sync in self.items():
             if sync.is_partner or self.has_asked(site):
                 yield sync
 
-    # -- news -------------------------------------------------------------
+    # -- change notifications ---------------------------------------------
     def written(self) -> None:
-        """This site has something new for all."""
+        """Schedule change notifications to the peers after a local write."""
         for sync in self._audience():
             sync.hint_soon()
 
     def hinted(self, site: str, news: Context | None) -> None:
-        """A site has something new.
+        """Handle a change notification from a site by scheduling a pull.
 
-        :param news: all of that; None: it did not say
+        :param news: version vector of the announced writes, or None if
+            unspecified
         """
         sync = self.get(site)
         if sync is not None:
             sync.hinted(news)
 
     def pull_soon(self) -> None:
-        """Pull from all peers."""
+        """Schedule a pull from every peer."""
         for sync in self.values():
             sync.pull_soon()
 
     def _news(self, source: PeerSync) -> None:
-        """Records came from a peer: act on them, and pass the word on."""
+        """Handle new records from a peer, and schedule notifications to the
+        other peers.
+        """
         self._changed()
-        pause = _GATHER_SECONDS * (1 if source.was_hinted else 2)
+        pause = _BATCH_SECONDS * (1 if source.was_hinted else 2)
         with self._lock:
             self._sources.add(source)
             self._passes_on_at = min(
@@ -296,7 +319,9 @@ class PeerSyncs(Mapping[str, PeerSync]):
         self._passing.wake()
 
     def _pass_on(self) -> float | None:
-        """Tell others of what came, once it is time."""
+        """Notify other peers of received changes once the batching delay has
+        passed.
+        """
         with self._lock:
             left = self._passes_on_at - time.monotonic()
             if left > 0:
@@ -309,53 +334,62 @@ class PeerSyncs(Mapping[str, PeerSync]):
         return None
 
     def audit_soon(self) -> None:
-        """Let an audit with each peer be due."""
+        """Schedule an anti-entropy comparison with every peer."""
         for sync in self.values():
             sync.upkeep.audit_soon()
 
     def audit(self) -> dict[str, Any]:
-        """Compare all records with each peer's, and heal what differs.
+        """Compare all local records with each peer's now, and repair the local
+        ones.
 
-        :returns: site -> what was found, or ``{'error': …}``
+        :returns: for each site, the fields of ``AuditResult``, or ``{'error':
+            message}``
         """
-        found: dict[str, Any] = {}
+        results: dict[str, Any] = {}
         began = time.monotonic()
         for site, sync in progress_context.track('sites', self.items()):
             try:
                 if sync.upkeep.audit(began):
                     self._news(sync)
                 assert sync.upkeep.last is not None
-                found[site] = dataclasses.asdict(sync.upkeep.last)
+                results[site] = dataclasses.asdict(sync.upkeep.last)
             except errors.GeoError as error:
-                found[site] = {'error': str(error)}
-        return found
+                results[site] = {'error': str(error)}
+        return results
 
     # -- sites ------------------------------------------------------------
     def sites(self) -> list[str]:
-        """Return the names of all sites that are known."""
+        """Return the sorted names of all known sites, including this site and
+        retired sites.
+        """
         return sorted(
-            {record.id for record in self._log.list('site')}
+            {record.id for record in self._records.list('site')}
             | {*self, self._site}
         )
 
     def members(self) -> list[str]:
-        """Return the names of the sites that take part.
+        """Return the sorted names of all member sites, that is, the known
+        sites that are not retired.
 
-        :raises RecordCorrupt, RecordTooNew: a site's record can't be read:
-            nothing may be decided without it
+        :raises RecordCorrupt, RecordTooNew: a site record is unreadable, so
+            the membership is unknown
         """
-        return membership.members(self._log, {*self, self._site})
+        return membership.members(self._records, {*self, self._site})
 
     def answering(self) -> list[PeerClient]:
-        """Return the peers that answered when they were asked last."""
+        """Return the clients of the peers that responded to their last
+        request.
+        """
         return [
             sync.peer
             for sync in self.values()
             if sync.reachable and not sync.is_silent
         ]
 
-    def ask(self, site: str) -> Latest | None:
-        """Ask a site what it wrote last; None if it can't be asked."""
+    def ask(self, site: str) -> LatestWrite | None:
+        """Query a site for its latest write. Return None if the site is
+        unknown, retired or unresponsive.
+        """
         sync = self.get(site)
         if sync is None or sync.retired or sync.is_silent:
             return None

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The home of an image without bits: the site that may give it some."""
+"""Transfers the home of a queued image. The home is the only site that may
+accept the image's upload.
+"""
 
 import logging
 from collections.abc import Mapping
@@ -16,18 +18,20 @@ from glance_geo.replication.sync.ingest import take_one
 LOG = logging.getLogger(__name__)
 
 
-def hand_over(log: SiteRecords, site: str, image: str, to: str) -> Record:
-    """Make another site the home of a queued image; return its record.
+def hand_over(records: SiteRecords, site: str, image: str, to: str) -> Record:
+    """Make site ``to`` the home (the site that accepts the upload) of a queued
+    image, and return the image record. Idempotent.
 
-    May be repeated.
-
-    :param site: this one
-    :raises PeerRefused: it is not this site's to give
+    :param site: name of this site, the current home
+    :raises PeerRefused: the image is unknown, is not queued, has another home,
+        or is being imported
     """
 
     def change(present: Record | None) -> dict[str, Any] | None:
         if present is None:
-            raise errors.PeerRefused(f'site {site} knows no image {image}')
+            raise errors.PeerRefused(
+                f'image {image} is unknown at site {site}'
+            )
         values = resolved_values(present)
         home = values.get('home')
         if home == to:
@@ -35,36 +39,43 @@ def hand_over(log: SiteRecords, site: str, image: str, to: str) -> Record:
         state = (values.get('data') or {}).get('status')
         if home != site or state != 'queued' or is_locked(values, site):
             raise errors.PeerRefused(
-                f'image {image} is {state} at site {home}, which keeps it'
+                f'cannot change the home site of image {image}: it is '
+                f'{state} at site {home}'
                 if home != site or state != 'queued'
-                else f'an import of image {image} has begun at site {site}'
+                else f'an import of image {image} has already started at '
+                f'site {site}'
             )
         return {'home': to}
 
-    record = log.update('image', image, change)
+    record = records.update('image', image, change)
     assert record is not None
-    LOG.info('Image %s: site %s is its home now', image, to)
+    LOG.info('Image %s: the home site is now %s', image, to)
     return record
 
 
 def claim(
-    log: SiteRecords, peers: Mapping[str, PeerClient], site: str, image_id: str
+    records: SiteRecords,
+    peers: Mapping[str, PeerClient],
+    site: str,
+    image_id: str,
 ) -> None:
-    """Ask a queued image's home to hand it over to this site.
+    """Ask the home site of a queued image to let this site accept the upload
+    instead. Idempotent.
 
-    May be repeated.
-
-    :raises HomeUnreachable: it is cut off
-    :raises PeerRefused: it has begun to fill the image itself
+    :param site: name of this site
+    :raises HomeUnreachable: the home site is unreachable or is not a peer
+    :raises PeerRefused: the home site has already started an upload or import
     """
-    known = log.get('image', image_id)
-    home = resolved_values(known).get('home') if known is not None else None
+    record = records.get('image', image_id)
+    home = resolved_values(record).get('home') if record is not None else None
     if home == site:
         return
     peer = peers.get(home or '')
     if peer is None:
-        raise errors.HomeUnreachable(f'site {home} is no peer of {site}')
+        raise errors.HomeUnreachable(
+            f"the image's home site {home} is not a peer of site {site}"
+        )
     try:
-        take_one(log, peer.claim_home(image_id), f'image/{image_id}')
+        take_one(records, peer.claim_home(image_id), f'image/{image_id}')
     except errors.Unreachable as error:
         raise errors.HomeUnreachable(str(error)) from error

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The index that lists are answered from is held against the records when an
-agent starts, and as often as it audits."""
+"""Checks the search index against the records, at agent startup and then at
+the anti-entropy interval.
+"""
 
 import time
 from collections.abc import Callable
@@ -11,72 +12,76 @@ from glance_geo.core.interfaces.backend import IndexCheckResult
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.replication.runtime.worker import Worker
 
-# How much of a long list is told in a status.
-_TOLD = 100
-# Until a node that does not lead its site looks whether it does by now.
+# Maximum number of keys per list in the status.
+_MAX_LISTED = 100
+# Interval at which a node checks whether it has become the leader.
 _WAIT_SECONDS = 30.0
 
 
-class IndexWatch:
-    """Looks now and then, in a thread of its own.
+class PeriodicIndexCheck:
+    """Background worker that periodically checks and repairs the index used
+    for image listings.
 
-    Not by itself where an engine replicates: it has every site's records,
-    and each site would read all of them over the links.
+    The worker does not run on a backend that replicates itself, because every
+    site would read all records over the wide-area links.
 
-    :param interval: seconds; 0: at start alone
-    :param leads: says whether this node does what its site does once
+    :param interval: seconds between checks; 0 checks only at startup
+    :param is_leader: returns True on the site's leader node, which runs the
+        checks
     """
 
     def __init__(
         self,
-        log: SiteRecords,
+        records: SiteRecords,
         interval: float,
-        leads: Callable[[], bool] = lambda: True,
+        is_leader: Callable[[], bool] = lambda: True,
     ):
-        self._log = log
-        self._leads = leads
+        self._records = records
+        self._is_leader = is_leader
         self._interval = interval
         self.worker = Worker('index', self._run)
         self._last: IndexCheckResult | None = None
         self._at = 0.0
-        self._mended = 0
+        self._repaired = 0
         self._lost: set[str] = set()
         self._error: str | None = None
 
     def start(self) -> None:
-        if not self._log.replicates:
+        if not self._records.replicates:
             self.worker.start()
 
     def stop(self) -> None:
         self.worker.stop(0)
 
     def check(self) -> IndexCheckResult:
-        """Look now.
+        """Check the search index against the records now, repair it, and
+        return the result.
 
-        :raises EngineUnavailable: what was mended before stays so
+        :raises BackendUnavailable: the backend failed; repairs made so far are
+            kept
         """
         try:
-            done = self._log.check_index()
+            result = self._records.check_index()
         except errors.GeoError as error:
             self._error = str(error)
             raise
-        self._last, self._at, self._error = done, time.time(), None
-        self._mended += len({*done.missing_entries, *done.orphans})
+        self._last, self._at, self._error = result, time.time(), None
+        self._repaired += len({*result.missing_entries, *result.orphans})
         self._lost = {
             key
-            for key in self._lost | set(done.lost)
-            if not self._log.seen_at(key)
+            for key in self._lost | set(result.lost)
+            if not self._records.seen_at(key)
         }
-        return done
+        return result
 
     def _run(self) -> float | None:
-        if not self._leads():
+        if not self._is_leader():
             return _WAIT_SECONDS
-        self.worker.attempt('Check of the index', self.check)
+        self.worker.attempt('Checking the search index', self.check)
         return self._interval or None
 
     def status(self) -> dict[str, Any]:
-        """Return what a status tells of it."""
+        """Return the results of the index checks for the agent status."""
         last = self._last or IndexCheckResult()
         return {
             'checked_seconds_ago': (
@@ -85,9 +90,9 @@ class IndexWatch:
                 else round(time.time() - self._at, 1)
             ),
             'entries': last.entries,
-            'repaired': self._mended,
-            'missing_entries': last.missing_entries[:_TOLD],
-            'orphans': last.orphans[:_TOLD],
-            'lost_records': sorted(self._lost)[:_TOLD],
+            'repaired': self._repaired,
+            'missing_entries': last.missing_entries[:_MAX_LISTED],
+            'orphans': last.orphans[:_MAX_LISTED],
+            'lost_records': sorted(self._lost)[:_MAX_LISTED],
             'error': self._error,
         }

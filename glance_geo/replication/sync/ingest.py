@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Taking in records that a peer sends: checked, and counted as seen only if
-they came and were stored."""
+"""Validates and merges records from a peer.
+
+A write counts as seen only after it has been received and stored.
+"""
 
 import contextlib
 import time
@@ -20,46 +22,52 @@ from glance_geo.core.records.record import (
 )
 from glance_geo.core.topology import incarnation_site, pruned_key
 
-# Whoever sends more must wait: it is asked for again.
+# Memory limit for deferred records. Further ones are dropped and pulled again
+# later.
 _WAITING_BYTES = 64 * 1024 * 1024
-_WORDS_MAXIMUM = 10_000
+_MAX_UNSENT = 10_000
 
 
 def validate(record: Record) -> None:
-    """Check a record that a peer sent, as of now.
+    """Validate a record from a peer, including its revocation time against the
+    current time.
 
-    :raises RecordInvalid: it can't be meant
+    :raises RecordInvalid: the record fails validation
     """
     validation.check_record(record)
     validation.check_revocation(record, time.time_ns() // 1000)
 
 
 def read_one(encoded: bytes, key: str) -> Record:
-    """Return the one record that a peer was asked for.
+    """Decode and validate the single record that was requested from a peer.
 
-    :raises PeerMisbehaved: it is another one, or none that can be meant
+    :param key: the key that the record must have
+    :raises PeerMisbehaved: the record is unreadable, invalid or has another
+        key
     """
-    with _of_a_peer():
+    with _blame_peer():
         record = codec.decode(encoded)
         if record.key != key:
-            raise errors.RecordInvalid(f'it is not {key}')
+            raise errors.RecordInvalid(f"the record's key is not {key}")
         validate(record)
     return record
 
 
-def take_one(log: SiteRecords, encoded: bytes, key: str) -> bool:
-    """Take in the one record that a peer was asked for.
+def take_one(records: SiteRecords, encoded: bytes, key: str) -> bool:
+    """Validate the single record that was requested from a peer, and merge it
+    into the local store.
 
-    :returns: whether anything here changed
-    :raises PeerMisbehaved: it is another one, or none that can be meant
+    :returns: True if the local record changed
+    :raises PeerMisbehaved: the record is unreadable, invalid or has another
+        key
     """
-    with _of_a_peer():
-        return log.merge(read_one(encoded, key))
+    with _blame_peer():
+        return records.merge(read_one(encoded, key))
 
 
 @contextlib.contextmanager
-def _of_a_peer() -> Iterator[None]:
-    """Blame the peer for a record that is of no use, within."""
+def _blame_peer() -> Iterator[None]:
+    """Convert errors about unreadable or invalid records to PeerMisbehaved."""
     try:
         yield
     except (
@@ -68,72 +76,77 @@ def _of_a_peer() -> Iterator[None]:
         errors.RecordInvalid,
     ) as error:
         raise errors.PeerMisbehaved(
-            f'the answer is no record that was asked for: {error}'
+            "the peer's response is not a valid copy of the requested "
+            f'record: {error}'
         ) from error
 
 
-class Intake:
-    """Takes in what a peer sends, and keeps count of what it did not send.
+class RecordIngester:
+    """Merges a stream of records from a peer, and tracks which writes remain
+    missing.
 
-    What is no record, or can't be meant, is set aside; the rest goes on.
+    Unreadable and invalid records are quarantined, and the stream continues.
 
-    :param doubtful: says whether a record must wait until ``take_waiting``
-    :param check: called with the writes that a record has seen; raises
-        RecordInvalid if there are none such
-    :ivar changed: how many records changed here
-    :ivar unsent: word of the records that the peer could not send, and that
-        are not here
+    :param should_defer: returns True for a record that must wait for
+        ``merge_deferred``
+    :param check: called with a record's version vector; raises RecordInvalid
+        if it includes writes that do not exist
+    :ivar changed: number of local records that changed
+    :ivar unsent: notices of records that the peer could not read and that this
+        site lacks
     """
 
     def __init__(
         self,
-        log: SiteRecords,
+        records: SiteRecords,
         peer: str,
-        doubtful: Callable[[Record], bool] = lambda record: False,
+        should_defer: Callable[[Record], bool] = lambda record: False,
         check: Callable[[Context], None] = lambda seen: None,
     ):
-        self._doubtful = doubtful
+        self._should_defer = should_defer
         self._check = check
         self._waiting: list[bytes] = []
         self._waiting_bytes = 0
         self._claimed: Context = {}
-        self._made: Context = {}
+        self._local_vector: Context = {}
         self.changed = 0
         self.unsent: list[Unreadable] = []
-        self._log = log
+        self._records = records
         self._peer = peer
-        self._came: Context = {}
-        # Up to where the vector may go at most, for some incarnations.
-        self._least: Context = {}
-        self._blind = False
+        self._received: Context = {}
+        # Upper limits for the version vector, for incarnations with missing
+        # writes.
+        self._limits: Context = {}
+        self._has_undecodable = False
 
     def take(
         self,
         frame: bytes,
         wanted: Callable[[Record], bool] = lambda record: True,
     ) -> None:
-        """Take in one frame.
+        """Decode and validate one frame from the peer, then merge, defer or
+        quarantine its record.
 
-        :param wanted: says whether a record is to be stored
-        :raises PeerMisbehaved: it is one of far too many
+        :param wanted: returns True if a valid record should be stored
+        :raises PeerMisbehaved: the peer reported too many unreadable records
         """
         record = None
         try:
-            found = codec.decode_frame(frame)
-            if isinstance(found, Unreadable):
-                validation.check_unreadable(found)
-                self._lacks(found)
+            decoded = codec.decode_frame(frame)
+            if isinstance(decoded, Unreadable):
+                validation.check_unreadable(decoded)
+                self._lacks(decoded)
                 return
-            record = found
+            record = decoded
             validate(record)
             self._check(record.seen)
-            if self._doubtful(record):
+            if self._should_defer(record):
                 self._wait(frame, record)
                 return
             self._check_own(record)
             if wanted(record):
-                self.changed += self._log.merge(record)
-            self._came = join(self._came, record.seen)
+                self.changed += self._records.merge(record)
+            self._received = join(self._received, record.seen)
         except (
             errors.RecordCorrupt,
             errors.RecordTooNew,
@@ -150,8 +163,9 @@ class Intake:
         self._waiting_bytes += len(frame)
 
     def claimed(self, own: str) -> Context:
-        """Return up to which write of an incarnation those records have seen
-        that wait."""
+        """Return a version vector with the highest write of incarnation
+        ``own`` that the deferred records refer to.
+        """
         return {
             name: number
             for name, number in self._claimed.items()
@@ -159,81 +173,98 @@ class Intake:
         }
 
     def _check_own(self, record: Record) -> None:
-        """Refuse what has seen writes that this site is still to make.
+        """Reject a record that refers to writes that this site has not made
+        yet.
 
-        If it had made them, and lost them, it would have another name by now.
+        If the site had made and lost them, it would have a new incarnation by
+        now.
         """
-        own = self._log.incarnation
+        own = self._records.incarnation
         number = record.seen.get(own, 0)
-        if number > self._made.get(own, 0):
-            self._made = self._log.vector()  # read as seldom as can be
-        if number > self._made.get(own, 0):
+        if number > self._local_vector.get(own, 0):
+            self._local_vector = (
+                self._records.vector()
+            )  # reread only when necessary
+        if number > self._local_vector.get(own, 0):
             raise errors.RecordInvalid(
-                f'it has seen write {number} of this site, which was not '
-                f'made yet'
+                f'the record refers to write {number} of this site, which '
+                'was not made yet'
             )
 
-    def take_waiting(self) -> None:
-        """Take in what had to wait."""
-        self._doubtful = lambda record: False
+    def merge_deferred(self) -> None:
+        """Process all deferred records, and stop deferring new ones."""
+        self._should_defer = lambda record: False
         while self._waiting:
             self.take(self._waiting.pop(0))
 
-    def _lacks(self, word: Unreadable) -> None:
-        if word.dot is None or covers(self._log.seen_at(word.key), word.dot):
+    def _lacks(self, notice: Unreadable) -> None:
+        if notice.dot is None or covers(
+            self._records.seen_at(notice.key), notice.dot
+        ):
             return
-        if len(self.unsent) >= _WORDS_MAXIMUM:
+        if len(self.unsent) >= _MAX_UNSENT:
             raise errors.PeerMisbehaved(
-                f'site {self._peer} can not send {len(self.unsent)} records '
-                f'at once'
+                f'site {self._peer} reported {len(self.unsent)} unreadable '
+                'records in one exchange, which exceeds the limit'
             )
-        self.unsent.append(word)
-        self._hold(word.dot)
+        self.unsent.append(notice)
+        self._hold(notice.dot)
 
     def _hold(self, dot: Dot) -> None:
         name, counter = dot
-        self._least[name] = max(
-            0, min(counter - 1, self._least.get(name, counter))
+        self._limits[name] = max(
+            0, min(counter - 1, self._limits.get(name, counter))
         )
 
     def _hold_all(self, record: Record) -> None:
-        """Count as not seen what a record has, and the one here has not."""
-        here = self._log.seen_at(record.key)
+        """Keep the writes of a record that the local copy lacks from counting
+        as seen.
+        """
+        local_seen = self._records.seen_at(record.key)
         for dot in record.seen.items():
-            if not covers(here, dot):
+            if not covers(local_seen, dot):
                 self._hold(dot)
 
-    def _refuse(self, frame: bytes, record: Record | None, why: str) -> None:
+    def _refuse(
+        self, frame: bytes, record: Record | None, reason: str
+    ) -> None:
         key = 'not known' if record is None else record.key
-        if not self._log.add_to_quarantine(
-            REFUSED, key, why, frame, self._peer
+        if not self._records.add_to_quarantine(
+            REFUSED, key, reason, frame, self._peer
         ):
-            return  # discarded, or awaited for long enough
+            return  # already discarded, or retried for long enough
         if record is None:
-            self._blind = True
+            self._has_undecodable = True
         else:
             self._hold_all(record)
 
-    def seen(self, theirs: Context, site: str) -> Context:
-        """Return what counts as seen after all frames: the peer's vector,
-        less what it did not send or was not stored.
+    def seen(self, peer_vector: Context, site: str) -> Context:
+        """Return the version vector that this site may count as seen after the
+        stream.
 
-        :param site: this one: of what was written here, only what came
-            counts, whatever the peer says
+        This is the peer's vector without the writes that were not sent or not
+        stored.
+
+        :param site: name of this site; its own writes count only if they were
+            received, whatever the peer claims
         """
-        if self._blind:
+        if self._has_undecodable:
             return {}
         seen = {}
-        for name, number in theirs.items():
+        for name, number in peer_vector.items():
             if name.startswith(f'{site}.') and name != pruned_key(site):
-                number = min(vectors.gapless(number), self._came.get(name, 0))
-            seen[name] = min(number, self._least.get(name, number))
-        for name in map(incarnation_site, self._least):
-            # Not all that others have of them is here.
+                number = min(
+                    vectors.gapless(number), self._received.get(name, 0)
+                )
+            seen[name] = min(number, self._limits.get(name, number))
+        for name in map(incarnation_site, self._limits):
+            # Some writes of this site are missing, so its pruned entry cannot
+            # be adopted.
             seen.pop(pruned_key(name), None)
         return seen
 
     def lacks(self, name: str) -> bool:
-        """Say whether something of an incarnation was not stored, or could
-        not be sent."""
-        return self._blind or name in self._least
+        """Return True if a write of incarnation (writer ID) ``name`` may not
+        have been sent or stored.
+        """
+        return self._has_undecodable or name in self._limits

@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Audit by ranges: two sites compare sums over ranges of their records, and go
-down only where these differ (range-based set reconciliation, Meyer, 2022).
+"""Anti-entropy by Merkle ranges (range-based set reconciliation, Meyer, 2022).
 
-Between equal sites that is one small question, and neither reads a record.
-A question has the sums of a range's parts at the site that asks; the answer
-tells of each part that differs the sums of its own parts, so that each
-exchange goes two digits down. Of few records their digests are told, and what
-they show is healed as in any audit.
+A range contains the records whose key hash has a given prefix. Two sites
+compare the checksums of ranges, and descend only into those that differ. Equal
+sites need one small request and read no records.
+
+A request carries the checksums of a range's subranges. For each one that
+differs, the response carries the checksums of the next level, so each round
+trip descends two digits. For small ranges the response lists the record
+digests, which ``anti_entropy.repair`` then uses.
 """
 
 import re
@@ -24,57 +26,66 @@ from glance_geo.core.records.digest_tree import (
 )
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync import anti_entropy
-from glance_geo.replication.sync.anti_entropy import Audit, Audited
-from glance_geo.replication.sync.claim_verification import Ask
-from glance_geo.replication.sync.digest_cache import OwnDigests
+from glance_geo.replication.sync.anti_entropy import AuditResult, FullScanAudit
+from glance_geo.replication.sync.claim_verification import LatestWriteQuery
+from glance_geo.replication.sync.digest_cache import DigestCache
 
 MAXIMUM = 64
-"""Ranges that a site asks about at once."""
+"""Maximum number of ranges in one request."""
 _NAME = re.compile(f'[{DIGITS}]{{0,{DEPTH - 1}}}')
-# A range of so few records is told record by record; where most parts of the
-# range around it differ, nothing alike is found by going further down.
-_TOLD = 8
-_TOLD_OF_MANY = 64
-# So many questions may bring nothing, and one more for so many records.
-_IN_VAIN_MAXIMUM = 1000
+# Ranges up to this size are listed record by record. The larger limit applies
+# if most neighbouring ranges differ, because descending further would save
+# little.
+_LIST_LIMIT = 8
+_DENSE_LIST_LIMIT = 64
+# Request limit per audit: a fixed allowance, plus one request for each
+# _RECORDS_ASKED records.
+_BASE_REQUEST_LIMIT = 1000
 _RECORDS_ASKED = 32
 
 
 def answer(
-    own: OwnDigests | None, document: Mapping[str, Any]
+    own: DigestCache | None, document: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Answer a peer that compares its records with those here by ranges.
+    """Handle a peer's request to compare Merkle ranges.
 
-    Of the ranges that it names, as many as are read at a time: the parts that
-    differ, each with the sums of its own parts, or with key -> digest. Null,
-    if not all records were read yet.
+    For as many requested ranges as fit in one batch, return the subranges that
+    differ, each with its checksums or its record digests by key. The
+    ``ranges`` field is None until the first scan of the local records is
+    complete.
 
-    :raises PeerMisbehaved: the question is malformed
+    :param own: the local digest cache, if any
+    :raises PeerMisbehaved: the request is malformed
     """
-    asked = _questions(document.get('ranges'))
+    requested = _parse_request(document.get('ranges'))
     if own is None or not own.is_ready:
         return {'ranges': None}
-    if '' in asked:
-        # An audit begins: what was written a moment ago is no difference.
+    if '' in requested:
+        # A new audit starts. Include the latest writes, so that they do not
+        # appear as differences.
         own.follow(waits=False)
-    found: dict[str, list[str]] = {}
-    few: list[str] = []
+    differing: dict[str, list[str]] = {}
+    small_ranges: list[str] = []
     size = 0
-    for name, sums in asked.items():
+    for name, sums in requested.items():
         parts = _differing(own, name, sums)
-        most = _TOLD if len(parts) <= len(DIGITS) // 2 else _TOLD_OF_MANY
+        limit = (
+            _LIST_LIMIT
+            if len(parts) <= len(DIGITS) // 2
+            else _DENSE_LIST_LIMIT
+        )
         counts = {part: own.count(part) for part in parts}
-        told = [
+        listed = [
             part
             for part, count in counts.items()
-            if count <= most or len(part) == DEPTH
+            if count <= limit or len(part) == DEPTH
         ]
-        size += sum(counts[part] for part in told)
-        if found and size > anti_entropy.STRETCH:
+        size += sum(counts[part] for part in listed)
+        if differing and size > anti_entropy.BATCH_SIZE:
             break
-        found[name] = parts
-        few += told
-    records = dict(zip(few, own.read(few), strict=True))
+        differing[name] = parts
+        small_ranges += listed
+    records = dict(zip(small_ranges, own.read(small_ranges), strict=True))
     return {
         'ranges': {
             name: {
@@ -83,224 +94,251 @@ def answer(
                 )
                 for part in parts
             }
-            for name, parts in found.items()
+            for name, parts in differing.items()
         }
     }
 
 
-def _differing(own: OwnDigests, name: str, sums: bytes) -> list[str]:
-    """Return the parts of a range of which somebody has other sums."""
-    here = own.sums(name)
+def _differing(own: DigestCache, name: str, sums: bytes) -> list[str]:
+    """Return the subranges whose local checksums differ from ``sums``."""
+    local_sums = own.sums(name)
     return [
         name + digit
-        for at, digit in zip(
-            range(0, len(here), SUM_BYTES), DIGITS, strict=True
+        for offset, digit in zip(
+            range(0, len(local_sums), SUM_BYTES), DIGITS, strict=True
         )
-        if here[at : at + SUM_BYTES] != sums[at : at + SUM_BYTES]
+        if local_sums[offset : offset + SUM_BYTES]
+        != sums[offset : offset + SUM_BYTES]
     ]
 
 
-# -- what a peer may say ------------------------------------------------------
-def _are_sums(found: object) -> bool:
-    return isinstance(found, bytes) and len(found) == SUM_BYTES * len(DIGITS)
+# -- validation of peer messages ----------------------------------------------
+def _are_sums(value: object) -> bool:
+    return isinstance(value, bytes) and len(value) == SUM_BYTES * len(DIGITS)
 
 
-def _questions(found: object) -> dict[str, bytes]:
+def _parse_request(value: object) -> dict[str, bytes]:
     if (
-        not isinstance(found, dict)
-        or not 0 < len(found) <= MAXIMUM
+        not isinstance(value, dict)
+        or not 0 < len(value) <= MAXIMUM
         or not all(
-            isinstance(name, str) and _NAME.fullmatch(name) for name in found
+            isinstance(name, str) and _NAME.fullmatch(name) for name in value
         )
-        or not all(map(_are_sums, found.values()))
+        or not all(map(_are_sums, value.values()))
     ):
-        raise errors.PeerMisbehaved('ranges is malformed')
-    return found
+        raise errors.PeerMisbehaved(
+            'the "ranges" field of the anti-entropy request is malformed'
+        )
+    return value
 
 
-def _answers(
-    found: object, asked: Sequence[str]
+def _parse_response(
+    value: object, requested: Sequence[str]
 ) -> dict[str, dict[str, bytes | dict[str, bytes]]]:
-    """Return what a peer said of ranges: of each the parts that differ.
+    """Validate a peer's response, and return the differing subranges of each
+    range.
 
-    :raises PeerMisbehaved: it is malformed, or of other ranges
+    :raises PeerMisbehaved: the response is malformed or describes other ranges
     """
     if (
-        not isinstance(found, dict)
-        or not found
-        or not found.keys() <= set(asked)
-        or not all(isinstance(parts, dict) for parts in found.values())
+        not isinstance(value, dict)
+        or not value
+        or not value.keys() <= set(requested)
+        or not all(isinstance(parts, dict) for parts in value.values())
     ):
-        raise errors.PeerMisbehaved('the answer is not of the ranges asked')
+        raise errors.PeerMisbehaved(
+            'the anti-entropy response is malformed or describes ranges '
+            'that were not requested'
+        )
     return {
         name: {
-            _part(name, digit): _told(name + digit, its)
-            for digit, its in parts.items()
+            _part(name, digit): _parse_subrange(name + digit, content)
+            for digit, content in parts.items()
         }
-        for name, parts in found.items()
+        for name, parts in value.items()
     }
 
 
 def _part(name: str, digit: object) -> str:
     if not isinstance(digit, str) or len(digit) != 1 or digit not in DIGITS:
-        raise errors.PeerMisbehaved('a range has no such part')
+        raise errors.PeerMisbehaved(
+            'the anti-entropy response names an invalid subrange'
+        )
     return name + digit
 
 
-def _told(part: str, found: object) -> bytes | dict[str, bytes]:
-    if isinstance(found, bytes):
-        if not _are_sums(found) or len(part) == DEPTH:
-            raise errors.PeerMisbehaved('the sums of a range are malformed')
-        return found
-    its = validation.parse_bucket(found)
-    if not all(key_hash(key).startswith(part) for key in its):
-        raise errors.PeerMisbehaved('a range has records of another one')
-    return its
+def _parse_subrange(part: str, value: object) -> bytes | dict[str, bytes]:
+    if isinstance(value, bytes):
+        if not _are_sums(value) or len(part) == DEPTH:
+            raise errors.PeerMisbehaved(
+                'the anti-entropy response has malformed range checksums'
+            )
+        return value
+    record_digests = validation.parse_bucket(value)
+    if not all(key_hash(key).startswith(part) for key in record_digests):
+        raise errors.PeerMisbehaved(
+            'the anti-entropy response lists records outside their range'
+        )
+    return record_digests
 
 
-# -- asking -------------------------------------------------------------------
+# -- client side --------------------------------------------------------------
 class RangeAudit:
-    """Compares this site's records with a peer's, and heals this site.
+    """Compares the local records with a peer's by Merkle ranges, and repairs
+    the local ones.
 
-    What is cut off goes on where it was. A peer that can't say what its
-    ranges have, because it has just started, is audited record by record.
+    An interrupted audit resumes where it stopped. If the peer has just started
+    and has no digests yet, the audit falls back to ``FullScanAudit``.
 
-    :param since: see ``OwnDigests.prepare``
-    :param ask: asks a third site what it wrote last
+    :param own: the local digest cache
+    :param ask: queries a third site for its latest write
+    :param since: see ``DigestCache.prepare``
     """
 
     def __init__(
         self,
-        log: SiteRecords,
+        records: SiteRecords,
         peer: PeerClient,
-        own: OwnDigests,
-        ask: Ask = lambda site: None,
+        own: DigestCache,
+        ask: LatestWriteQuery = lambda site: None,
         since: float = 0.0,
     ):
-        self._log = log
+        self._records = records
         self._peer = peer
         self._own = own
         self._ask = ask
         self._since = since
-        self.done = Audited()
-        self._by_record: Audit | None = None
+        self.done = AuditResult()
+        self._by_record: FullScanAudit | None = None
         self._is_prepared = False
-        # Ranges that differ: to be asked about, and what the peer has there.
+        # Ranges that differ: those still to query, and those whose record
+        # digests the peer has listed.
         self._differing = ['']
-        self._told: list[tuple[str, Mapping[str, bytes]]] = []
+        self._listed: list[tuple[str, Mapping[str, bytes]]] = []
         self._asked = 0
 
     def step(self) -> bool:
-        """Ask one question, or heal what it showed; say whether there is
-        more.
+        """Send one comparison request, or repair one batch of differences.
+        Return True if work remains.
 
-        :raises Unreachable: it is to be repeated
-        :raises PeerMisbehaved: the peer never ends
+        :raises Unreachable: the peer did not respond; call again to resume
+        :raises PeerMisbehaved: the peer reports differences endlessly
         """
         if self._by_record is not None:
             return self._by_record.step()
         if not self._is_prepared:
             self._own.prepare(self._since)
             self._is_prepared = True
-        if self._told and (not self._differing or len(self._told) >= MAXIMUM):
-            self._heal()
+        if self._listed and (
+            not self._differing or len(self._listed) >= MAXIMUM
+        ):
+            self._repair()
         elif not self._compare():
-            self._by_record = Audit(self._log, self._peer, self._ask)
+            self._by_record = FullScanAudit(
+                self._records, self._peer, self._ask
+            )
             self.done = self._by_record.done
             return True
-        if self._differing or self._told:
+        if self._differing or self._listed:
             return True
         self.done.compared = len(self._own)
-        anti_entropy.conclude(self._log, self._peer, self.done)
+        anti_entropy.conclude(self._records, self._peer, self.done)
         return False
 
     def _compare(self) -> bool:
-        """Ask about some ranges; return False if the peer can't say."""
+        """Query some differing ranges. Return False if the peer has no digests
+        yet.
+        """
         names = self._differing[-MAXIMUM:]
-        said = self._peer.ranges({n: self._own.sums(n) for n in names})
-        if said is None:
+        response = self._peer.ranges({n: self._own.sums(n) for n in names})
+        if response is None:
             return False
-        found = _answers(said, names)
+        differing = _parse_response(response, names)
         self._check_end()
-        self._differing[-len(names) :] = [n for n in names if n not in found]
-        for parts in found.values():
-            for part, its in parts.items():
-                if isinstance(its, dict):
-                    self._told.append((part, its))
+        self._differing[-len(names) :] = [
+            n for n in names if n not in differing
+        ]
+        for parts in differing.values():
+            for part, content in parts.items():
+                if isinstance(content, dict):
+                    self._listed.append((part, content))
                 else:
-                    self._differing += _differing(self._own, part, its)
+                    self._differing += _differing(self._own, part, content)
         return True
 
     def _check_end(self) -> None:
-        """Refuse a peer that has ever more ranges that differ."""
+        """Abort if the peer reports more differing ranges than is plausible."""
         self._asked += 1
         records = len(self._own) + self.done.merged
-        if self._asked > _IN_VAIN_MAXIMUM + records // _RECORDS_ASKED:
+        if self._asked > _BASE_REQUEST_LIMIT + records // _RECORDS_ASKED:
             raise errors.PeerMisbehaved(
-                f'site {self._peer.site} names records without end that it '
-                f'does not have'
+                f'anti-entropy with site {self._peer.site} was aborted: the '
+                'site keeps listing records that it does not send'
             )
 
-    def _heal(self) -> None:
-        names, there = self._next()
-        here = {
+    def _repair(self) -> None:
+        names, remote = self._next()
+        local = {
             key: digest
-            for its in self._own.read(names)
-            for key, digest in its.items()
+            for range_digests in self._own.read(names)
+            for key, digest in range_digests.items()
         }
-        anti_entropy.heal(
-            self._log, self._peer, here, there, self.done, self._ask
+        anti_entropy.repair(
+            self._records, self._peer, local, remote, self.done, self._ask
         )
-        for key in there.keys() - here.keys():
+        for key in remote.keys() - local.keys():
             self._own.read_again(key)
-        del self._told[-len(names) :]
+        del self._listed[-len(names) :]
 
     def _next(self) -> tuple[list[str], dict[str, bytes]]:
-        """Return some ranges to heal, with no more records than are read at a
-        time, and what the peer has there."""
+        """Return the next ranges to repair, limited to one batch of records,
+        and the peer's digests for them.
+        """
         names: list[str] = []
-        there: dict[str, bytes] = {}
+        remote: dict[str, bytes] = {}
         size = 0
-        while len(names) < len(self._told):
-            name, its = self._told[-1 - len(names)]
-            count = self._own.count(name) + len(its)
+        while len(names) < len(self._listed):
+            name, range_digests = self._listed[-1 - len(names)]
+            count = self._own.count(name) + len(range_digests)
             if (
                 not names
-                and count > anti_entropy.STRETCH
+                and count > anti_entropy.BATCH_SIZE
                 and len(name) < DEPTH
             ):
-                self._told[-1:] = _in_parts(name, its)
+                self._listed[-1:] = _in_parts(name, range_digests)
                 continue
-            if names and size + count > anti_entropy.STRETCH:
+            if names and size + count > anti_entropy.BATCH_SIZE:
                 break
             names.append(name)
-            there |= its
+            remote |= range_digests
             size += count
-        return names, there
+        return names, remote
 
 
-def compare(log: SiteRecords, peer: PeerClient) -> Audited:
-    """Compare all of this site's records, which are read for it, with a
-    peer's; see ``RangeAudit``. For a site whose agent does not run.
+def compare(records: SiteRecords, peer: PeerClient) -> AuditResult:
+    """Scan all local records, compare them with a peer's, and repair the local
+    ones; see ``RangeAudit``.
 
-    :raises Unreachable: what was healed before stays so
+    For use when no agent, and thus no digest cache, is running.
+
+    :raises Unreachable: the peer did not respond; repairs made so far are kept
     """
-    whole = RangeAudit(log, peer, OwnDigests(log))
-    while whole.step():
+    comparison = RangeAudit(records, peer, DigestCache(records))
+    while comparison.step():
         pass
-    return whole.done
+    return comparison.done
 
 
 def _in_parts(
-    name: str, its: Mapping[str, bytes]
+    name: str, range_digests: Mapping[str, bytes]
 ) -> list[tuple[str, Mapping[str, bytes]]]:
-    """Return the ranges that make one up, with what a peer has there."""
+    """Split a range into its subranges, each with the peer's digests."""
     return [
         (
             name + digit,
             {
                 key: digest
-                for key, digest in its.items()
+                for key, digest in range_digests.items()
                 if key_hash(key).startswith(name + digit)
             },
         )

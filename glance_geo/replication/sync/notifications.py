@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a hint says: which writes a site has that the other one lacks.
+"""Change notifications, which list the writes that a site has and the receiver
+lacks.
 
-Where hundreds of sites pass news on, each hears of it from several others. It
-asks one of them; what has come by then need not be asked for again.
+In a large cluster, several peers announce the same writes to each site. The
+site pulls from one of them, and skips the other pulls if the writes have
+arrived.
 """
 
 import threading
@@ -12,38 +14,45 @@ from collections.abc import Mapping
 from glance_geo.core.records.record import Context
 from glance_geo.core.topology import incarnation_site
 
-# Of more it is said only that there is something: nobody takes a long hint.
+# Size limit of a notification. Above it, the notification does not list the
+# writes, because receivers reject long ones.
 _NAMED_BYTES = 900
 _ENTRY_BYTES = 12
-# Whoever was asked has so long before another one is.
-_PATIENCE_SECONDS = 1.0
+# Time that one peer has to deliver writes before another peer is asked.
+_PULL_TIMEOUT_SECONDS = 1.0
 
 
-def news(mine: Context, *theirs: Mapping[str, int] | None) -> Context | None:
-    """Return the writes that this site has and another one lacks.
+def news(
+    local_vector: Context, *peer_vectors: Mapping[str, int] | None
+) -> Context | None:
+    """Return the version vector entries in which this site is ahead of a peer.
 
-    :param theirs: what the other one is known to have; None: nothing is known
-    :returns: None: they can't be named, so that it has to look itself
+    :param peer_vectors: vectors that the peer is known to have; None values
+        are ignored
+    :returns: None if the writes cannot be listed briefly, so the peer must
+        pull to find out
     """
-    known = [each for each in theirs if each is not None]
-    found = dict(mine)
-    for each in known:
-        found = {
+    known_vectors = [vector for vector in peer_vectors if vector is not None]
+    ahead = dict(local_vector)
+    for vector in known_vectors:
+        ahead = {
             name: number
-            for name, number in found.items() - each.items()
-            if each.get(name, 0) < number
+            for name, number in ahead.items() - vector.items()
+            if vector.get(name, 0) < number
         }
-    # An engine without numbers tells a time instead, of no incarnation.
-    can_be_named = known and all(map(incarnation_site, found))
-    length = sum(len(name.encode()) + _ENTRY_BYTES for name in found)
-    return found if can_be_named and length <= _NAMED_BYTES else None
+    # A backend without write numbers reports a timestamp, which belongs to no
+    # incarnation.
+    can_be_named = known_vectors and all(map(incarnation_site, ahead))
+    length = sum(len(name.encode()) + _ENTRY_BYTES for name in ahead)
+    return ahead if can_be_named and length <= _NAMED_BYTES else None
 
 
-class Asked:
-    """What peers were asked for just now. Safe for several threads.
+class PendingPulls:
+    """Tracks the writes that are being pulled, to avoid requesting them from
+    several peers at once. Thread-safe.
 
-    Who hints at what does not exist may hold up others' hints, but not the
-    pulls that need none.
+    A false notification can delay pulls that other notifications trigger, but
+    not the periodic pulls.
     """
 
     def __init__(self) -> None:
@@ -51,22 +60,26 @@ class Asked:
         self._until: dict[str, tuple[int, float]] = {}
 
     def pause(self, wanted: Mapping[str, int]) -> float:
-        """Return for how many seconds to wait, since another peer was asked
-        for the same; 0: it is to be asked for now, and others wait."""
+        """Return the seconds to wait because the ``wanted`` writes were just
+        requested from another peer.
+
+        A result of 0 means that the caller should pull now. The writes are
+        then registered as pending.
+        """
         now = time.monotonic()
         with self._lock:
             self._until = {
-                name: found
-                for name, found in self._until.items()
-                if found[1] > now
+                name: entry
+                for name, entry in self._until.items()
+                if entry[1] > now
             }
-            ends = [
+            deadlines = [
                 self._until[name][1]
                 for name, number in wanted.items()
                 if self._until.get(name, (-1, 0.0))[0] >= number
             ]
-            if ends and len(ends) == len(wanted):
-                return max(ends) - now
+            if deadlines and len(deadlines) == len(wanted):
+                return max(deadlines) - now
             for name, number in wanted.items():
-                self._until[name] = number, now + _PATIENCE_SECONDS
+                self._until[name] = number, now + _PULL_TIMEOUT_SECONDS
         return 0.0

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Asking for records page by page: each answer is bounded, and whoever was cut
-off goes on where it was."""
+"""Pulls records in pages, so that each response is bounded and an interrupted
+pull can resume.
+"""
 
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
@@ -11,13 +12,15 @@ from glance_geo.core.records import record, validation, vectors
 from glance_geo.core.records.record import Context
 from glance_geo.replication.rpc import framing
 
-# A page that others follow has no fewer records than this part of a whole one:
-# who sends it piece by piece never ends.
-_FEWER = 20
+# Every page but the last must hold at least a full page divided by this
+# number. Otherwise a peer could prolong a pull indefinitely.
+_MIN_PAGE_DIVISOR = 20
 
 
 class Source(Protocol):
-    """Who has records: another site, or what was fetched from one."""
+    """A source of records to pull: a peer site, or a downloaded snapshot of
+    one.
+    """
 
     @property
     def site(self) -> str: ...
@@ -31,7 +34,9 @@ class Source(Protocol):
 
 
 class Frames(Protocol):
-    """Encoded records, and at their end what their source had seen."""
+    """One page of encoded records. After iteration, ``last`` holds the trailer
+    with the source's version vector.
+    """
 
     @property
     def last(self) -> bytes | None: ...
@@ -40,14 +45,14 @@ class Frames(Protocol):
 
 
 class Paging:
-    """Asks a source for what is newer than a vector, page by page.
+    """Requests from a source, page by page, the records that are newer than
+    the version vector ``than``.
 
-    :param attested: asks also for what sites have signed of their writes:
-        frames that come before the records
-    :ivar vector: what the source had whole when it was asked first: all of
-        that comes with the pages. What it got since may be in none of them,
-        if it lies before what was sent; None: no page came yet
-    :ivar more: whether there is another page
+    :param attested: also request the sites' signed write numbers, which
+        precede the records
+    :ivar vector: the source's version vector at the first page, or None before
+        it; the pages contain all of these writes, but may miss later ones
+    :ivar more: True if another page remains
     """
 
     def __init__(
@@ -61,61 +66,72 @@ class Paging:
         self.more = True
         self._source = source
         self._bootstrap = bootstrap
-        # An entry of 0 says as much as none, and may not be told back.
+        # A zero entry equals a missing one, and the source may omit it in its
+        # response.
         self._through = {name: last for name, last in than.items() if last}
         self._attested = {'attested': True} if attested else {}
-        self._going_on: dict[str, Any] = {}
+        self._continuation: dict[str, Any] = {}
 
     def page(self) -> Iterator[bytes]:
-        """Yield the frames of the next page; of the same one again, if it
-        was not taken to its end.
+        """Yield the frames of the next page. A page that was not consumed
+        completely is requested again.
 
-        :raises PeerMisbehaved: the source does not get on
+        :raises PeerMisbehaved: the source makes too little progress
         """
         with self._source.records(
-            self._through, self._bootstrap, **self._attested, **self._going_on
+            self._through,
+            self._bootstrap,
+            **self._attested,
+            **self._continuation,
         ) as frames:
             count = 0
             for frame in frames:
                 count += 1
                 yield frame
             last = frames.last
-        theirs, through, marked, _ = validation.parse_page_trailer(
+        source_vector, through, marked, _ = validation.parse_page_trailer(
             framing.unpack(last or b''), self._through
         )
         if self.vector is None:
-            self.vector = theirs
+            self.vector = source_vector
         self.more = through is not None
         if through is None:
             return
-        if count < max(1, framing.PAGE // _FEWER):
+        if count < max(1, framing.PAGE // _MIN_PAGE_DIVISOR):
             raise errors.PeerMisbehaved(
-                f'site {self._source.site} sends pages of next to nothing'
+                f'site {self._source.site} sends almost empty pages of '
+                'records, so the pull was aborted'
             )
         self._check(through, marked)
-        self._through, self._going_on = through, {'marked': marked}
+        self._through, self._continuation = through, {'marked': marked}
 
     def _check(self, through: Context, marked: bytes | None) -> None:
-        """Refuse a source that would go on for ever."""
+        """Abort if the source's position does not advance."""
         if through == self._through:
-            gets_on = (marked or b'') > (self._going_on.get('marked') or b'')
+            advances = (marked or b'') > (
+                self._continuation.get('marked') or b''
+            )
         else:
-            gets_on = record.includes(through, self._through)
-        if not gets_on:
+            advances = record.includes(through, self._through)
+        if not advances:
             raise errors.PeerMisbehaved(
-                f'site {self._source.site} sends the same page again and again'
+                f'site {self._source.site} keeps sending the same page of '
+                'records, so the pull was aborted'
             )
 
     def covered(self) -> Context:
-        """Return up to where all came that the source had whole."""
-        whole = self.vector or {}
+        """Return the version vector of the writes that the pages received so
+        far cover completely.
+        """
+        source_vector = self.vector or {}
         if not self.more:
-            return whole
-        # Of what was closed, a part is not all that there is.
+            return source_vector
+        # Do not adopt the seal of an incarnation that was only partly
+        # received.
         return {
-            name: whole[name]
-            if number >= whole[name]
-            else min(number, vectors.gapless(whole[name]))
+            name: source_vector[name]
+            if number >= source_vector[name]
+            else min(number, vectors.gapless(source_vector[name]))
             for name, number in self._through.items()
-            if name in whole
+            if name in source_vector
         }

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is done with a peer now and then beside pulls: rounds and audits."""
+"""Schedules the periodic work with a peer other than pulls: stability rounds
+and anti-entropy audits.
+"""
 
 import threading
 import time
@@ -9,122 +11,130 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync import stability_rounds
-from glance_geo.replication.sync.anti_entropy import Audit, Audited
-from glance_geo.replication.sync.claim_verification import Ask
-from glance_geo.replication.sync.digest_cache import OwnDigests
+from glance_geo.replication.sync.anti_entropy import AuditResult, FullScanAudit
+from glance_geo.replication.sync.claim_verification import LatestWriteQuery
+from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.merkle_ranges import RangeAudit
 
-# Steps that an audit takes before the next pull.
-_STRETCHES = 8
+# Number of audit steps between two pulls.
+_AUDIT_STEPS = 8
 
 
-class Upkeep:
-    """What is done with a peer now and then, beside the pulls.
+class PeerMaintenance:
+    """Runs stability rounds (for tombstone collection) and anti-entropy audits
+    with one peer.
 
-    :param gossip_interval: seconds between exchanges of how far sites are
-    :param audit_interval: seconds between audits; 0: none
-    :param digests: of this site's records; None: each audit reads them
-    :ivar ask: asks a third site what it wrote last
+    :param gossip_interval: seconds between stability round exchanges
+    :param audit_interval: seconds between audits; 0 disables them
+    :param digests: cache of local record digests; if None, each audit reads
+        all records
+    :ivar ask: queries a third site for its latest write
     """
 
     def __init__(
         self,
-        log: SiteRecords,
+        records: SiteRecords,
         peer: PeerClient,
         gossip_interval: float,
         audit_interval: float,
-        ask: Ask = lambda site: None,
-        digests: OwnDigests | None = None,
+        ask: LatestWriteQuery = lambda site: None,
+        digests: DigestCache | None = None,
     ):
         self.ask = ask
         self._digests = digests
-        self.last: Audited | None = None
+        self.last: AuditResult | None = None
         self._lock = threading.Lock()
-        self._running: Audit | RangeAudit | None = None
-        self._cut_off = False
+        self._running: FullScanAudit | RangeAudit | None = None
+        self._interrupted = False
         self.audits = self.healed = 0
-        self._log = log
+        self._records = records
         self._peer = peer
         self._agreed: Round | None = None
         self._gossip_interval = gossip_interval
         self._audit_interval = audit_interval
         self._gossip_due = 0.0
-        # Not at once: a site that comes up has records to pull first.
+        # Delay the first audit, because a starting site must pull records
+        # first.
         self._audit_due = time.monotonic() + audit_interval
 
     def once(self) -> bool:
-        """Do what is due; say whether records changed here."""
+        """Run the stability round exchange and some audit steps if they are
+        due. Return True if local records changed.
+        """
         now = time.monotonic()
-        if self._log.replicates:
+        if self._records.replicates:
             return False
         if now >= self._gossip_due:
             self._gossip_due = now + self._gossip_interval
             self._agreed = stability_rounds.exchange(
-                self._log, self._peer, self._agreed
+                self._records, self._peer, self._agreed
             )
         if not self._audit_interval or now < self._audit_due:
             return False
         with self._lock:
-            return self._go_on(_STRETCHES)
+            return self._run_audit(_AUDIT_STEPS)
 
     @property
     def unfinished(self) -> bool:
-        """Whether an audit has more to compare, and nothing to wait for."""
-        return self._running is not None and not self._cut_off
+        """True if an anti-entropy audit is in progress and can continue
+        immediately.
+        """
+        return self._running is not None and not self._interrupted
 
     def audit_soon(self) -> None:
-        """Let an audit be due with the next exchange."""
+        """Schedule an anti-entropy audit for the next exchange with the peer."""
         self._audit_due = 0.0
 
     def audit(self, since: float | None = None) -> bool:
-        """Audit now, all that there is, or what is left of an audit that
-        was cut off; say whether records changed here.
+        """Run a complete anti-entropy audit now, or finish an interrupted one.
+        Return True if local records changed.
 
-        :param since: what was read here after this time (seconds of the
-            monotonic clock) need not be read again; None: now
+        :param since: monotonic time in seconds; digests from a scan that
+            started later are reused. None forces a new scan
         """
         with self._lock:
-            if not self._cut_off:
+            if not self._interrupted:
                 self._running = None
-            return self._go_on(
+            return self._run_audit(
                 None, time.monotonic() if since is None else since
             )
 
-    def _begin(self, since: float) -> Audit | RangeAudit:
-        # An engine that replicates has one follower, which is another.
-        if self._digests is None or self._log.replicates:
-            return Audit(self._log, self._peer, self.ask)
+    def _begin(self, since: float) -> FullScanAudit | RangeAudit:
+        # The digest cache does not follow a backend that replicates itself.
+        if self._digests is None or self._records.replicates:
+            return FullScanAudit(self._records, self._peer, self.ask)
         return RangeAudit(
-            self._log, self._peer, self._digests, self.ask, since
+            self._records, self._peer, self._digests, self.ask, since
         )
 
-    def _go_on(self, stretches: int | None, since: float = 0.0) -> bool:
-        """Take so many steps of an audit at most; None: all.
+    def _run_audit(self, max_steps: int | None, since: float = 0.0) -> bool:
+        """Run at most ``max_steps`` audit steps, or all of them if it is None.
 
-        :param since: see ``audit``; of one that begins
+        :param since: see ``audit``; applies only to a new audit
         """
         running = self._running = self._running or self._begin(since)
-        self._cut_off = True
+        self._interrupted = True
         before = running.done.merged + running.done.dropped
         more = True
         try:
-            while more and stretches != 0:
+            while more and max_steps != 0:
                 more = running.step()
-                stretches = None if stretches is None else stretches - 1
+                max_steps = None if max_steps is None else max_steps - 1
         except errors.Unreachable:
             raise
         except Exception:
-            # The same again would fail again: begin anew, another time.
+            # Resuming would fail again, so start a new audit after the
+            # interval.
             self._running = None
             self._audit_due = time.monotonic() + self._audit_interval
             raise
         finally:
-            healed = running.done.merged + running.done.dropped - before
-            self.healed += healed
-        self._cut_off = False
+            repaired = running.done.merged + running.done.dropped - before
+            self.healed += repaired
+        self._interrupted = False
         if not more:
             self._running = None
             self._audit_due = time.monotonic() + self._audit_interval
             self.last = running.done
             self.audits += 1
-        return bool(healed)
+        return bool(repaired)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps one peer and this site in step: when to pull, and when to hint."""
+"""Schedules the pulls, change notifications and probes for one peer."""
 
 import logging
 import math
@@ -18,82 +18,86 @@ from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.worker import Worker, WorkerFactory
 from glance_geo.replication.sync import notifications
 from glance_geo.replication.sync.attestations import Attestations
-from glance_geo.replication.sync.peer_maintenance import Upkeep
+from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 from glance_geo.replication.sync.pull import pull
 
 LOG = logging.getLogger(__name__)
 
-# Between attempts to reach a peer that is down.
+# Retry interval for a peer that is down.
 _DOWN_SECONDS = 2.0
-# What is a peer's fault, or that of the link to it.
-_OF_PEERS = (errors.Unreachable, errors.PeerRefused, errors.PeerMisbehaved)
+# Errors caused by the peer or the link to it.
+_PEER_ERRORS = (errors.Unreachable, errors.PeerRefused, errors.PeerMisbehaved)
 
 
 class PeerSync:
-    """Keeps one peer and this site in step.
+    """Replicates records with one peer site: pulls its changes, and notifies
+    it of local ones.
 
-    :param interval: seconds between pulls when nothing hints
-    :param worker: makes the worker that does
-    :param asked: what this node's peers were asked for
-    :param leads: says whether this node does what its site does once
-    :param attested: what sites have signed of their writes; None: nothing
-    :param grace: see ``Silence``
-    :ivar is_partner: whether the peer is pulled from without a hint, too
-    :ivar estimate: seconds of a round trip, as the positions of both sites
-        have it; None: not known
-    :ivar shown: what the peer had when it asked this site last
-    :ivar was_hinted: whether the last pull was asked for
-    :ivar reachable: whether it can be exchanged with; None: not tried yet. An
-        answer that its link may have lost changes nothing
-    :ivar tried: when the last exchange ended, by the monotonic clock
-    :ivar answered: when the last one succeeded
-    :param changed: called when a pull brought something new
-    :param reached: called when the peer answers that did not
+    :param interval: seconds between periodic pulls
+    :param changed: called when new records were received
+    :param reached: called when the peer becomes reachable
+    :param worker: creates the background worker
+    :param pending_pulls: the writes being pulled from any of this node's peers
+    :param is_leader: returns True if this node is its site's leader
+    :param attested: cache of the sites' signed write numbers, or None
+    :param grace: seconds without a response before the peer counts as
+        unreachable
+    :ivar is_partner: True for a gossip peer, which is also pulled from
+        periodically
+    :ivar estimate: round-trip time in seconds from network coordinates, or
+        None
+    :ivar shown: the version vector that the peer sent with its last pull
+    :ivar was_hinted: True if a notification triggered the last pull
+    :ivar reachable: whether the peer is usable, or None before the first
+        attempt; timeouts within ``grace`` do not change it
+    :ivar tried: monotonic time at which the last exchange ended
+    :ivar answered: monotonic time of the last successful exchange
     """
 
     def __init__(
         self,
-        log: SiteRecords,
+        records: SiteRecords,
         peer: PeerClient,
         interval: float,
-        upkeep: Upkeep,
+        maintenance: PeerMaintenance,
         changed: Callable[['PeerSync'], None],
         reached: Callable[[], None] = lambda: None,
         worker: WorkerFactory = Worker,
-        asked: notifications.Asked | None = None,
-        leads: Callable[[], bool] = lambda: True,
+        pending_pulls: notifications.PendingPulls | None = None,
+        is_leader: Callable[[], bool] = lambda: True,
         attested: Attestations | None = None,
         grace: float = GRACE_SECONDS,
     ):
         self._attested = attested
-        self._leads = leads
+        self._is_leader = is_leader
         self.is_partner = True
         self.estimate: float | None = None
         self.peer = peer
-        self.upkeep = upkeep
+        self.upkeep = maintenance
         self.retired = False
         self.reachable: bool | None = None
         self.error: str | None = None
         self.tried = self.answered = self._pulled = -math.inf
-        self._silence = FailureDetector(grace)
+        self._failure_detector = FailureDetector(grace)
         self.records_received = 0
         self.shown: Context | None = None
         self.was_hinted = False
-        self._log = log
+        self._records = records
         self._interval = interval
         self._changed = changed
         self._reached = reached
         self._incidents = logs.Incidents(LOG)
         self._pull_due = self._hint_due = True
         self._answer_due = False
-        self._asked = asked or notifications.Asked()
-        # What the peer hinted at last; None: it did not say.
+        self._asked = pending_pulls or notifications.PendingPulls()
+        # The writes that the peer last announced, or None if unspecified.
         self._news: Context | None = None
         self._due = 0.0
         self.worker = worker(f'sync-{peer.site}', self._run)
 
     def start(self) -> None:
-        # Others hint, and pull what is new here, if they are due to.
+        # Only gossip peers need an initial exchange. Other peers notify and
+        # pull on their own schedule.
         self._pull_due = self._hint_due = self.is_partner
         self.worker.start()
 
@@ -101,9 +105,10 @@ class PeerSync:
         self.worker.stop(5)
 
     def pull_soon(self, news: Context | None = None) -> None:
-        """The peer has something new.
+        """Schedule a pull from the peer.
 
-        :param news: all of that; None: it is not known
+        :param news: version vector of the peer's new writes, or None if
+            unknown
         """
         if self._news or not self._pull_due:
             self._news = news
@@ -111,60 +116,73 @@ class PeerSync:
         self.worker.wake()
 
     def hinted(self, news: Context | None) -> None:
-        """The peer says itself that it has something new; see ``pull_soon``.
+        """Handle a change notification from the peer by scheduling a pull; see
+        ``pull_soon``.
 
-        So it is there, and need not wait behind peers that hang, unless it
-        failed to answer last: somebody may only say so.
+        The notification shows that the peer is alive, so the pull need not
+        queue behind hanging peers. This does not apply if the last request
+        failed, because a peer might send notifications without ever
+        responding.
         """
-        if self.reachable and not self._silence.is_doubtful:
+        if self.reachable and not self._failure_detector.is_doubtful:
             self.worker.may_hang = False
         self.pull_soon(news)
 
     def hint_soon(self) -> None:
-        """This site has something new for the peer."""
+        """Schedule a notification to the peer that this site has new writes."""
         self._hint_due = True
         self.worker.wake()
 
     @property
     def distance(self) -> float | None:
-        """Seconds of a round trip to the peer: measured, or else estimated;
-        None: not known."""
+        """Round-trip time to the peer in seconds: measured if possible,
+        otherwise estimated, or None if unknown.
+        """
         return self.estimate if self.peer.rtt is None else self.peer.rtt
 
     @property
     def is_silent(self) -> bool:
-        """Whether the peer did not answer last, or can't be exchanged with:
-        others are asked first."""
-        return self.reachable is False or self._silence.is_doubtful
+        """True if the peer is unreachable or missed its last response, so that
+        other peers should be tried first.
+        """
+        return self.reachable is False or self._failure_detector.is_doubtful
 
     def ask_soon(self) -> None:
-        """Find out whether the peer answers; exchange nothing for that."""
+        """Schedule a probe that checks whether the peer responds, without
+        exchanging records.
+        """
         self._answer_due = True
         self.worker.wake()
 
     def once(self) -> None:
-        """Do what is due. Raises what the peer's calls raise."""
+        """Run the probe, notification, pull and maintenance that are due for
+        this peer.
+
+        Errors from requests to the peer propagate.
+
+        :raises SiteRetired: the peer or this site is retired
+        """
         self.retired = self._is_retired()
         if self.retired:
             raise errors.SiteRetired(
-                f'site {self.peer.site} is retired; it must be admitted, and '
-                f'bootstrap, before it takes part again'
+                f'site {self.peer.site} is retired; it must be admitted and '
+                'bootstrapped before it can rejoin'
             )
         try:
             self._exchange()
         except errors.SiteRetired:
-            # Not the peer is retired, but this site.
-            if membership.learn(self._log, self.peer.standing()):
+            # The peer reports that this site is retired.
+            if membership.learn(self._records, self.peer.standing()):
                 self._changed(self)
             raise
 
     def _is_retired(self) -> bool:
         try:
             return bool(
-                membership.retired(self._log.get('site', self.peer.site))
+                membership.retired(self._records.get('site', self.peer.site))
             )
         except (errors.RecordCorrupt, errors.RecordTooNew):
-            return False  # it may have the one that can be read
+            return False  # the peer may have a readable copy
 
     def _exchange(self) -> None:
         if self._answer_due and not (self._hint_due or self._pull_due):
@@ -173,18 +191,19 @@ class PeerSync:
         if self._hint_due:
             self._hint_due = False
             try:
-                self.peer.hint(self._lacks(self._log.vector()))
+                self.peer.hint(self._lacks(self._records.vector()))
             except errors.GeoError:
                 self._hint_due = True
                 raise
         if self._pull_due:
             self._pull_due = False
             try:
-                if self._log.stale_reason:
-                    # Deletions that the others have forgotten come by it.
+                if self._records.stale_reason:
+                    # Only an audit finds deletions whose tombstones the other
+                    # sites have collected.
                     self.upkeep.audit(since=0.0)
                 changed = pull(
-                    self._log,
+                    self._records,
                     self.peer,
                     ask=self.upkeep.ask,
                     attested=self._attested,
@@ -192,23 +211,26 @@ class PeerSync:
             except errors.GeoError:
                 self._pull_due, self._news = True, None
                 raise
-            if self._log.stale_reason:
+            if self._records.stale_reason:
                 self.pull_soon()
             self._pulled = time.monotonic()
             if changed:
                 self.records_received += changed
                 self._changed(self)
             self.was_hinted = False
-        # Who only hinted has partners of its own for that.
-        if not (self.is_partner and self._leads()):
+        # Stability rounds and audits run only between the leader and its
+        # gossip peers.
+        if not (self.is_partner and self._is_leader()):
             return
         if self.upkeep.once():
             self._changed(self)
         if self.upkeep.unfinished:
-            self.worker.wake()  # after what else is due
+            self.worker.wake()  # continue after other pending work
 
     def attempt(self) -> bool:
-        """Do what is due, and note how that went; say whether it did."""
+        """Run ``once``, and update the peer's reachability and last error
+        instead of raising. Return True on success.
+        """
         work = f'Sync with site {self.peer.site} ({self.peer.address})'
         address, began = self.peer.address, time.monotonic()
         try:
@@ -216,11 +238,13 @@ class PeerSync:
         except errors.GeoError as error:
             self.error = str(error)
             if isinstance(error, errors.Unreachable):
-                self._silence.record_failure(address, began, time.monotonic())
-            elif isinstance(error, _OF_PEERS):
-                self._silence.record_success()
-            if not self._silence.is_doubtful:
-                if isinstance(error, _OF_PEERS):
+                self._failure_detector.record_failure(
+                    address, began, time.monotonic()
+                )
+            elif isinstance(error, _PEER_ERRORS):
+                self._failure_detector.record_success()
+            if not self._failure_detector.is_doubtful:
+                if isinstance(error, _PEER_ERRORS):
                     self.reachable = False
                 self._incidents.failed(work, error)
         except Exception as error:
@@ -229,33 +253,37 @@ class PeerSync:
         else:
             self.error = None
             self._incidents.succeeded(work)
-            was_away = not self.reachable or self._silence.is_doubtful
-            self._silence.record_success()
+            was_unreachable = (
+                not self.reachable or self._failure_detector.is_doubtful
+            )
+            self._failure_detector.record_success()
             self.reachable = True
             self.answered = time.monotonic()
-            if was_away:
+            if was_unreachable:
                 self._reached()
         self.tried = time.monotonic()
         return self.error is None
 
-    def _lacks(self, mine: Context) -> Context | None:
+    def _lacks(self, local_vector: Context) -> Context | None:
         return notifications.news(
-            mine, self.peer.vector, self.shown, self._news
+            local_vector, self.peer.vector, self.shown, self._news
         )
 
-    def _heed(self) -> float:
-        """Drop the hints that are needless by now; return for how many
-        seconds to wait for what another peer is bringing."""
+    def _coalesce_notifications(self) -> float:
+        """Drop obsolete notifications. Return the seconds to wait for writes
+        that are being pulled from another peer.
+        """
         hints_due, news = self._hint_due, self._news
         if not (hints_due or (self._pull_due and news)):
             return 0.0
-        # In this order: what comes meanwhile is due again.
+        # Clear the flag before reading the vector, so that a concurrent write
+        # sets it again.
         self._hint_due = False
-        mine = self._log.vector()
-        self._hint_due |= hints_due and self._lacks(mine) != {}
+        local_vector = self._records.vector()
+        self._hint_due |= hints_due and self._lacks(local_vector) != {}
         if not self._pull_due or not news:
             return 0.0
-        if includes(mine, news):
+        if includes(local_vector, news):
             self._pull_due = self._news is not news
             return 0.0
         return 0.0 if self._hint_due else self._asked.pause(news)
@@ -272,58 +300,69 @@ class PeerSync:
             return None
         if self._pull_due or self._hint_due:
             try:
-                pause = self._heed()
+                pause = self._coalesce_notifications()
             except errors.GeoError:
-                # The attempt tells of it.
+                # The attempt below reports the error.
                 self._hint_due, pause = True, 0.0
             if pause:
                 return pause
             if not (self._pull_due or self._hint_due or self._answer_due):
                 return self._rest()
-        answers = self.attempt()
-        # Of those that are seldom asked it is not known.
-        self.worker.may_hang = not (answers and self.is_partner)
-        is_doubtful = self._silence.is_doubtful
+        succeeded = self.attempt()
+        # A peer that is rarely contacted may have failed unnoticed.
+        self.worker.may_hang = not (succeeded and self.is_partner)
+        is_doubtful = self._failure_detector.is_doubtful
         self.worker.errors = (
             {'pull': self.error} if self.error and not is_doubtful else {}
         )
-        if not answers or time.monotonic() >= self._due:
+        if not succeeded or time.monotonic() >= self._due:
             self._due = time.monotonic() + self._interval
         if not (self.is_partner or is_doubtful):
-            # It pulls itself, and hints when it has something new.
+            # The peer pulls on its own schedule, and sends notifications of
+            # its changes.
             self._pull_due = self._hint_due = self._answer_due = False
             return None
-        if answers:
+        if succeeded:
             return self._rest()
-        # A peer that is down must not be asked in a tight loop, but one that
-        # comes back should be noticed soon.
+        # Avoid a tight retry loop, but notice a recovered peer quickly.
         self.worker.clear_wakeups()
         return min(self._interval, _DOWN_SECONDS)
 
     def _rest(self) -> float | None:
-        """Return the seconds until the peer is asked without a hint."""
+        """Return the seconds until the next periodic pull, or None if the peer
+        is not a gossip peer.
+        """
         if not self.is_partner:
             return None
         return max(0.0, self._due - time.monotonic())
 
-    def backlog(self, mine: Context) -> dict[str, int]:
-        """Return how many writes either side lacks, by what the peer said
-        last; nothing of one that is not asked regularly.
+    def backlog(self, local_vector: Context) -> dict[str, int]:
+        """Return ``writes_to_send`` and ``writes_to_receive``, based on the
+        peer's last known version vector.
 
-        :param mine: this site's vector
+        The result is empty if that vector is unknown or not refreshed
+        regularly, or if the backend replicates itself.
+
+        :param local_vector: this site's version vector
         """
-        if self._log.replicates or not (self.is_partner or self.is_silent):
+        if self._records.replicates or not (self.is_partner or self.is_silent):
             return {}
         if self.peer.vector is None and self.shown is None:
             return {}
-        theirs = join(self.peer.vector or {}, self.shown or {})
+        peer_vector = join(self.peer.vector or {}, self.shown or {})
         return {
-            'writes_to_send': vectors.count_writes_ahead(mine, theirs),
-            'writes_to_receive': vectors.count_writes_ahead(theirs, mine),
+            'writes_to_send': vectors.count_writes_ahead(
+                local_vector, peer_vector
+            ),
+            'writes_to_receive': vectors.count_writes_ahead(
+                peer_vector, local_vector
+            ),
         }
 
     def status(self) -> dict[str, Any]:
-        """Return what a status tells of the peer."""
+        """Return the peer's link state and replication counters for the agent
+        status.
+        """
         peer = self.peer
         return {
             'site': peer.site,

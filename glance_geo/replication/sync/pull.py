@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Exchange of records with other sites.
+"""Pull-based replication of records between sites.
 
-Each site pulls: it shows its version vector and gets the records with newer
-writes, its own and those that the other got from third sites, so that news
-spreads also between sites that never meet. A hint after a write makes it
-prompt; a lost hint costs at most one interval. Repeating any of it is
-harmless.
+A site sends its version vector and receives the records with newer writes.
+These include writes from third sites, so changes spread between sites that
+never connect directly. A notification after each write triggers a prompt pull,
+and a lost notification costs at most one sync interval. Every step is
+idempotent.
 """
 
 from collections.abc import Callable
@@ -18,120 +18,149 @@ from glance_geo.core.records.quarantine import REFUSED
 from glance_geo.core.records.record import Context, Unreadable, join
 from glance_geo.core.topology import incarnation_site
 from glance_geo.replication.sync.attestations import Attestations
-from glance_geo.replication.sync.claim_verification import Ask, Testimony
-from glance_geo.replication.sync.ingest import Intake
+from glance_geo.replication.sync.claim_verification import (
+    ClaimVerifier,
+    LatestWriteQuery,
+)
+from glance_geo.replication.sync.ingest import RecordIngester
 from glance_geo.replication.sync.paging import Paging, Source
 
-# No site is behind by more writes of one.
+# Largest plausible lag, in writes of one incarnation.
 _AHEAD_MAXIMUM = 1 << 40
-# Incarnations of which a peer tells, and that are not kept here.
-_STRANGE_MAXIMUM = 1000
+# Maximum number of incarnations in a peer's vector that the local vector does
+# not adopt.
+_MAX_UNKNOWN_INCARNATIONS = 1000
 
 
 def pull(
-    log: SiteRecords,
+    records: SiteRecords,
     peer: Source,
     bootstrap: bool = False,
     progress: Callable[[], Any] = lambda: None,
-    unsent: Callable[[Unreadable], Any] = lambda word: None,
-    ask: Ask = lambda site: None,
+    unsent: Callable[[Unreadable], Any] = lambda notice: None,
+    ask: LatestWriteQuery = lambda site: None,
     attested: Attestations | None = None,
 ) -> int:
-    """Bring in what a peer has and this site lacks, page by page.
+    """Fetch and merge the records with writes that a peer has and this site
+    lacks.
 
-    :param bootstrap: this site begins anew, retired or not
-    :param progress: called for each record that came
-    :param unsent: called for each that the peer could not send, and that is
-        not here: it is asked for again, of all peers
-    :param ask: asks a third site what it wrote last
-    :param attested: what third sites have signed of that; None: the peer is
-        not asked to show it
-    :returns: how many records changed here
-    :raises Unreachable: what arrived before is kept; pulling again goes on
+    :param bootstrap: True during a bootstrap, which a readmitted site may also
+        perform
+    :param progress: called for each received record
+    :param unsent: called for each missing record that the peer could not read;
+        later pulls request it again from all peers
+    :param ask: queries a third site for its latest write
+    :param attested: cache of the sites' signed write numbers; if None, they
+        are not requested
+    :returns: the number of local records that changed
+    :raises Unreachable: the link failed; received records are kept, and the
+        next pull resumes
     """
-    behind = log.stale_reason
-    own, passed = log.replicated_position()
-    # Until it is known whether numbers of ours were given out twice, one
-    # write could pass for having seen another.
-    mine = log.vector()
-    testimony = Testimony(
-        peer.site, incarnation_site(log.incarnation), mine, ask, attested
-    )
-    intake = Intake(
-        log,
+    stale_reason = records.stale_reason
+    own, replicated = records.replicated_position()
+    # Until a rollback of this site is ruled out, a reused write number could
+    # make one write appear to supersede another.
+    local_vector = records.vector()
+    verifier = ClaimVerifier(
         peer.site,
-        lambda record: record.context.get(own, 0) > passed,
-        testimony.check,
+        incarnation_site(records.incarnation),
+        local_vector,
+        ask,
+        attested,
     )
-    paging = Paging(peer, mine, bootstrap, attested is not None)
+    ingester = RecordIngester(
+        records,
+        peer.site,
+        lambda record: record.context.get(own, 0) > replicated,
+        verifier.check,
+    )
+    paging = Paging(peer, local_vector, bootstrap, attested is not None)
 
-    came = False
+    received = False
 
     def take() -> None:
-        nonlocal came
+        nonlocal received
         for frame in paging.page():
-            if testimony.shows(frame):
+            if verifier.shows(frame):
                 continue
-            came = True
+            received = True
             progress()
-            intake.take(frame)
+            ingester.take(frame)
 
     take()
-    theirs = paging.vector or {}
-    if theirs == mine and not (came or behind):
-        return 0  # as mostly, and then hundreds of sites cost nothing
-    if log.replicates:
-        intake.take_waiting()
+    peer_vector = paging.vector or {}
+    if peer_vector == local_vector and not (received or stale_reason):
+        return 0  # the common case, which must be cheap with hundreds of sites
+    if records.replicates:
+        ingester.merge_deferred()
         return 0
-    _check_ahead(peer.site, theirs, log.vector())
-    # What is here of numbers that were given out twice gets new ones first.
-    fewer = log.detect_rollback(join(theirs, intake.claimed(own)), peer.site)
-    intake.take_waiting()
-    site = incarnation_site(log.incarnation)
+    _check_ahead(peer.site, peer_vector, records.vector())
+    # After a rollback, renumber the local writes with reused numbers before
+    # merging.
+    rolled_back = records.detect_rollback(
+        join(peer_vector, ingester.claimed(own)), peer.site
+    )
+    ingester.merge_deferred()
+    site = incarnation_site(records.incarnation)
 
     def advance() -> None:
-        log.advance(intake.seen(testimony.believed(paging.covered()), site))
+        records.advance(
+            ingester.seen(verifier.believed(paging.covered()), site)
+        )
 
-    # If it has seen more of this site, more is lacking than was asked for.
-    while paging.more and not fewer:
+    # After a rollback, more writes are missing than this pull requested.
+    while paging.more and not rolled_back:
         advance()
         take()
-    for word in intake.unsent:
-        unsent(word)
-    if fewer:
-        return intake.changed
+    for notice in ingester.unsent:
+        unsent(notice)
+    if rolled_back:
+        return ingester.changed
     advance()
-    _name_strange(log, peer.site, theirs)
-    for name, why in testimony.refuted.items():
-        log.add_to_quarantine(REFUSED, f'vector/{name}', why, b'', peer.site)
-    if behind and not intake.unsent:
-        log.mark_caught_up()
-    return intake.changed
+    _report_unknown_incarnations(records, peer.site, peer_vector)
+    for name, reason in verifier.refuted.items():
+        records.add_to_quarantine(
+            REFUSED, f'vector/{name}', reason, b'', peer.site
+        )
+    if stale_reason and not ingester.unsent:
+        records.mark_caught_up()
+    return ingester.changed
 
 
-def _name_strange(log: SiteRecords, peer: str, theirs: Context) -> None:
-    """Tell of a peer whose vector has very much that does not fit into the
-    one here."""
-    mine = log.vector()
-    if sum(name not in mine for name in theirs) > _STRANGE_MAXIMUM:
-        log.add_to_quarantine(
+def _report_unknown_incarnations(
+    records: SiteRecords, peer: str, peer_vector: Context
+) -> None:
+    """Add a quarantine entry if a peer's vector has implausibly many
+    incarnations that were not adopted locally.
+    """
+    local_vector = records.vector()
+    if (
+        sum(name not in local_vector for name in peer_vector)
+        > _MAX_UNKNOWN_INCARNATIONS
+    ):
+        records.add_to_quarantine(
             REFUSED,
             'vector',
-            'it tells of more incarnations than sites have',
+            "the peer's version vector lists more incarnations than the "
+            'sites can have',
             b'',
             peer,
         )
 
 
-def _check_ahead(peer: str, theirs: Context, mine: Context) -> None:
-    """Refuse a vector that names writes which nobody can have made.
+def _check_ahead(
+    peer: str, peer_vector: Context, local_vector: Context
+) -> None:
+    """Reject a version vector that is implausibly far ahead of the local one.
 
-    :raises PeerMisbehaved: naming the first
+    :raises PeerMisbehaved: the message names the first such incarnation
     """
-    for name, number in theirs.items():
-        ahead = vectors.gapless(number) - vectors.gapless(mine.get(name, 0))
+    for name, number in peer_vector.items():
+        ahead = vectors.gapless(number) - vectors.gapless(
+            local_vector.get(name, 0)
+        )
         if ahead > _AHEAD_MAXIMUM:
             raise errors.PeerMisbehaved(
-                f'site {peer} claims {ahead} writes of {name} that are not '
-                f'here'
+                f'site {peer} claims {ahead} writes of {name} that this site '
+                'lacks, which is implausibly many'
             )

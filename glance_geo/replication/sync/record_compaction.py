@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps records small: folds what tells of removals that every site has
-passed, and relieves records that many sites made too large at once.
+"""Keeps records small by collecting field tombstones and pruning siblings.
 
-Both are writes like any other. One site makes them, where that matters: the
-record's home, or another in its place.
+A field tombstone is removed once every site has applied it. Siblings
+(concurrent values) are pruned when they make a record too large. Both are
+ordinary writes, normally made by one site: the record's home, or a substitute.
 """
 
 import logging
@@ -23,72 +23,84 @@ from glance_geo.replication.rpc import framing
 
 LOG = logging.getLogger(__name__)
 
-# Of the sites that have a record which they can't send, so many do something
-# about it at a time: what two write at once adds up again.
-_EAGER = 0.25
+# Probability that a site prunes a record that is too large to send. It is low
+# because concurrent pruning creates new siblings.
+_PRUNE_PROBABILITY = 0.25
 
 
 def home(record: Record, sites: Collection[str]) -> str | None:
-    """Return the site that tidies a record up, of those that take part."""
+    """Return the site that compacts a record: its home or creating site if
+    that is in ``sites``, otherwise the first by name.
+    """
     first: str | None = resolved_values(record).get('home')
     if first is None and record.creation is not None:
         first = record.creation.site
     return first if first in sites else min(sites, default=None)
 
 
-def fold(log: SiteRecords, site: str, sites: Collection[str]) -> int:
-    """Fold the markers in this site's images that all sites have passed.
+def collect_field_tombstones(
+    records: SiteRecords, site: str, sites: Collection[str]
+) -> int:
+    """Remove the tombstones of deleted fields that all sites have applied, in
+    the images that ``site`` compacts.
 
-    :param sites: all that take part
-    :returns: how many images changed
+    :param sites: the names of all member sites
+    :returns: the number of images changed
     """
-    passed = log.stable_vector(sites)
-    if passed is None:
+    stable = records.stable_vector(sites)
+    if stable is None:
         return 0
 
     def change(present: Any) -> Mapping[str, Any] | None:
         if present is None or present.sealed:
             return None
-        return field_gc.gc_changes(present, passed) or None
+        return field_gc.gc_changes(present, stable) or None
 
-    done = 0
-    for record in log.images_with_field_tombstones():
+    changed_count = 0
+    for record in records.images_with_field_tombstones():
         if home(record, sites) == site and change(record):
-            log.update('image', record.id, change)
-            done += 1
-    return done
+            records.update('image', record.id, change)
+            changed_count += 1
+    return changed_count
 
 
-def relieve(
-    log: SiteRecords,
+def prune_siblings(
+    records: SiteRecords,
     site: str,
     sites: Collection[str],
     chance: random.Random | None = None,
 ) -> int:
-    """Make the records that are too large smaller, if this site should.
+    """Shrink oversized records by moving concurrent values (siblings) to the
+    quarantine.
 
-    :returns: how many records changed
+    The record's home site does this. Other sites do it at random if the record
+    is too large to replicate.
+
+    :param site: name of this site
+    :param sites: the names of all member sites
+    :returns: the number of records changed
     """
     chance = chance or random.Random()
-    done = 0
-    for key in sorted(log.large):
+    changed_count = 0
+    for key in sorted(records.large):
         kind, _, id = key.partition('/')
         try:
-            record = log.get(kind, id)
+            record = records.get(kind, id)
         except (errors.RecordCorrupt, errors.RecordTooNew):
             continue
         size = 0 if record is None else len(codec.encode(record))
         if record is None or size <= codec.MAX_RECORD_BYTES:
-            log.large.discard(key)
+            records.large.discard(key)
             continue
         if home(record, sites) == site or (
-            size > framing.RECORD_MAXIMUM and chance.random() < _EAGER
+            size > framing.RECORD_MAXIMUM
+            and chance.random() < _PRUNE_PROBABILITY
         ):
-            done += _relieve_one(log, record)
-    return done
+            changed_count += _prune_record(records, record)
+    return changed_count
 
 
-def _relieve_one(log: SiteRecords, record: Record) -> bool:
+def _prune_record(records: SiteRecords, record: Record) -> bool:
     def change(present: Any) -> Mapping[str, Any] | None:
         if present is None or present.sealed:
             return None
@@ -98,22 +110,22 @@ def _relieve_one(log: SiteRecords, record: Record) -> bool:
         if not changes:
             return None
         size = len(codec.encode(present))
-        # First: a crash in between must not lose it.
-        log.quarantine_pruned(
+        # Quarantine the values first, so that a crash cannot lose them.
+        records.quarantine_pruned(
             present.key,
-            f'it had {size} bytes, as many sites '
-            f'wrote it at once: these values made way',
+            f'the record grew to {size} bytes through concurrent writes at '
+            'many sites, so these values were pruned',
             codec.encode(sibling_pruning.pruned_values(present, changes)),
         )
         return acknowledge_deletion(present, changes)
 
     before = record.context
-    after = log.update(record.kind, record.id, change)
+    after = records.update(record.kind, record.id, change)
     changed = after is not None and after.context != before
     if changed:
         LOG.warning(
-            '%s had %d bytes: the values that are not shown are kept '
-            'for review here',
+            'Record %s had %d bytes, above the size limit: its conflicting '
+            "values were moved to this site's quarantine",
             record.key,
             len(codec.encode(record)),
         )

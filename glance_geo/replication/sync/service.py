@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The exchange of records with other sites, and what a site does for it."""
+"""Assembles and runs the components that replicate a site's metadata."""
 
 import dataclasses
 import functools
@@ -25,30 +25,32 @@ from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.sync.attestations import Attestations
-from glance_geo.replication.sync.change_feed import Feed
-from glance_geo.replication.sync.digest_cache import OwnDigests
+from glance_geo.replication.sync.change_feed import ChangeFeedWatcher
+from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.gossip import Intervals, PeerSyncs
-from glance_geo.replication.sync.index_check import IndexWatch
-from glance_geo.replication.sync.tombstone_gc import Tombstones
+from glance_geo.replication.sync.index_check import PeriodicIndexCheck
+from glance_geo.replication.sync.tombstone_gc import TombstoneStats
 
 
-class SiteExchange:
-    """Has all sites know what each of them wrote.
+class MetadataSyncService:
+    """Runs an agent's metadata replication: gossip, anti-entropy, discovery
+    and failure detection.
 
-    :param peers: the sites to begin with
-    :param trash_days: days for which what was deleted stays at least
-    :param location_keys: returns those that this site accepts
-    :param changed: called when records changed here, whoever wrote them
-    :param reached: called when a site answers that did not
-    :ivar syncs: the exchange with each site
-    :ivar absent: which of them have been silent for long
-    :ivar discovery: finds more of them; None: there are no others
+    :param peers: clients for the initially configured sites
+    :param trash_days: minimum number of days to keep deleted records
+    :param location_keys: returns the location signing keys that this site
+        accepts
+    :param changed: called after any local or replicated change of records
+    :param reached: called when a site becomes reachable
+    :ivar syncs: the synchronizer for each peer site
+    :ivar absent: detects sites that have been unreachable for a long time
+    :ivar discovery: discovers further sites; None if disabled
     """
 
     def __init__(
         self,
         contacts: PeerDirectory,
-        log: SiteRecords,
+        records: SiteRecords,
         peers: Sequence[PeerClient],
         intervals: Intervals,
         trash_days: float,
@@ -57,24 +59,24 @@ class SiteExchange:
         reached: Callable[[], None],
     ):
         site = contacts.site
-        self._log = log
+        self._records = records
         self._contacts = contacts
         self._changed = changed
-        leads = contacts.presence.is_leader
-        self.digests = OwnDigests(
-            log, intervals.audit, lambda: self.syncs.audit_soon()
+        is_leader = contacts.presence.is_leader
+        self.digests = DigestCache(
+            records, intervals.audit, lambda: self.syncs.audit_soon()
         )
         self.attested = Attestations(
-            site, functools.partial(admission.check_peer, log)
+            site, functools.partial(admission.check_peer, records)
         )
         self.syncs = PeerSyncs(
             site,
-            log,
+            records,
             peers,
             intervals,
-            changed=self._came,
+            changed=self._on_records_received,
             reached=reached,
-            leads=leads,
+            is_leader=is_leader,
             digests=self.digests,
             attested=self.attested,
         )
@@ -93,13 +95,13 @@ class SiteExchange:
         )
         self.reach = LivenessMonitor(self.syncs)
         self.absent = DeadSiteDetector(
-            log.local_state, self.syncs, self.reach.reached_by
+            records.local_state, self.syncs, self.reach.reached_by
         )
         self.distances = Distances(site, contacts.led, self.syncs)
-        self.invitations = Invitations(site, log, contacts.admission)
-        self.location_keys = site_keys.SiteKeys(site, log, location_keys)
-        self.index = IndexWatch(log, intervals.audit, leads)
-        self.tombstones = Tombstones()
+        self.invitations = Invitations(site, records, contacts.admission)
+        self.location_keys = site_keys.SiteKeys(site, records, location_keys)
+        self.index = PeriodicIndexCheck(records, intervals.audit, is_leader)
+        self.tombstones = TombstoneStats()
         self.site_work = leader_tasks.LeaderTasks(
             site,
             contacts.led,
@@ -108,9 +110,9 @@ class SiteExchange:
             self.location_keys,
             trash_days,
             self.tombstones,
-            leads,
+            is_leader,
         )
-        self._feed = Feed(log, self.written)
+        self._feed = ChangeFeedWatcher(records, self.written)
 
     def start(self) -> None:
         self.index.start()
@@ -130,15 +132,19 @@ class SiteExchange:
         self.digests.stop()
         self.syncs.stop()
 
-    # -- news -------------------------------------------------------------
+    # -- change notifications ---------------------------------------------
     def written(self) -> None:
-        """This site wrote records."""
+        """Notify the local components and the peers that this site has written
+        records.
+        """
         self._changed()
         self.digests.changed()
         self.syncs.written()
 
-    def _came(self) -> None:
-        """Records came from a peer."""
+    def _on_records_received(self) -> None:
+        """Notify the local components and nodes that a peer delivered new
+        records.
+        """
         self._contacts.standing.mark()
         self._changed()
         self.digests.changed()
@@ -147,37 +153,47 @@ class SiteExchange:
             self.discovery.refresh_soon()
 
     def nodes_changed(self) -> None:
-        """Another node of this site leads, came or went."""
+        """Reselect the gossip peers and republish the site record after this
+        site's nodes or leader changed.
+        """
         self.syncs.choose_soon()
         self.site_work.announce()
         self.syncs.written()
 
-    # -- what other sites ask ---------------------------------------------
+    # -- requests from other sites ----------------------------------------
     def asked(
         self, site: str, vector: Context, address: Address | None
     ) -> None:
-        """A site pulls from this one."""
+        """Record the version vector and address that a site sent with a pull
+        request.
+        """
         self.syncs.asked(site, vector)
         if self.discovery is not None and address is not None:
             self.discovery.called(site, address)
 
     def joins(self, caller: Certificate) -> dict[str, Any]:
-        """A site comes that was invited."""
-        found = self.invitations.take(caller)
+        """Handle an invited site's join request: redeem its token, and return
+        its encrypted credentials.
+        """
+        response = self.invitations.take(caller)
         self.written()
-        return found
+        return response
 
-    def leaves(self, site: str, asked: dict[str, Any]) -> dict[str, Any]:
-        """A site wants to be released."""
+    def leaves(self, site: str, request: dict[str, Any]) -> dict[str, Any]:
+        """Handle a site's request to be retired.
+
+        :param request: contains the site's version vector under ``vector``
+        :raises PeerRefused: writes or image data exist only at that site
+        """
         named = self._contacts.admission.named
-        admission.take_over(self._log, self._contacts.site, site, named)
+        admission.take_over(self._records, self._contacts.site, site, named)
         retirement.release(
-            self._log, site, self._contacts.site, asked.get('vector')
+            self._records, site, self._contacts.site, request.get('vector')
         )
         self.written()
         return {}
 
-    # -- telling ----------------------------------------------------------
+    # -- status -----------------------------------------------------------
     @property
     def workers(self) -> Sequence[Worker]:
         return [
@@ -189,23 +205,33 @@ class SiteExchange:
             *self._feed.workers,
         ]
 
-    def links(self, asked: dict[str, Any]) -> dict[str, Any]:
-        """Tell of the ``peers`` alone, which costs less than a status; with
-        ``backlog``, also how many writes they lack."""
-        mine = self._log.vector() if asked['backlog'] else None
+    def links(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Return only the ``peers`` part of the status, which is cheaper than
+        the full status.
+
+        :param request: if its ``backlog`` is true, also count the writes that
+            each side lacks
+        """
+        local_vector = self._records.vector() if request['backlog'] else None
         return {
             'peers': [
                 {
                     **sync.status(),
                     **self.reach.status(sync),
-                    **({} if mine is None else sync.backlog(mine)),
+                    **(
+                        {}
+                        if local_vector is None
+                        else sync.backlog(local_vector)
+                    ),
                 }
                 for _, sync in sorted(self.syncs.items())
             ]
         }
 
     def status(self) -> dict[str, Any]:
-        """Return what ``glance-geo status`` shows of it."""
+        """Return the replication part of ``glance-geo status``: sites, peers,
+        tombstones, index and location keys.
+        """
         return {
             'sites': self.syncs.sites(),
             'peers': [

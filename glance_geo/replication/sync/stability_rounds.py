@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bringing the round that finds out what all sites have to a peer, and back.
+"""Exchanges the state of the stability round with a peer.
 
-Between two that know the same of it nothing is sent.
+A stability round collects every site's version vector to find the writes that
+all sites have applied. Nothing is sent if the state is unchanged since the
+last exchange.
 """
 
 from typing import Protocol
@@ -10,33 +12,41 @@ from glance_geo.core.interfaces.records import RecordReplication
 from glance_geo.core.records.stability_rounds import Round
 
 
-class Partner(Protocol):
-    """Another site."""
+class RoundPeer(Protocol):
+    """A peer site with which the state of a stability round (a survey of all
+    sites' applied writes) can be exchanged.
+    """
 
     @property
     def site(self) -> str: ...
 
     def round(self, mine: Round | None) -> Round | None:
-        """Tell what is known of the present round; return what the other
-        site knows now.
+        """Send the local state of the current stability round, and return the
+        peer's merged state.
 
-        :raises Unreachable, PeerRefused, PeerMisbehaved: it may have taken it
+        :raises Unreachable, PeerRefused, PeerMisbehaved: the request failed,
+            but the peer may have merged the state
         """
 
 
 def exchange(
-    log: RecordReplication, peer: Partner, agreed: Round | None = None
+    records: RecordReplication, peer: RoundPeer, agreed: Round | None = None
 ) -> Round | None:
-    """Unite what two sites know of the present round; begin one if it is time.
+    """Merge the state of the current stability round with a peer, starting a
+    round if one is due. Idempotent.
 
-    May be repeated.
+    The round determines which writes all sites have applied.
 
-    :param agreed: what both knew after the last exchange
-    :returns: what both know now; None: there is no round
-    :raises Unreachable, PeerRefused, PeerMisbehaved: as ``Partner.round``
+    :param agreed: the result of the previous exchange with this peer
+    :returns: the merged state, or None if there is no round
+    :raises Unreachable, PeerRefused, PeerMisbehaved: see ``RoundPeer.round``
     """
-    mine = log.join_round(None, begin=True)
-    if mine is None or mine == agreed:
-        return mine
-    theirs = peer.round(mine)
-    return mine if theirs is None else log.join_round(theirs, peer.site)
+    local_round = records.join_round(None, begin=True)
+    if local_round is None or local_round == agreed:
+        return local_round
+    peer_round = peer.round(local_round)
+    return (
+        local_round
+        if peer_round is None
+        else records.join_round(peer_round, peer.site)
+    )

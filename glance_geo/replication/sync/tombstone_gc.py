@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Forgets deleted records once every site that takes part has passed them:
-markers of them stay.
+"""Replaces tombstones (deleted records) with compact deletion markers once
+every member site has applied them.
 
-Never by age alone: a site that was away for longer than any delay would bring
-back what the others forgot.
+Age alone is never sufficient: a site that was disconnected for longer than any
+fixed delay would resurrect the records.
 """
 
 import collections
@@ -20,13 +20,14 @@ LOG = logging.getLogger(__name__)
 
 
 @dataclasses.dataclass
-class Tombstones:
-    """What the last look found.
+class TombstoneStats:
+    """Statistics of the garbage collection of tombstones (deleted records).
 
-    :ivar waiting: old enough, and not passed by every site
-    :ivar blocked_by: site -> how many of them it holds up: it did not say yet
-        what it has, or has still to free bits
-    :ivar collected: removed since the agent began
+    :ivar waiting: number of tombstones that were old enough in the last run,
+        but that some site still blocks
+    :ivar blocked_by: number of tombstones that each site blocks, because it
+        has not reported its version vector or must still delete image data
+    :ivar collected: number of tombstones collected since the agent started
     """
 
     waiting: int = 0
@@ -35,33 +36,44 @@ class Tombstones:
 
 
 def collect(
-    log: SiteRecords, sites: Iterable[str], days: float, found: Tombstones
+    records: SiteRecords,
+    sites: Iterable[str],
+    days: float,
+    stats: TombstoneStats,
 ) -> None:
-    """Forget the tombstones that all sites have passed.
+    """Replace the tombstones (deleted records) that all sites have applied
+    with compact deletion markers.
 
-    :param sites: all that take part
-    :param days: keep each at least this long, for people to look at
-    :param found: gets the counts
+    :param sites: the names of all member sites
+    :param days: minimum age of a tombstone, so that operators can inspect it
+    :param stats: updated with the counts of this run
     """
     sites = list(sites)
-    passed, awaited = log.stable_vector(sites), log.awaited_sites(sites)
+    stable, awaited = (
+        records.stable_vector(sites),
+        records.awaited_sites(sites),
+    )
     before_us = time.time_ns() // 1000 - int(days * 86_400_000_000)
-    waiting, blocked, forgotten = 0, collections.Counter[str](), 0
-    for record, token in log.tombstones(before_us):
-        # A site that has still to free its own store's bits needs it too.
-        owes = {own.site for own in pending_deletions(record, sites)}
-        if passed is None or not includes(passed, record.seen):
+    waiting, blocked, collected = 0, collections.Counter[str](), 0
+    for record, token in records.tombstones(before_us):
+        # A site that must still delete image data from its site-local store
+        # needs the tombstone too.
+        pending_sites = {
+            location.site for location in pending_deletions(record, sites)
+        }
+        if stable is None or not includes(stable, record.seen):
             waiting += 1
-            blocked.update(owes.union(awaited))
-        elif owes:
+            blocked.update(pending_sites.union(awaited))
+        elif pending_sites:
             waiting += 1
-            blocked.update(owes)
-        elif log.compact_tombstone(record, token):
-            forgotten += 1
-    found.waiting, found.blocked_by = waiting, dict(blocked)
-    found.collected += forgotten
-    if forgotten:
+            blocked.update(pending_sites)
+        elif records.compact_tombstone(record, token):
+            collected += 1
+    stats.waiting, stats.blocked_by = waiting, dict(blocked)
+    stats.collected += collected
+    if collected:
         LOG.info(
-            '%d deleted records forgotten: every site has passed them',
-            forgotten,
+            'Collected the tombstones of %d deleted records that every site '
+            'has applied',
+            collected,
         )
