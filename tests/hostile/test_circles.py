@@ -135,7 +135,7 @@ def test_p4_circles_are_bounded_while_a_site_is_cut_off():
             if a != b and 'nantes' in (a, b)
         }
         with pytest.raises(
-            webob.exc.HTTPRequestEntityTooLarge, match='until every site'
+            webob.exc.HTTPRequestEntityTooLarge, match='has reached every site'
         ):
             for n in range(1000):
                 _new_member(it, n)

@@ -69,7 +69,10 @@ def others(begin):
 def is_told(site):
     """Say whether a site's operator is told of a twin."""
     level, text = health.summary(site.agent.status())
-    return level is health.Level.CRITICAL and 'lyon/lyon runs already' in text
+    return (
+        level is health.Level.CRITICAL
+        and 'lyon/lyon is already running' in text
+    )
 
 
 @pytest.mark.parametrize('keeps_its_record', [False, True])
@@ -119,5 +122,7 @@ def test_p9_a_twin_is_one_whatever_its_record_is_like():
     twins = DuplicateSiteDetector(
         log, 'lyon', 'lyon/lyon', lambda site, address: twin
     )
-    with pytest.raises(errors.ConfigurationInvalid, match='runs already'):
+    with pytest.raises(
+        errors.ConfigurationInvalid, match='is already running'
+    ):
         twins.check(Address('127.0.0.1', 2))

@@ -247,7 +247,7 @@ def test_p4_a_site_does_not_begin_anew_for_ever(met, monkeypatch):
         for peer in paris.agent.status()['peers']
         if peer['site'] == 'nantes'
     )
-    assert 'again and again' in told['error']
+    assert 'repeatedly claims' in told['error']
     # Nor when it is asked so.
     own = paris.records.incarnation
     answer = nantes.agent.syncs['paris'].peer._http.post(

@@ -129,7 +129,7 @@ def test_the_commands_show_and_settle_what_is_kept(tmp_path):
     made.records.add_to_quarantine(
         'dropped',
         'namespace/k',
-        'it was deleted for good at other sites',
+        'the record was permanently deleted at other sites',
         codec.encode(made.records.get('namespace', 'k')),
     )
     made.records.update(

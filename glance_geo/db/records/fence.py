@@ -24,7 +24,7 @@ INCIDENTS = logs.Incidents(LOG)
 _UPDATE_ACTIVITY = 'Updating the fence file (the last write sequence number)'
 
 DEFAULT_DIRECTORY = '/run/glance-geo'
-_SHARED_MEMORY = '/dev/shm'  # noqa: S108, the folder in it is our own
+_SHARED_MEMORY = '/dev/shm'  # noqa: S108, we own our subdirectory
 _BOOT = '/proc/sys/kernel/random/boot_id'
 _BYTES = 80
 

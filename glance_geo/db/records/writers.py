@@ -203,7 +203,7 @@ class NumberingWriter:
         if stale_reason:
             self._change(
                 lambda stored: dataclasses.replace(
-                    stored, behind=stale_reason, writes_forced=False
+                    stored, stale_reason=stale_reason, writes_forced=False
                 )
             )
         self._backend.renew_generation()
@@ -243,7 +243,7 @@ class NumberingWriter:
         """Record that the site has caught up with a peer, and allow writes."""
         self._change(
             lambda stored: dataclasses.replace(
-                stored, behind='', writes_forced=False
+                stored, stale_reason='', writes_forced=False
             )
         )
 
