@@ -73,27 +73,33 @@ class Events(Holder):
     def workers(self) -> Sequence[Worker]:
         return ()
 
-    def image_changed(self, record: Record, bits: ImageInfo) -> None:
+    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
         if not self._is_live():
             return
-        state = bits.deleted or hash(
-            (frozenset(record.context.items()), bits.ready, bits.name)
+        state = image_info.deleted or hash(
+            (
+                frozenset(record.context.items()),
+                image_info.ready,
+                image_info.name,
+            )
         )
         if self._differs(record.id, state):
             live = 'conflict' if conflicts(record) else 'changed'
             self._add(
-                f'image.{"deleted" if bits.deleted else live}', record.id, None
+                f'image.{"deleted" if image_info.deleted else live}',
+                record.id,
+                None,
             )
 
-    def holding_changed(self, holding: ReplicaReport | None) -> None:
-        if not holding or not self._is_live():
+    def holding_changed(self, report: ReplicaReport | None) -> None:
+        if not report or not self._is_live():
             return
-        state = _state(holding)
-        if self._differs((holding['image'], holding['node']), state):
+        state = _state(report)
+        if self._differs((report['image'], report['node']), state):
             self._add(
                 f'replica.{state.name.lower()}',
-                holding['image'],
-                holding['site'],
+                report['image'],
+                report['site'],
             )
 
     def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:

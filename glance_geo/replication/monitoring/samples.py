@@ -36,8 +36,8 @@ class Family(NamedTuple):
     @property
     def labels(self) -> list[str]:
         """The metric's label names, other than ``site``."""
-        named = self.form.partition('{')[2].rstrip('}')
-        return named.split(',') if named else []
+        label_list = self.form.partition('{')[2].rstrip('}')
+        return label_list.split(',') if label_list else []
 
     @property
     def is_counter(self) -> bool:
