@@ -52,7 +52,7 @@ def build_option_parser(
     )
     parser.add_argument(
         '--os-scope-timeout',
-        dest='geo_scope_patience',
+        dest='geo_scope_timeout',
         metavar='<seconds>',
         type=hook.parse_seconds,
         default=hook.scope_environment().get('OS_SCOPE_TIMEOUT') or 10,

@@ -55,7 +55,7 @@ class GeoMiddleware:
         context = getattr(request, 'context', None)
         try:
             # Conflicting values may be bytes, which JSON cannot represent.
-            text = json.dumps(self._answer(request, context), default=repr)
+            text = json.dumps(self._dispatch(request, context), default=repr)
             return webob.Response(
                 text.encode(), content_type='application/json'
             )
@@ -70,7 +70,7 @@ class GeoMiddleware:
             )
         return api_error.response(getattr(context, 'request_id', None))
 
-    def _answer(self, request: webob.Request, context: Any) -> Document:
+    def _dispatch(self, request: webob.Request, context: Any) -> Document:
         if context is None:
             raise ApiError(
                 500,

@@ -57,7 +57,9 @@ def test_the_policy_file_counts(lab, paris):
     change = f'PATCH {path}/placement', {'fill': 'read'}
     assert 'geo:set_placement' in ask(paris, *change, 403)
     assert ask(manager, *change)['placement']['fill'] == 'read'
-    assert 'is told why' in ask(manager, f'POST {path}/evict', status=409)
+    assert 'to see the reason' in ask(
+        manager, f'POST {path}/evict', status=409
+    )
 
 
 def test_p7_protected_properties_are_not_shown_or_changed(paris, admin):

@@ -116,7 +116,7 @@ def test_p7_users_see_a_failure_without_its_details(
         replicas(its, image)['rennes'] for its in (admin, owner, other)
     )
     assert full['node'] and 'paris' in full['error']
-    assert 'tries again' in own['error'] and 'everywhere' in own['reason']
+    assert 'will retry' in own['error'] and 'everywhere' in own['reason']
     assert not any(seen[key] for key in ('reason', 'node', 'sources'))
     assert seen['transferred_bytes'] is None
     said = json.dumps([send(owner, route, image) for route in routes.ALL])
@@ -144,16 +144,16 @@ def test_a_bad_request_is_told_what_is_wrong(alice, image):
         ('PUT /sites', None, 405, 'only GET'),
         ('GET /sites?limit=0', None, 400, 'minimum of 1'),
         ('GET /sites?limit=%C2%B2', None, 400, 'integer'),
-        ('GET /sites?limt=1', None, 400, 'may have: limit'),
+        ('GET /sites?limt=1', None, 400, 'Allowed fields: limit'),
         ('GET /sites?marker=%ff', None, 400, 'UTF-8'),
         ('GET /images?site=lyon', None, 400, 'no site lyon'),
         (place, [], 400, 'object'),
         (place, {'replicas': 'two'}, 400, 'replicas'),
         (place, {'policy': 'all'}, 400, 'use one of on-demand'),
         (place, {'sites': ['lyon']}, 400, 'member sites are nantes'),
-        (place, {'fill': 'x' * 262_144}, 413, 'at most'),
+        (place, {'fill': 'x' * 262_144}, 413, 'exceeds the limit'),
         (arrive, {}, 400, 'version, deleted'),
-        (arrive, {'version': 'MQ=='}, 400, 'no version'),
+        (arrive, {'version': 'MQ=='}, 400, 'not a valid version'),
     ]:
         assert said in ask(alice, line, body, status), line
     as_json = {'Content-Type': 'application/json'}

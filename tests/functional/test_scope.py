@@ -53,7 +53,7 @@ def test_a_site_that_is_cut_off_is_seen_to_be_behind(alice, keystone_lab):
     image = alice.image('before')
     keystone_lab.isolate('nantes')
     done = alice.run(f'{BOTH} set --name after {image} --wait-timeout 0.5', 4)
-    assert done.stderr.startswith(f'nantes: the change of image {image}')
+    assert done.stderr.startswith(f'nantes: the change to image {image}')
     shown = alice.json(done.stderr.partition('with: openstack ')[2])
     assert shown['name'] == {'rennes': 'after', 'nantes': 'before'}
     assert 'name' in shown['differences'] and 'id' not in shown['differences']
@@ -92,7 +92,7 @@ def test_a_silent_site_is_given_up_and_ctrl_c_ends_it(alice, keystone_lab):
         done = alice.run(
             '--os-scope nantes image list', 1, OS_SCOPE_TIMEOUT='1'
         )
-        assert 'silent for 1 s' in done.stderr
+        assert 'timed out after 1 s' in done.stderr
         with alice.terminal(f'{BOTH} list') as terminal:
             terminal.expect('Waiting for rennes, nantes')
             assert terminal.interrupt() == 130

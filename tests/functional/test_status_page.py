@@ -108,7 +108,7 @@ def test_old_news_does_not_pass_for_the_present(browser, site, monkeypatch):
         with monkeypatch.context() as patched:
             patched.setattr(site.records, 'list', away)
             site.listen()
-            expect(trouble).to_contain_text('engine does not answer')
+            expect(trouble).to_contain_text('backend is not responding')
             expect(health).to_have_text('failing')
         expect(health).to_have_text('ready')
         expect(trouble).to_be_hidden()

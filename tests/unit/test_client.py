@@ -83,9 +83,9 @@ def test_pages_are_followed_but_not_to_other_hosts(requests_mock):
     [
         ({'status_code': 404}, 'does not serve /v2/geo: ask its operator'),
         ({'status_code': 502, 'text': '<h1>Bad\nGateway</h1>'}, '^Bad Gate'),
-        ({'text': 'a portal'}, 'does not answer with JSON'),
-        ({'json': {'sites': [], 'next': '?marker=x'}}, 'repeats the pages'),
-        ({'exc': requests.ReadTimeout}, 'silent for 120 s'),
+        ({'text': 'a portal'}, 'not a JSON object'),
+        ({'json': {'sites': [], 'next': '?marker=x'}}, 'same page twice'),
+        ({'exc': requests.ReadTimeout}, 'timed out after 120 s'),
     ],
 )
 def test_odd_answers_are_explained(requests_mock, answer, said):
@@ -121,7 +121,7 @@ def test_zones_and_distances_come_from_any_site(requests_mock, capsys):
     assert within('around(c, 49ms)').chosen == ['c']
     near = within('around(c, 50ms)')
     assert near.chosen == ['c', 'a'] and not near.report()
-    assert capsys.readouterr().err.startswith('b: left out')
+    assert capsys.readouterr().err.startswith('b: skipped')
 
 
 def test_five_hundred_sites_that_fail_alike_take_one_line(capsys):
@@ -130,7 +130,7 @@ def test_five_hundred_sites_that_fail_alike_take_one_line(capsys):
 
     names = [f's{number}' for number in range(500)]
     found = within('&'.join(names), names)
-    assert not found.ask(fail) and not found.report()
+    assert not found.run_on_selected(fail) and not found.report()
     assert capsys.readouterr().err == f'{", ".join(names)}: not yours\n'
 
 
@@ -158,7 +158,9 @@ def test_a_write_that_may_be_done_is_not_repeated(
     if is_repeated:
         assert write_commands.run(*given) == 0
     else:
-        with pytest.raises(errors.ClientError, match='may have been done'):
+        with pytest.raises(
+            errors.ClientError, match='may have been partly applied'
+        ):
             write_commands.run(*given)
     assert second.called == is_repeated
 

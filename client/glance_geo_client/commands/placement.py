@@ -135,7 +135,7 @@ class UnsetPlacement(_PlacementCommand):
             parser.add_argument(
                 f'--{name}',
                 action='store_true',
-                help=f'Reset the placement settings to their default: {name}',
+                help=f'Reset {name} to the default',
             )
 
     def take_action(self, parsed_args):

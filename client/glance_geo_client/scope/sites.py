@@ -100,13 +100,13 @@ class Site:
     :ivar changes: the resources that commands have written at the site
     """
 
-    def __init__(self, manager: Any, endpoint: str, patience: float):
+    def __init__(self, manager: Any, endpoint: str, timeout: float):
         self._manager, self._endpoint = manager, endpoint
-        self._timeout = patience
+        self._timeout = timeout
         self.changes = Changes()
-        timeout = max(patience, _READ_SECONDS)
-        self._session = _Session(manager.session, self.changes, timeout)
-        self.image_geo = Api(self._session, endpoint, timeout)
+        read_timeout = max(timeout, _READ_SECONDS)
+        self._session = _Session(manager.session, self.changes, read_timeout)
+        self.image_geo = Api(self._session, endpoint, read_timeout)
 
     def __getattr__(self, name: str) -> Any:
         if name == 'image':  # never fall back to another site's client

@@ -47,11 +47,11 @@ class StatusPage:
 
     @webob.dec.wsgify
     def __call__(self, request: webob.Request) -> webob.Response:
-        response = self._answer(request)
+        response = self._respond(request)
         response.headers.update(_HEADERS)
         return response
 
-    def _answer(self, request: webob.Request) -> webob.Response:
+    def _respond(self, request: webob.Request) -> webob.Response:
         if request.method not in ('GET', 'HEAD'):
             response = _error_response(405, 'The status page is read-only.')
             response.allow = ('GET', 'HEAD')
