@@ -111,11 +111,11 @@ class InProcessPeer(PeerClient):
         self.bytes_received = self.frames_received = 0
         self.torn: int | None = None
         self._here, self._server = here, server
-        self._heard = PeerVectorCache()
+        self._peer_vector = PeerVectorCache()
         self._linked, self._rtt_samples = linked, took
         self._passed = passed
         self._shows = shows
-        self.certificate, self.has_ended = None, False
+        self.certificate, self.certificate_expired = None, False
         self._check_peer = lambda its: None
         self._local_address = lambda: None
         self.node = None

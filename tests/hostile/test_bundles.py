@@ -41,7 +41,7 @@ def test_p7_a_strangers_bundle_is_refused(sites, tmp_path):
     other = Site('paris', tmp_path / 'cloud', tmp_path / 'elsewhere')
     create(other, IMAGE, b'x', geo_policy='everywhere')
     make(other, rennes, tmp_path / 'usb')
-    with pytest.raises(errors.PeerRefused, match='no authority knows'):
+    with pytest.raises(errors.PeerRefused, match='not issued by a trusted CA'):
         opened(rennes, tmp_path / 'usb', 'paris')
     other.store.close()
     make(paris, rennes, tmp_path / 'mine')

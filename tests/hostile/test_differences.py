@@ -38,10 +38,10 @@ def test_p2_false_differences_are_refused(sites, monkeypatch, what):
         asked.append(manifest)
         return (FRAMES[what] for _ in chunks)
 
-    giving = paris.agent.peer_server._bits._differences
+    giving = paris.agent.peer_server._chunk_handlers._delta_encoder
     monkeypatch.setattr(giving, 'frames', lie)
     # The other one could give all before anybody asks paris.
-    honest = nantes.agent.peer_server._bits._differences
+    honest = nantes.agent.peer_server._chunk_handlers._delta_encoder
 
     def later(*given, tell=honest.frames):
         wait(lambda: asked)

@@ -122,7 +122,7 @@ def test_p3_files_that_do_not_fit_leave_the_old_ones_in_use(
     spoil(paris, folder)
     for _ in range(5):
         assert not paris.credentials.reload()
-    assert caplog.text.count('stay so') == 1
+    assert caplog.text.count('stay in use') == 1
     for site in pair:
         site.connect([other for other in pair if other is not site])
         peer(site).hint()
@@ -201,7 +201,9 @@ def test_p7_an_authority_that_was_taken_out_is_trusted_no_more(
     assert paris.credentials.reload(immediately=True)
     with pytest.raises(errors.Unreachable):
         peer(rennes).hint()
-    with pytest.raises(errors.Unreachable, match='ca_file here'):
+    with pytest.raises(
+        errors.Unreachable, match="any CA in this node's ca_file"
+    ):
         peer(paris).hint()
 
 
@@ -233,14 +235,15 @@ def test_p9_both_ends_say_whose_certificate_has_ended(pair, caplog):
     asks = paris.client('rennes', rennes.port)
     with pytest.raises(
         errors.Unreachable,
-        match='site rennes .*its certificate has ended: "gla',
+        match="site rennes .*the peer's certificate has expired: to renew, "
+        'run "gla',
     ):
         asks.hint()
     assert asks.certificate_days_left < 0
     assert asks.certificate_expiry_timestamp < time.time()
     wait(
         lambda: any(
-            'says that the certificate of this node has ended' in why
+            'reports that the certificate of this node has expired' in why
             for why in refused(rennes)
         )
     )
@@ -248,13 +251,14 @@ def test_p9_both_ends_say_whose_certificate_has_ended(pair, caplog):
     asks = rennes.client('paris', paris.port)
     with pytest.raises(
         errors.Unreachable,
-        match='site paris .*it says that '
-        'the certificate of this node has ended',
+        match='site paris .*the peer reports that the certificate of this '
+        'node has expired',
     ):
         asks.hint()
     wait(
         lambda: any(
-            'its certificate has ended' in why for why in refused(paris)
+            "the peer's certificate has expired" in why
+            for why in refused(paris)
         )
     )
 
@@ -321,7 +325,8 @@ def test_an_agent_takes_the_files_of_its_own_site_only(pair, tmp_path):
     paris, rennes = pair
     with pytest.raises(
         errors.ConfigurationInvalid,
-        match='of site rennes, and this is site paris',
+        match='belongs to site rennes, but this node is configured as site '
+        'paris',
     ):
         Credentials('paris', *rennes.files)
 

@@ -93,7 +93,7 @@ def test_p3_a_retired_site_is_dropped_and_one_that_moves_is_followed(make):
     )
     wait(knows(rennes, 'paris', 'lyon'))
     # Whoever still has the old client is told, as of any other that is away.
-    with pytest.raises(errors.Unreachable, match='no peer any more'):
+    with pytest.raises(errors.Unreachable, match='no longer a peer'):
         before.hint()
     retirement.retire(paris.records, 'lyon', 'paris', True)
     paris.agent.exchange.written()
@@ -134,7 +134,7 @@ def test_a_peer_that_is_dropped_while_it_answers_is_out_of_reach(make):
         socket._sslobj.getpeercert()
 
     peer._check = check
-    with pytest.raises(errors.Unreachable, match='no peer any more'):
+    with pytest.raises(errors.Unreachable, match='no longer a peer'):
         peer.hint()
 
 

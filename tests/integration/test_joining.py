@@ -286,7 +286,9 @@ def test_p3_a_clock_that_is_a_year_off_is_named(tmp_path, paris, monkeypatch):
     with monkeypatch.context() as at_paris:
         at_paris.setattr(identity.datetime, 'datetime', Later)
         token = paris.invite('lyon')
-    with pytest.raises(errors.Unreachable, match='the clock is wrong there'):
+    with pytest.raises(
+        errors.Unreachable, match='check the clocks of the peer'
+    ):
         lyon.accept(token)
     token = paris.invite('lyon')
     with monkeypatch.context() as at_lyon:
@@ -349,7 +351,9 @@ def test_p7_two_sites_of_one_name_are_refused(tmp_path, paris, rennes):
 @pytest.mark.parametrize('spoil', [str.upper, lambda t: t[:-9], lambda t: ''])
 def test_what_is_no_token_says_so(tmp_path, paris, spoil):
     lyon, token = New('lyon', tmp_path), paris.invite('lyon')
-    with pytest.raises(errors.ConfigurationInvalid, match='no token'):
+    with pytest.raises(
+        errors.ConfigurationInvalid, match='token is invalid or incomplete'
+    ):
         lyon.accept(spoil(token))
     assert len(token) < 2000
     lyon.accept(f'{token[:80]}\n{token[80:]}\n')

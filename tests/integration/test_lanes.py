@@ -118,7 +118,7 @@ def test_p6_who_drips_has_an_end(pace, every, share):
     most = pace.grace / (1 - share) + every
     while patience.left:
         step = min(every, patience.left)
-        patience.waited(step, int(share * step * pace.min_rate))
+        patience.record_wait(step, int(share * step * pace.min_rate))
         waited += step
         assert waited <= most + 1e-3
 
@@ -129,9 +129,9 @@ def test_p5_a_step_at_the_least_rate_does_not_use_up_the_grace(pace, length):
     patience = TimeAllowance(stepping)
     for _ in range(20):
         seconds = min(length / pace.min_rate, pace.limit / 40)
-        patience.waited(seconds)
+        patience.record_wait(seconds)
         assert patience.left
-        patience.waited(0, length)
+        patience.record_wait(0, length)
 
 
 @given(
@@ -141,7 +141,7 @@ def test_p5_a_step_at_the_least_rate_does_not_use_up_the_grace(pace, length):
 def test_p6_no_speed_buys_more_than_the_grace(pace, steps):
     patience = TimeAllowance(pace)
     for seconds, passed in steps:
-        patience.waited(seconds, passed)
+        patience.record_wait(seconds, passed)
         assert patience.left <= pace.grace
 
 
@@ -150,5 +150,5 @@ def test_p6_who_keeps_the_least_rate_is_waited_for(pace, part, steps):
     patience = TimeAllowance(pace)
     for _ in range(steps):
         seconds = min(part * pace.grace, pace.limit / (2 * steps))
-        patience.waited(seconds, int(pace.min_rate * seconds * 1.1) + 1)
+        patience.record_wait(seconds, int(pace.min_rate * seconds * 1.1) + 1)
         assert patience.left

@@ -24,10 +24,10 @@ from tests.support.agents import Site, wait
 class Guest:
     def __init__(self, rules, address='', who=''):
         self._rules = rules
-        self.address, self.who = address, who or address
+        self.address, self.client = address, who or address
         self.busy, self.why = False, None
 
-    def cut(self, reason):
+    def abort(self, reason):
         self.why = reason
         self._rules.leave(self)
 
@@ -67,15 +67,15 @@ def test_who_is_idle_makes_room_for_its_site_and_nobody_who_is_busy_does():
     )
     guests = [Guest(rules, 'a', 'nantes') for _ in range(3)]
     for guest in guests:
-        assert rules.recognise(guest)
+        assert rules.admit_authenticated(guest)
     guests[0].busy = True
-    assert rules.recognise(Guest(rules, 'a', 'nantes'))
+    assert rules.admit_authenticated(Guest(rules, 'a', 'nantes'))
     assert [guest.why for guest in guests] == [
         None,
         connection_limiter.TOO_MANY_FROM_SITE,
         None,
     ]
-    assert rules.recognise(Guest(rules, 'a', 'rennes'))
+    assert rules.admit_authenticated(Guest(rules, 'a', 'rennes'))
 
 
 def test_where_all_of_a_site_are_busy_the_new_one_is_refused():
@@ -84,11 +84,11 @@ def test_where_all_of_a_site_are_busy_the_new_one_is_refused():
     )
     guests = [Guest(rules, 'a', 'nantes') for _ in range(3)]
     for guest in guests:
-        assert rules.recognise(guest)
+        assert rules.admit_authenticated(guest)
         guest.busy = True
     last = Guest(rules, 'a', 'nantes')
     assert (
-        not rules.recognise(last)
+        not rules.admit_authenticated(last)
         and last.why == connection_limiter.TOO_MANY_FROM_SITE
     )
     assert not any(guest.why for guest in guests)
@@ -98,10 +98,10 @@ def test_all_sites_together_have_a_bound():
     rules = connection_limiter.ConnectionLimiter(Limits(connections=2))
     busy, idle, more, refused = (Guest(rules, 'a', who) for who in 'wxyz')
     busy.busy = more.busy = True
-    assert rules.recognise(busy) and rules.recognise(idle)
-    assert rules.recognise(more)
+    assert rules.admit_authenticated(busy) and rules.admit_authenticated(idle)
+    assert rules.admit_authenticated(more)
     assert idle.why == connection_limiter.TOO_MANY_CONNECTIONS
-    assert not rules.recognise(refused)
+    assert not rules.admit_authenticated(refused)
     assert rules.state()['connections'] == 2
 
 

@@ -80,7 +80,7 @@ def knows_nodes(site, of, number):
 
 
 def beside(site, number=1):
-    wait(lambda: len(site.agent.contacts.nodes.beside()) == number, 60)
+    wait(lambda: len(site.agent.contacts.nodes.same_site()) == number, 60)
 
 
 def test_p3_a_node_reads_what_another_one_of_its_site_holds(make):
@@ -115,7 +115,7 @@ def test_p5_what_a_node_beside_has_is_asked_of_no_other_site(
     wait(lambda: a.records.get('image', IMAGE))
     assert read(a, manifest) == data
     sent = rennes.agent.peer_server.chunks_sent
-    wait(lambda: b.agent.contacts.nodes.beside())
+    wait(lambda: b.agent.contacts.nodes.same_site())
     assert read(b, manifest) == data
     assert rennes.agent.peer_server.chunks_sent == sent
 
@@ -229,7 +229,7 @@ def test_p3_a_node_that_did_not_answer_once_is_asked_again(make, monkeypatch):
     for peer in rennes.agent.contacts.nodes.of(
         rennes.agent.peers['paris']
     ).values():
-        peer.last_error, peer._failed = 'timed out', time.monotonic()
+        peer.last_error, peer._failed_at = 'timed out', time.monotonic()
     with pytest.raises(errors.ImageDataUnavailable, match='paris'):
         rennes.agent.transfers.check_sources(bits, manifest)
     monkeypatch.setattr(http_client, '_UNRESPONSIVE_SECONDS', 0.0)
@@ -239,7 +239,7 @@ def test_p3_a_node_that_did_not_answer_once_is_asked_again(make, monkeypatch):
 def test_p7_a_node_does_not_pass_for_another_one(make):
     a, b = make('paris/a', 'paris/b')
     beside(a)
-    (to_b,) = a.agent.contacts.nodes.beside().values()
+    (to_b,) = a.agent.contacts.nodes.same_site().values()
     to_b.hint()
     to_b.node = 'paris/c'
     with pytest.raises(errors.PeerRefused, match='is node paris/b, not'):

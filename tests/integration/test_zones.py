@@ -82,8 +82,8 @@ def test_p7_an_answer_that_is_under_way_ends_when_zones_are_narrower(
     monkeypatch.setattr(chunk_handlers, '_CHECK_SECONDS', 0.0)
     paris = zoned[0]
     manifest = paris.create(data_of(300_000))
-    giving = paris.agent.peer_server._bits
-    asked = giving._asked('nantes', {'image': IMAGE, 'manifest': manifest})
+    giving = paris.agent.peer_server._chunk_handlers
+    asked = giving._authorize('nantes', {'image': IMAGE, 'manifest': manifest})
     chunks = giving._load(asked, [manifest] * 3 * chunk_handlers._LOAD_BATCH)
     assert next(chunks)
     paris.place(geo_zones='eu-*')

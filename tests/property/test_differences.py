@@ -60,7 +60,7 @@ def test_p7_whatever_a_frame_has_it_is_a_chunk_or_refused(frame):
 @pytest.mark.parametrize('place', [(2, 1, 0), (0, 2, 0), (0, 1, 2)])
 def test_p7_nothing_is_told_by_what_was_not_named(place):
     delta = deltas.encode_delta(b'x', [b'one'])
-    with pytest.raises(errors.PeerMisbehaved, match='not named'):
+    with pytest.raises(errors.PeerMisbehaved, match='outside the bases named'):
         joined(delta_frames.frame(delta, [place]))
 
 

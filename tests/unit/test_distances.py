@@ -49,7 +49,7 @@ def syncs(log):
     made = {}
     for name, place in PLACES.items():
         rtt = None if name == UNMEASURED else (place + 2) / 1000
-        peer = mock.Mock(site=name, rtt=rtt, rate=None, is_silent=False)
+        peer = mock.Mock(site=name, rtt=rtt, rate=None, is_unresponsive=False)
         made[name] = PeerSync(log, peer, 10.0, mock.Mock(), mock.Mock())
         made[name].is_partner = name < 's5'
     return made
@@ -89,7 +89,7 @@ def test_p9_the_nearest_holder_is_asked_first(log, syncs):
         sync.estimate = math.dist([PLACES[name]], [0]) / 1000
     syncs['s1'].estimate, syncs['s2'].peer.rtt = None, 0.035
     nodes = mock.Mock()
-    nodes.beside.return_value = {}
+    nodes.same_site.return_value = {}
     nodes.of = lambda peer: {f'{peer.site}/{peer.site}': peer}
     holders = Holders('paris/paris', log, syncs, nodes)
     bits = mock.Mock(image='x', home='s4')

@@ -22,7 +22,7 @@ def send(unsent, now, rate, seconds):
     unsent.begin()
     while now[0] < until:
         now[0] += STEP / rate
-        unsent.went(STEP)
+        unsent.record_sent(STEP)
     return unsent.bytes
 
 

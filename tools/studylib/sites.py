@@ -187,7 +187,7 @@ class Node:
         self.syncs._choose()
         for site, sync in self.syncs.items():
             if sync.is_partner and site in agreed.informed:
-                sync.peer._heard.vector = vector
+                sync.peer._peer_vector.vector = vector
                 sync.upkeep._agreed = agreed
 
     def read_records(self) -> None:
@@ -269,7 +269,7 @@ class Node:
     def _came(self) -> None:
         """Records came from another site."""
         if self.records.has_change_feed:
-            self._beside.hint_soon()
+            self._beside.notify_soon()
 
     def _hinted(self, site: str, news: Context | None) -> None:
         if site == self.site:

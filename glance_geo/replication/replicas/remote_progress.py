@@ -140,7 +140,9 @@ class Watching:
         }
 
     def _beside(self) -> dict[str, PeerClient]:
-        return {str(node): its for node, its in self._nodes.beside().items()}
+        return {
+            str(node): its for node, its in self._nodes.same_site().items()
+        }
 
     def _fetching(self, image: str) -> Iterator[str]:
         """Yield the other sites to which some of an image may be coming, or

@@ -80,14 +80,14 @@ class Holders:
         )
 
     def _others(self) -> Iterator[_Node]:
-        for name, peer in self._nodes.beside().items():
+        for name, peer in self._nodes.same_site().items():
             yield _Node(
                 name,
                 peer,
                 peer.rtt or 0.0,
                 True,
-                peer.is_silent,
-                peer.is_silent,
+                peer.is_unresponsive,
+                peer.is_unresponsive,
             )
         for sync in list(self._syncs.values()):
             for name, peer in self._nodes.of(sync.peer).items():
@@ -95,7 +95,7 @@ class Holders:
                     is_silent = sync.is_silent
                     is_down = sync.reachable is False
                 else:
-                    is_silent = is_down = peer.is_silent
+                    is_silent = is_down = peer.is_unresponsive
                 distance = peer.rtt or sync.distance or 0.0
                 yield _Node(name, peer, distance, False, is_silent, is_down)
 
@@ -242,7 +242,7 @@ class Holders:
         return any(
             map(
                 is_complete_replica,
-                self._held(self._nodes.beside(), bits, manifest).values(),
+                self._held(self._nodes.same_site(), bits, manifest).values(),
             )
         )
 
@@ -250,7 +250,7 @@ class Holders:
         """Say whether another node of this site has all of an image that
         nobody has to have, or brings it. Of several that would, the first by
         its name does."""
-        beside = self._nodes.beside()
+        beside = self._nodes.same_site()
         return any(
             is_complete_replica(its)
             or (
@@ -272,7 +272,7 @@ class Holders:
             self._node,
             *(
                 node
-                for node, peer in self._nodes.beside().items()
+                for node, peer in self._nodes.same_site().items()
                 if peer.last_error is None
             ),
         ]

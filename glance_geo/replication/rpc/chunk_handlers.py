@@ -63,7 +63,7 @@ class _ChunkRequest(NamedTuple):
     image_info: ImageInfo
     view: ChunkView
     level: int
-    told: Callable[[Iterator[bytes]], Iterator[bytes]] = iter
+    encode: Callable[[Iterator[bytes]], Iterator[bytes]] = iter
 
     def response(
         self,
@@ -77,7 +77,7 @@ class _ChunkRequest(NamedTuple):
         :param last: the trailer frame, or a function that returns it
         """
         return messages.streamed(
-            self.told(frames), last, self.level, chunks * chunker.AVERAGE
+            self.encode(frames), last, self.level, chunks * chunker.AVERAGE
         )
 
 
@@ -101,10 +101,12 @@ class ChunkHandlers:
         self._members = ManifestMembers()
         self._tables = TableCache()
         self._seeding_logs = seeding_logs
-        self._differences = DeltaEncoder()
+        self._delta_encoder = DeltaEncoder()
         self.sent = 0
 
-    def named(self, peer: str, message: dict[str, Any]) -> webob.Response:
+    def serve_by_name(
+        self, peer: str, message: dict[str, Any]
+    ) -> webob.Response:
         """Handle ``/v1/chunks``: stream the chunks that a peer requests by
         name (hash).
 
@@ -115,7 +117,7 @@ class ChunkHandlers:
         :raises PeerRefused: the image is unknown, or the site may not store it
         """
         names = messages.names(message, 'names')
-        request = self._asked(peer, message)
+        request = self._authorize(peer, message)
         unlisted = set(
             self._members.find_unlisted(request.view, request.manifest, names)
         )
@@ -138,12 +140,12 @@ class ChunkHandlers:
         :raises PeerRefused: the image is unknown, or the caller's site may not
             store it
         """
-        request = self._asked(site_of(caller), message)
+        request = self._authorize(site_of(caller), message)
         tables = ManifestIndex(lambda: request.view, self._tables)
         if 'bases' in message:
             request = request._replace(
-                told=functools.partial(
-                    self._differences.frames,
+                encode=functools.partial(
+                    self._delta_encoder.frames,
                     request.manifest,
                     tables,
                     self._bases(site_of(caller), message),
@@ -310,7 +312,7 @@ class ChunkHandlers:
         bases = {}
         for position, base in enumerate(messages.bases(message)):
             with contextlib.suppress(errors.PeerRefused):
-                base_request = self._asked(site, base)
+                base_request = self._authorize(site, base)
                 bases[position] = LocalDeltaBase(
                     base['image'],
                     base_request.manifest,
@@ -319,7 +321,7 @@ class ChunkHandlers:
                 )
         return bases
 
-    def _asked(self, site: str, message: dict[str, Any]) -> _ChunkRequest:
+    def _authorize(self, site: str, message: dict[str, Any]) -> _ChunkRequest:
         """Parse a request, and check that the site may store the requested
         image.
 

@@ -67,13 +67,13 @@ class Connection(httputil.HTTPServerConnectionDelegate):
     def __init__(self, server: Any, stream: iostream.IOStream, address: str):
         self.server = server
         self.stream = stream
-        self.address = self.who = address
+        self.address = self.client = address
         self.busy = False
         self.certificate: Any = None
         self.ended: asyncio.Future[Any] = server.loop.create_future()
         self.watch = _Watchdog(self)
         # Only the local Unix socket has no address; all others are TCP.
-        self.unsent = SendBufferTuner(stream.socket) if address else None
+        self.send_buffer = SendBufferTuner(stream.socket) if address else None
 
     async def begin(self) -> None:
         """Apply the connection limits, complete any TLS handshake, and start
@@ -82,7 +82,7 @@ class Connection(httputil.HTTPServerConnectionDelegate):
         if self.server.service.tls is None and not self.address:
             # Directory permissions protect the Unix socket, so its clients are
             # treated as authenticated.
-            if not self.server.limiter.recognise(self):
+            if not self.server.limiter.admit_authenticated(self):
                 return
         else:
             self.server.limiter.add_unauthenticated(self)
@@ -103,7 +103,7 @@ class Connection(httputil.HTTPServerConnectionDelegate):
             return False  # the client left, like a monitor or port scan
         except ssl.SSLError as error:
             self.server.rejections.note(
-                self.who, self._describe_tls_error(error)
+                self.client, self._describe_tls_error(error)
             )
             return False
         except (iostream.StreamClosedError, OSError):
@@ -114,8 +114,8 @@ class Connection(httputil.HTTPServerConnectionDelegate):
             return False  # closed immediately after the handshake
         self.certificate = stream.socket.getpeercert()
         with contextlib.suppress(errors.PeerRefused):  # reported per request
-            self.who = self._account()
-        return bool(self.server.limiter.recognise(self))
+            self.client = self._account()
+        return bool(self.server.limiter.admit_authenticated(self))
 
     def _account(self) -> str:
         """Return the client name under which this connection counts towards
@@ -151,14 +151,14 @@ class Connection(httputil.HTTPServerConnectionDelegate):
         if identity.is_superseded(self.stream.socket):
             return True
         with contextlib.suppress(errors.PeerRefused):
-            return self._account() != self.who
+            return self._account() != self.client
         return False
 
-    def cut(self, reason: str) -> None:
+    def abort(self, reason: str) -> None:
         """Close the connection, and record the rejection of its client with a
         reason.
         """
-        self.server.rejections.note(self.who, reason)
+        self.server.rejections.note(self.client, reason)
         if self.busy and not self.stream.closed():
             # Discard unsent data. Otherwise the kernel keeps retransmitting it
             # for about 15 minutes.
@@ -213,7 +213,7 @@ class _Watchdog:
         self._timer = loop.call_later(self._allowance.left, self._expired)
 
     def _queue(self) -> int:
-        unsent = self._connection.unsent
+        unsent = self._connection.send_buffer
         return 0 if unsent is None else unsent.queued
 
     def _expired(self) -> None:
@@ -223,15 +223,15 @@ class _Watchdog:
         # of the minimum rate is sufficient.
         drained = self._queued - self._queue()
         if drained > 0:
-            self.passed(drained)
+            self.record_progress(drained)
         else:
-            self._connection.cut(self._reason)
+            self._connection.abort(self._reason)
 
-    def passed(self, length: int) -> None:
+    def record_progress(self, length: int) -> None:
         """Record that ``length`` bytes were transferred, and restart the
         timer.
         """
-        self._allowance.waited(
+        self._allowance.record_wait(
             self._connection.server.loop.time() - self._since, length
         )
         self.resume()
@@ -277,7 +277,7 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
             SLOW_REQUEST,
         )
         route = self._server.service.route(start_line.path.partition('?')[0])
-        client = self._connection.who
+        client = self._connection.client
         # Read and discard the body of a rejected request. A client that is
         # still sending would otherwise miss the response.
         self._http.set_max_body_size(_DROPPED_MAXIMUM)
@@ -295,7 +295,7 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
     def data_received(self, chunk: bytes) -> None:
         if self._pool is not None:
             self._body += chunk
-        self._connection.watch.passed(len(chunk))
+        self._connection.watch.record_progress(len(chunk))
 
     def finish(self) -> None:
         self._connection.watch.end()
@@ -304,7 +304,7 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
         if self._pool is None:
             self._reject(*self._rejection)
         else:
-            self._server.spawn(self._answer())
+            self._server.spawn(self._respond())
 
     def on_connection_close(self) -> None:
         self._done()  # closed in the middle of the request
@@ -312,7 +312,7 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
     def _done(self) -> None:
         pool, self._pool = self._pool, None
         if pool is not None:
-            self._server.end_request(self._connection.who, pool.name)
+            self._server.end_request(self._connection.client, pool.name)
 
     # -- the response -----------------------------------------------------
     def _reject(self, code: int, reason: str) -> None:
@@ -337,7 +337,7 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
         self._connection.watch.begin(self._response_policy, SLOW_READER)
         self._http.finish()
 
-    async def _answer(self) -> None:
+    async def _respond(self) -> None:
         response = None
         try:
             response = await self._work(self._call)
@@ -356,7 +356,7 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
             # Release the request slot before the next request can arrive.
             self._done()
             if response is not None and pool is not None:
-                pool.submit(self._connection.who, response.close)
+                pool.submit(self._connection.client, response.close)
 
     def _call(self) -> wsgi_call.WSGIResponse:
         if self._connection.ended.done():
@@ -377,14 +377,14 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
     async def _work(self, work: Callable[[], Any]) -> Any:
         assert self._pool is not None
         return await asyncio.wrap_future(
-            self._pool.submit(self._connection.who, work)
+            self._pool.submit(self._connection.client, work)
         )
 
     async def _send(self, response: wsgi_call.WSGIResponse) -> None:
         watch = self._connection.watch
         watch.begin(self._response_policy, SLOW_READER)
-        if self._connection.unsent is not None:
-            self._connection.unsent.begin()
+        if self._connection.send_buffer is not None:
+            self._connection.send_buffer.begin()
         # Send the first slice with the headers: most responses fit in one
         # packet.
         part = response.first[:SLICE]
@@ -441,6 +441,6 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
         )
         if self._connection.stream.closed():
             raise iostream.StreamClosedError
-        self._connection.watch.passed(length)
-        if self._connection.unsent is not None:
-            self._connection.unsent.went(length)
+        self._connection.watch.record_progress(length)
+        if self._connection.send_buffer is not None:
+            self._connection.send_buffer.record_sent(length)

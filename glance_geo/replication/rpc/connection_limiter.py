@@ -26,10 +26,10 @@ class LimitedConnection(Protocol):
     """
 
     address: str
-    who: str
+    client: str
     busy: bool
 
-    def cut(self, reason: str) -> None: ...
+    def abort(self, reason: str) -> None: ...
 
 
 class ConnectionLimiter:
@@ -64,14 +64,14 @@ class ConnectionLimiter:
             if other.address == connection.address
         ]
         if len(same_address) >= self._limits.handshakes_per_address:
-            same_address[0].cut(TOO_MANY_UNAUTHENTICATED)
+            same_address[0].abort(TOO_MANY_UNAUTHENTICATED)
         elif len(self._unauthenticated) >= max(
             self._limits.handshakes_per_address, self._limits.connections // 4
         ):
-            next(iter(self._unauthenticated)).cut(TOO_MANY_UNAUTHENTICATED)
+            next(iter(self._unauthenticated)).abort(TOO_MANY_UNAUTHENTICATED)
         self._unauthenticated[connection] = None
 
-    def recognise(self, connection: LimitedConnection) -> bool:
+    def admit_authenticated(self, connection: LimitedConnection) -> bool:
         """Apply the per-site and total limits to a newly authenticated
         connection.
 
@@ -80,7 +80,7 @@ class ConnectionLimiter:
         :returns: False if this connection was rejected and closed
         """
         self._unauthenticated.pop(connection, None)
-        same_site = self._by_client.get(connection.who, {})
+        same_site = self._by_client.get(connection.client, {})
         all_connections = (
             other
             for connections in self._by_client.values()
@@ -106,20 +106,20 @@ class ConnectionLimiter:
         one.
         """
         idle = next((other for other in others() if not other.busy), None)
-        (idle or connection).cut(reason)
+        (idle or connection).abort(reason)
         return idle is not None and self._admit(connection)
 
     def _admit(self, connection: LimitedConnection) -> bool:
-        self._by_client.setdefault(connection.who, {})[connection] = None
+        self._by_client.setdefault(connection.client, {})[connection] = None
         self._count += 1
         return True
 
     def remove(self, connection: LimitedConnection) -> None:
         """Unregister a closed connection. Safe to call again."""
         self._unauthenticated.pop(connection, None)
-        connections = self._by_client.get(connection.who, {})
+        connections = self._by_client.get(connection.client, {})
         if connection in connections:
             del connections[connection]
             self._count -= 1
             if not connections:
-                del self._by_client[connection.who]
+                del self._by_client[connection.client]

@@ -60,7 +60,7 @@ class TimeAllowance:
         """Seconds until the RPC times out unless more bytes are transferred."""
         return max(0.0, min(self._credit, self._total))
 
-    def waited(self, seconds: float, nbytes: int = 0) -> None:
+    def record_wait(self, seconds: float, nbytes: int = 0) -> None:
         """Deduct the seconds spent waiting, and credit the bytes transferred
         meanwhile.
         """

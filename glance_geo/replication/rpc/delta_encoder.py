@@ -60,7 +60,7 @@ class _Index:
 
     def __init__(self) -> None:
         self.chunks = SimilarityIndex[_Position](0)
-        self.made = threading.Event()
+        self.built = threading.Event()
         self.last_used = time.monotonic()
         self.wait_until = self.last_used + _BUILD_WAIT_SECONDS
 
@@ -148,7 +148,7 @@ class DeltaEncoder:
         """
         index = self._index(manifest, target, list(bases.values()))
         if index is not None and not is_read:
-            index.made.wait(index.wait_until - time.monotonic())
+            index.built.wait(index.wait_until - time.monotonic())
         numbers = {
             base.manifest: base_number for base_number, base in bases.items()
         }
@@ -177,7 +177,7 @@ class DeltaEncoder:
                 # Never evict an unfinished index: each build uses a thread and
                 # reads up to a gigabyte.
                 if (
-                    cached.made.is_set()
+                    cached.built.is_set()
                     and now - cached.last_used > _IDLE_SECONDS
                 ):
                     del self._indexes[cached_key]
@@ -205,7 +205,7 @@ def _fill(
             error,
         )
     finally:
-        index.made.set()
+        index.built.set()
 
 
 def _frame(

@@ -91,13 +91,13 @@ class PeerHTTPClient:
         self.node: NodeName | None = None
         self.others: Callable[[], Iterable[Address]] = tuple
         self.certificate: Certificate | None = None
-        self.has_ended = False
+        self.certificate_expired = False
         self._check_peer = check
         self.rtt: float | None = None
         self._rtt_samples = collections.deque[float](maxlen=_RTT_SAMPLES)
         self.clock_ahead: int | None = None
         self.last_error: str | None = None
-        self._failed = 0.0
+        self._failed_at = 0.0
         self.bytes_received = 0
         self._lock = threading.Lock()
         self.address = self._first = str(Address(host, port))
@@ -107,7 +107,7 @@ class PeerHTTPClient:
         self._timers = transport.RequestTimers()
         # Separate pools, so that image data never blocks metadata requests.
         self._http = self._client(tls, _METADATA_CONNECTIONS)
-        self._bits = self._client(tls, _DATA_CONNECTIONS)
+        self._data_http = self._client(tls, _DATA_CONNECTIONS)
 
     def _client(self, tls: TLS, connections: int) -> httpx.Client:
         return httpx.Client(
@@ -134,7 +134,7 @@ class PeerHTTPClient:
         presented one yet.
         """
         if self.certificate is None:
-            return -1 if self.has_ended else None
+            return -1 if self.certificate_expired else None
         return self.certificate.days_left(time.time_ns() // 1000)
 
     @property
@@ -145,28 +145,28 @@ class PeerHTTPClient:
         and None if the node has not presented a certificate yet.
         """
         if self.certificate is None:
-            return 0 if self.has_ended else None
+            return 0 if self.certificate_expired else None
         return self.certificate.ends // 1_000_000
 
     @property
-    def is_silent(self) -> bool:
+    def is_unresponsive(self) -> bool:
         """Whether the latest request failed with a connection error in the
         past 60 seconds.
         """
         return (
             self.last_error is not None
-            and time.monotonic() - self._failed < _UNRESPONSIVE_SECONDS
+            and time.monotonic() - self._failed_at < _UNRESPONSIVE_SECONDS
         )
 
     def close(self) -> None:
         """Close all connections to the peer."""
         self._http.close()
-        self._bits.close()
+        self._data_http.close()
 
     @contextmanager
     def _request(self, path: str, message: Any) -> Iterator[httpx.Response]:
         started_at = time.monotonic()
-        http = self._bits if path in framing.DATA_PATHS else self._http
+        http = self._data_http if path in framing.DATA_PATHS else self._http
         address = self.address
         try:
             with (
@@ -201,8 +201,8 @@ class PeerHTTPClient:
             ) from error
         except (httpx.TransportError, OSError) as error:
             text = str(error) or type(error).__name__
-            self.last_error, self._failed = text, time.monotonic()
-            self.has_ended = tls_errors.is_expiry_error(error)
+            self.last_error, self._failed_at = text, time.monotonic()
+            self.certificate_expired = tls_errors.is_expiry_error(error)
             self._fail_over(address)
             raise errors.Unreachable(
                 f'site {self.site} ({address}): {text}',
@@ -225,7 +225,7 @@ class PeerHTTPClient:
                     addresses.index(address) if address in addresses else -1
                 )
                 self.address = addresses[(index + 1) % len(addresses)]
-                for http in (self._http, self._bits):
+                for http in (self._http, self._data_http):
                     http.base_url = f'https://{self.address}'
 
     def _log_request(
@@ -263,7 +263,7 @@ class PeerHTTPClient:
                 f'{self.node}: check advertise_address there, and '
                 f'"glance-geo site init --node"'
             )
-        self.certificate, self.has_ended = certificate, False
+        self.certificate, self.certificate_expired = certificate, False
         self._check_peer(certificate)
         if response.status_code >= 400:
             # Sanitize the text, because it is written to logs and terminals.

@@ -51,7 +51,7 @@ class NodeClients:
             'same-site', self._notify, debounce=_DEBOUNCE_SECONDS
         )
 
-    def hint_soon(self) -> None:
+    def notify_soon(self) -> None:
         """Schedule a notification to this site's other nodes that new records
         have arrived.
         """
@@ -59,12 +59,12 @@ class NodeClients:
 
     def _notify(self) -> float | None:
         self.worker.errors.clear()
-        for node, peer in self.beside().items():
+        for node, peer in self.same_site().items():
             self.worker.attempt(f'Notifying node {node}', peer.hint)
         # A node counts as unreachable until a call to it succeeds.
         return _RETRY_SECONDS if self.worker.errors else None
 
-    def beside(self) -> dict[NodeName, PeerClient]:
+    def same_site(self) -> dict[NodeName, PeerClient]:
         """Return clients for the other nodes of this site, except those known
         to be down.
         """

@@ -59,7 +59,7 @@ class PeerClient(PeerHTTPClient):
     ):
         super().__init__(site, host, port, tls, timeout, pace, check)
         self._local_address = local_address
-        self._heard = PeerVectorCache()
+        self._peer_vector = PeerVectorCache()
         self.rate: float | None = None
         self._measured_seconds = 0.0
 
@@ -68,7 +68,7 @@ class PeerClient(PeerHTTPClient):
         """The version vector that the peer reported last, or None if it is
         unknown.
         """
-        return self._heard.vector
+        return self._peer_vector.vector
 
     def hint(self, news: Context | None = None) -> None:
         """Notify the peer that this node has new records to pull.
@@ -109,16 +109,22 @@ class PeerClient(PeerHTTPClient):
             try:
                 frames = stack.enter_context(
                     self._records(
-                        {**self._heard.question(vector), **extra_fields}
+                        {
+                            **self._peer_vector.request_fields(vector),
+                            **extra_fields,
+                        }
                     )
                 )
             except errors.VectorNotCached:
-                if self._heard.vector is None:
+                if self._peer_vector.vector is None:
                     raise
-                self._heard.vector = None
+                self._peer_vector.vector = None
                 frames = stack.enter_context(
                     self._records(
-                        {**self._heard.question(vector), **extra_fields}
+                        {
+                            **self._peer_vector.request_fields(vector),
+                            **extra_fields,
+                        }
                     )
                 )
             yield frames
@@ -128,7 +134,9 @@ class PeerClient(PeerHTTPClient):
                         framing.unpack(frames.last), vector
                     )
                 )
-                self._heard.vector = peer_vector if supports_deltas else None
+                self._peer_vector.vector = (
+                    peer_vector if supports_deltas else None
+                )
 
     def _records(
         self, message: dict[str, Any]
@@ -181,7 +189,7 @@ class PeerClient(PeerHTTPClient):
         that tombstones can be garbage-collected. None means that there is no
         round.
         """
-        base = self._heard.vector or {}
+        base = self._peer_vector.vector or {}
         try:
             response = self._round(local_round, base)
         except errors.VectorNotCached:

@@ -161,9 +161,9 @@ class PeerServer:
         self._records = records
         self._store = store
         self._on_notification = on_notification
-        self._asked = on_pull
+        self._on_pull = on_pull
         self._digests = digests
-        self._bits = ChunkHandlers(
+        self._chunk_handlers = ChunkHandlers(
             site, records, store, seeding_logs or SeedingLogs(node_name(site))
         )
         self._sent_vectors = SentVectorCache()
@@ -176,8 +176,8 @@ class PeerServer:
         ] = {
             '/v1/hint': self._hint,
             '/v1/records': self._serve_records,
-            BITS: paced(self._bits.named),
-            framing.PARTS: paced(self._bits.serve_by_position),
+            BITS: paced(self._chunk_handlers.serve_by_name),
+            framing.PARTS: paced(self._chunk_handlers.serve_by_position),
             '/v1/home': self._home,
             '/v1/digest': self._digest,
             '/v1/ranges': self._ranges,
@@ -194,7 +194,7 @@ class PeerServer:
     @property
     def chunks_sent(self) -> int:
         """The total number of chunks sent to other nodes."""
-        return self._bits.sent
+        return self._chunk_handlers.sent
 
     @webob.dec.wsgify
     def __call__(self, request: webob.Request) -> webob.Response:
@@ -326,7 +326,7 @@ class PeerServer:
         self, peer: str, message: dict[str, Any]
     ) -> webob.Response:
         vector, supports_deltas = self._sent_vectors.decode_request(message)
-        self._asked(
+        self._on_pull(
             peer, vector, topology.parse_address(message.get('address'))
         )
         if message.get('bootstrap') in (True, framing.FETCH):

@@ -44,7 +44,7 @@ class SendBufferTuner:
         """
         self._since, self._sent_bytes = self._clock(), 0
 
-    def went(self, length: int) -> None:
+    def record_sent(self, length: int) -> None:
         """Record that the kernel accepted ``length`` bytes, and adjust the
         buffer limit.
         """

@@ -117,13 +117,13 @@ class _TimedStream(httpcore.NetworkStream):
         try:
             result = step()
         except TimeoutError as error:
-            allowance.waited(time.monotonic() - started_at)
+            allowance.record_wait(time.monotonic() - started_at)
             raise timeout_error(
                 str(error) if allowance.left else _SLOW
             ) from error
         except OSError as error:
             raise io_error(tls_errors.explain(error)) from error
-        allowance.waited(time.monotonic() - started_at, length(result))
+        allowance.record_wait(time.monotonic() - started_at, length(result))
         return result
 
     def read(self, max_bytes: int, timeout: float | None = None) -> bytes:

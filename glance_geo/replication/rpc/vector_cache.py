@@ -31,7 +31,7 @@ class PeerVectorCache:
         self.vector: Context | None = None
         self._digested: tuple[Context | None, bytes] = (None, b'')
 
-    def question(self, vector: Context) -> dict[str, Any]:
+    def request_fields(self, vector: Context) -> dict[str, Any]:
         """Return the request fields that encode the local version vector.
 
         The vector is sent as a delta against the peer's cached vector if there

@@ -148,7 +148,7 @@ class MetadataSyncService:
         self._contacts.standing.mark()
         self._changed()
         self.digests.changed()
-        self._contacts.nodes.hint_soon()
+        self._contacts.nodes.notify_soon()
         if self.discovery is not None:
             self.discovery.refresh_soon()
 

@@ -48,7 +48,7 @@ class TransferService:
         self._syncs = syncs
         self._ipfs = ipfs
         site, nodes = contacts.site, contacts.nodes
-        self.traffic = Traffic(site, records.local_state, nodes.hint_soon)
+        self.traffic = Traffic(site, records.local_state, nodes.notify_soon)
         self.source_finder = Holders(contacts.node, records, syncs, nodes)
         self.source_finder.is_full = self.traffic.incoming.is_saturated
         self.sources = Sources(site, records, self.source_finder, site_wide)
