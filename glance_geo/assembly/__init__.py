@@ -1,13 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The one place where concrete parts are chosen and put together.
+"""Builds the application's components from the configuration.
 
-- ``glance``: the data API in the place of Glance's; ``sql``: Glance's own,
-  repeated safely; ``metadata``: what else opens records
-- ``store_details``: our stores among those that Glance describes;
-  ``property_quota``: computed properties do not count against Glance's quota
-- ``stores``: the node's chunk store; ``bits``: what metadata says of the bits
-  that may be at a node; ``adoption``: another store, to be taken over
-- ``agent``, with its way to ``ipfs`` and to the site's ``own_stores``;
-  ``local``: how the node's other processes find it
-- ``rest``: what the HTTP API needs
+This is the only package that selects concrete implementations.
+
+- ``glance``: replaces Glance's data API
+- ``sql``: wraps Glance's SQL data API with retries
+- ``metadata``: opens record stores
+- ``store_details``: adds the geo and IPFS stores to Glance's store discovery
+- ``property_quota``: exempts computed properties from Glance's quota
+- ``stores``: opens the chunk store and checks placement for reads and uploads
+- ``image_data``: lists the image data that this node should have
+- ``adoption``: opens another Glance store to import its images
+- ``agent``: builds the agent, with ``ipfs`` and ``site_local_stores``
+- ``local``: connects other processes to this node's agent
+- ``rest``: builds the dependencies of the HTTP API
 """

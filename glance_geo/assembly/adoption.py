@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Puts together what ``glance-geo store adopt`` works with."""
+"""Builds the components of ``glance-geo store adopt``, which moves images from
+an existing Glance store into the geo store.
+"""
 
 import contextlib
 from collections.abc import Iterator
@@ -22,10 +24,13 @@ from glance_geo.operations.adoption.verification import GeoStore
 
 
 class GlanceStore:
-    """An ``OldStore``, reached by its glance_store driver.
+    """Reads and deletes image data in an existing store, through glance_store.
 
-    :raises ConfigurationInvalid: the site has no such store of its own
-    :raises StoreUnusable: the stores' drivers can't be set up
+    This is the source from which ``glance-geo store adopt`` imports images.
+
+    :param name: the store's name in ``enabled_backends``
+    :raises ConfigurationInvalid: no site-local store has that name
+    :raises StoreUnusable: the store drivers cannot be initialized
     """
 
     def __init__(self, conf: cfg.ConfigOpts, name: str):
@@ -41,28 +46,34 @@ class GlanceStore:
             glance_store.register_store_opts(conf)
             glance_store.create_multi_stores(conf)
             self._drivers = {
-                each: glance_store.get_store_from_store_identifier(each)
-                for each in names
+                store: glance_store.get_store_from_store_identifier(store)
+                for store in names
             }
-        except Exception as error:  # whatever a store's driver trips over
+        except Exception as error:  # store drivers raise arbitrary exceptions
             raise errors.StoreUnusable(
-                f'the stores of enabled_backends can not be opened: {error}'
+                f'cannot open the stores in enabled_backends: {error}'
             ) from error
 
     def may_have(self, url: str, store: str | None) -> bool:
         if store in self._drivers:
             return store == self.name
-        # A Glance with a single store named none, and stores get renamed.
-        able = {
+        # Match by URL: a single-store Glance records no store name, and stores
+        # can be renamed.
+        prefixes = {
             name: driver.url_prefix or ''
             for name, driver in self._drivers.items()
             if url.partition(':')[0] in driver.get_schemes()
         }
-        fitting = [name for name in able if url.startswith(able[name])]
-        if fitting:
-            return self.name == max(fitting, key=lambda name: len(able[name]))
-        # What no store can read is taken too, so that the report names it.
-        return self.name in able or not able
+        matching = [
+            name for name in prefixes if url.startswith(prefixes[name])
+        ]
+        if matching:
+            return self.name == max(
+                matching, key=lambda name: len(prefixes[name])
+            )
+        # Also claim URLs that no store can read, so that the report lists
+        # them.
+        return self.name in prefixes or not prefixes
 
     def read(self, url: str) -> Iterator[bytes]:
         try:
@@ -73,37 +84,43 @@ class GlanceStore:
                 f'store {self.name} does not have the data at this node; '
                 f'mount or restore it, or delete the image',
             ) from error
-        except Exception as error:  # whatever a store's driver trips over
+        except Exception as error:  # store drivers raise arbitrary exceptions
             raise NotAdopted(
-                AdoptionState.FAILED, self._told(url, error)
+                AdoptionState.FAILED, self._redacted_message(url, error)
             ) from error
 
     def delete(self, url: str) -> None:
         try:
             glance_store.delete(url, self.name)
         except exceptions.NotFound:
-            pass  # an earlier run was killed just after it
-        except Exception as error:  # whatever a store's driver trips over
-            raise errors.StoreUnusable(self._told(url, error)) from error
+            pass  # already deleted by an earlier, interrupted run
+        except Exception as error:  # store drivers raise arbitrary exceptions
+            raise errors.StoreUnusable(
+                self._redacted_message(url, error)
+            ) from error
 
-    def _told(self, url: str, error: Exception) -> str:
-        # Locations of Swift and S3 may hold a password.
+    def _redacted_message(self, url: str, error: Exception) -> str:
+        # Swift and S3 locations may contain a password.
         return f'store {self.name}: {error}'.replace(url, 'the location')
 
 
 @contextlib.contextmanager
-def opened(
+def open_adoption(
     conf: cfg.ConfigOpts, old: str
 ) -> Iterator[tuple[ImageCopier, OldCopyDeleter]]:
-    """Open the site's metadata, its geo store, and the store of a name.
+    """Open the components that move images from store ``old`` to the geo
+    store.
 
-    :raises ConfigurationInvalid, StoreUnusable: naming what is wrong
+    :returns: a context manager that yields a copier, which imports image data,
+        and a deleter, which removes it from the old store
+    :raises ConfigurationInvalid: an option is invalid, or ``old`` is unknown
+    :raises StoreUnusable: a store cannot be opened
     """
     name, _ = store_options.store_directory(conf)
     source = GlanceStore(conf, old)
     records = metadata.installed_data_api(conf).records
-    signing = location_keys.of(conf).signing
-    placing = PlacementSettings(
+    signing_key = location_keys.of(conf).signing
+    placement_settings = PlacementSettings(
         placement_options.default_placement(conf),
         placement_options.replica_quotas(conf),
     )
@@ -111,9 +128,13 @@ def opened(
         geo = GeoStore(name, chunks, conf[name].geo_dedup_scope == 'site')
         yield (
             ImageCopier(
-                records, source, geo, signing, ImagePlacement(records, placing)
+                records,
+                source,
+                geo,
+                signing_key,
+                ImagePlacement(records, placement_settings),
             ),
             OldCopyDeleter(
-                records, source, geo, site_local_stores.usual(conf)
+                records, source, geo, site_local_stores.default_store(conf)
             ),
         )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Puts the agent together."""
+"""Builds, starts and reloads the agent, and creates clients for peer sites."""
 
 from __future__ import annotations
 
@@ -39,10 +39,9 @@ if TYPE_CHECKING:
 
 
 def credentials(conf: cfg.ConfigOpts) -> Credentials:
-    """Return this node's certificate and key, and the authority by which it
-    knows others.
+    """Load this node's TLS certificate, private key and trusted CAs.
 
-    :raises ConfigurationInvalid: a file is missing, or they do not fit
+    :raises ConfigurationInvalid: a file is missing, or the files do not match
     """
     from glance_geo.replication.pki.credentials import Credentials
 
@@ -55,8 +54,11 @@ def credentials(conf: cfg.ConfigOpts) -> Credentials:
 
 
 def admission_check(conf: cfg.ConfigOpts) -> Callable[[Certificate], None]:
-    """Return what raises PeerRefused, or SiteRetired, for the certificate of a
-    site that is not let in here."""
+    """Return a function that checks whether a peer's certificate is trusted.
+
+    The function raises ``PeerRefused`` if the certificate's site is not a
+    member, and ``SiteRetired`` if the site was retired.
+    """
     from glance_geo.replication.cluster.admission import Admission
 
     return Admission(
@@ -67,7 +69,9 @@ def admission_check(conf: cfg.ConfigOpts) -> Callable[[Certificate], None]:
 
 
 def key_files(conf: cfg.ConfigOpts) -> tuple[str, str, str, str]:
-    """Return the paths of what ``NodeKeys`` has, in its order."""
+    """Return the paths of the CA certificate, node certificate, private key
+    and location key file, in that order.
+    """
     registration.register(conf)
     options.check_site(conf)
     group = conf[options.GROUP]
@@ -82,77 +86,90 @@ def key_files(conf: cfg.ConfigOpts) -> tuple[str, str, str, str]:
 def peer(
     conf: cfg.ConfigOpts, site: str, address: Address | None = None
 ) -> PeerClient:
-    """Return a client of one other site's agent.
+    """Return an RPC client for the agent of another site.
 
-    :param address: where it is; None: as ``peers`` or its record has it
-    :raises ConfigurationInvalid: no such peer, or bad certificates
+    :param address: the agent's address; by default it is taken from the
+        ``peers`` option or from the site's record
+    :raises ConfigurationInvalid: the address is unknown, or this node's
+        certificates are invalid
     """
-    shows = credentials(conf)
+    node_credentials = credentials(conf)
     if address is not None:
-        return _client(conf, shows, site, address)
-    for named, host, port in agent_options.peers(conf):
-        if named == site:
-            return _client(conf, shows, site, Address(host, port))
+        return _client(conf, node_credentials, site, address)
+    for peer_site, host, port in agent_options.peers(conf):
+        if peer_site == site:
+            return _client(conf, node_credentials, site, Address(host, port))
     from glance_geo.replication.cluster import admission
 
     record = records(conf).get('site', site)
-    said = None if record is None else admission.address_of(record)
-    if said is None:
+    advertised_address = (
+        None if record is None else admission.address_of(record)
+    )
+    if advertised_address is None:
         raise errors.ConfigurationInvalid(
-            f'[glance_geo] peers lists no site {site!r}, and none is known '
-            f'that says where it is'
+            f'[glance_geo] peers lists no site {site!r}, and no site of that '
+            'name has advertised an address: check the name, or add the '
+            'site to peers'
         )
-    return _client(conf, shows, site, said)
+    return _client(conf, node_credentials, site, advertised_address)
 
 
 def certificate(conf: cfg.ConfigOpts, site: str) -> Certificate:
-    """Return the certificate that a site shows now, this one or another; of
-    several nodes the oldest.
+    """Return the TLS certificate that a site (local or remote) currently uses.
 
-    :raises Unreachable: one can't be asked
+    If the site has several nodes, the oldest of their certificates is
+    returned.
+
+    :raises Unreachable: one of the site's nodes cannot be contacted
     """
     from glance_geo.replication.cluster import membership
 
-    shows = credentials(conf)
+    node_credentials = credentials(conf)
     nodes = membership.nodes_of(records(conf).get('site', site), site)
-    asked = [
-        _client(conf, shows, site, address)
+    clients = [
+        _client(conf, node_credentials, site, address)
         for address in nodes.values()
         if address is not None and len(nodes) > 1
     ]
-    if not asked and site == conf[options.GROUP].site_name:
-        return shows.certificate
+    if not clients and site == conf[options.GROUP].site_name:
+        return node_credentials.certificate
     return min(
-        map(_shown, asked or [peer(conf, site)]), key=lambda its: its.issued
+        map(_fetch_certificate, clients or [peer(conf, site)]),
+        key=lambda presented: presented.issued,
     )
 
 
-def _shown(asked: PeerClient) -> Certificate:
-    asked.status()
-    assert asked.certificate is not None  # it has just shown it
-    return asked.certificate
+def _fetch_certificate(client: PeerClient) -> Certificate:
+    client.status()
+    assert client.certificate is not None  # set by the TLS handshake above
+    return client.certificate
 
 
 def _client(
-    conf: cfg.ConfigOpts, shows: Credentials, site: str, address: Address
+    conf: cfg.ConfigOpts,
+    node_credentials: Credentials,
+    site: str,
+    address: Address,
 ) -> PeerClient:
-    """Return a client of a site's agent that is at an address."""
+    """Return an RPC client for a site's agent at the given address."""
     from glance_geo.replication.cluster import admission
     from glance_geo.replication.rpc.peer_client import PeerClient
 
     return PeerClient(
         site,
         *address,
-        shows.client,
+        node_credentials.client,
         conf[options.GROUP].peer_timeout,
         limits(conf).pace,
         functools.partial(admission.check_peer, records(conf)),
-        lambda: agent_options.advertised(conf, shows.addresses),
+        lambda: agent_options.advertised(conf, node_credentials.addresses),
     )
 
 
 def limits(conf: cfg.ConfigOpts) -> Limits:
-    """Return the limits on what others may take of this node's agent."""
+    """Return the configured connection, request and thread limits of the
+    agent's server.
+    """
     from glance_geo.replication.rpc.deadlines import MinimumRatePolicy
     from glance_geo.replication.rpc.limits import Limits
 
@@ -173,11 +190,13 @@ def limits(conf: cfg.ConfigOpts) -> Limits:
     )
 
 
-def assemble(conf: cfg.ConfigOpts, shows: Credentials) -> Agent:
-    """Return the node's agent, not started.
+def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
+    """Build this node's agent from the configuration, without starting it.
 
-    :param shows: what it shows others
-    :raises ConfigurationInvalid, StoreUnusable: naming what is wrong
+    :param node_credentials: the TLS credentials that the agent presents to
+        peers
+    :raises ConfigurationInvalid: an option is invalid
+    :raises StoreUnusable: the chunk store cannot be opened
     """
     from glance_geo.assembly import ipfs, site_local_stores
     from glance_geo.replication.agent import Agent
@@ -188,13 +207,13 @@ def assemble(conf: cfg.ConfigOpts, shows: Credentials) -> Agent:
     group = conf[options.GROUP]
     transfers = transfer_options.transfer_rates(conf)
     chunks = local_chunks(conf)
-    made = Agent(
+    agent = Agent(
         group.site_name,
         options.node_name(conf),
         records(conf),
         chunks,
         [
-            _client(conf, shows, site, Address(host, port))
+            _client(conf, node_credentials, site, Address(host, port))
             for site, host, port in agent_options.peers(conf)
         ],
         Intervals(
@@ -203,62 +222,64 @@ def assemble(conf: cfg.ConfigOpts, shows: Credentials) -> Agent:
             group.tombstone_gc_interval,
             group.peer_timeout,
         ),
-        _holding_rules(conf),
+        _replica_settings(conf),
         ipfs.assemble(conf, records(conf), chunks),
-        site_local_stores.freeing(conf),
+        site_local_stores.location_deleter(conf),
         location_keys.of(conf).status,
-        lambda: agent_options.advertised(conf, shows.addresses),
-        functools.partial(_client, conf, shows),
+        lambda: agent_options.advertised(conf, node_credentials.addresses),
+        functools.partial(_client, conf, node_credentials),
         _nodes(conf),
     )
-    made.transfers.traffic.set_limits(*transfers)
-    made.contacts.status.zone = group.zone
-    made.chunks.filler.default_mode = group.geo_fill
-    made.storage.allower.quotas = placement_options.replica_quotas(conf)
-    made.exchange.absent.dead_after = group.site_dead_after_hours * 3600
-    made.storage.passer.stall_timeout = group.read_stall_timeout
-    materializer = made.storage.materializer
+    agent.transfers.traffic.set_limits(*transfers)
+    agent.contacts.status.zone = group.zone
+    agent.chunks.filler.default_mode = group.geo_fill
+    agent.storage.allower.quotas = placement_options.replica_quotas(conf)
+    agent.exchange.absent.dead_after = group.site_dead_after_hours * 3600
+    agent.storage.passer.stall_timeout = group.read_stall_timeout
+    materializer = agent.storage.materializer
     materializer.stores = site_local_stores.names(conf)
-    materializer.usual = site_local_stores.usual(conf)
-    materializer.copy = site_local_stores.copying(conf)
-    return made
+    materializer.usual = site_local_stores.default_store(conf)
+    materializer.copy = site_local_stores.image_copier(conf)
+    return agent
 
 
-def reload(conf: cfg.ConfigOpts, made: Agent) -> None:
-    """Have an agent go by the options that may change while it runs, as the
-    files have them now.
+def reload(conf: cfg.ConfigOpts, agent: Agent) -> None:
+    """Reread the configuration files and apply the bandwidth limits and
+    ``geo_fill`` to a running agent.
 
-    :raises ConfigurationInvalid: it goes on as before
+    :raises ConfigurationInvalid: the files are invalid; the agent keeps its
+        previous settings
     """
     try:
         conf.mutate_config_files()
     except cfg.Error as error:
         raise errors.ConfigurationInvalid(str(error)) from error
-    made.transfers.traffic.set_limits(*transfer_options.transfer_rates(conf))
-    made.chunks.filler.default_mode = conf[options.GROUP].geo_fill
+    agent.transfers.traffic.set_limits(*transfer_options.transfer_rates(conf))
+    agent.chunks.filler.default_mode = conf[options.GROUP].geo_fill
 
 
 def _nodes(conf: cfg.ConfigOpts) -> SiteNodes | None:
-    """Return the nodes of this node's site, which share its records; None,
-    where no other node can reach them."""
+    """Return the registry of this site's nodes, or None if the metadata
+    backend cannot be shared between nodes.
+    """
     from glance_geo.core.interfaces.backend import Trait
     from glance_geo.db.records import node_registry
 
-    log = records(conf)
-    if Trait.SHARED not in log.backend.traits:
+    record_store = records(conf)
+    if Trait.SHARED not in record_store.backend.traits:
         return None
     return node_registry.BackendNodeRegistry(
-        log.local_state,
+        record_store.local_state,
         NodeName(options.node_name(conf)),
         f'{_host()} {conf[options.GROUP].agent_socket}',
         node_registry.ACROSS_SITES
-        if log.replicates
+        if record_store.replicates
         else node_registry.AT_SITE,
     )
 
 
 def _host() -> str:
-    """Return what tells this host, or container, from others."""
+    """Return a string that identifies this host or container."""
     from glance_geo.db.records import fence
 
     try:
@@ -268,7 +289,7 @@ def _host() -> str:
     return f'{socket.gethostname()} {machine}'.strip()
 
 
-def _holding_rules(conf: cfg.ConfigOpts) -> ReplicaSettings:
+def _replica_settings(conf: cfg.ConfigOpts) -> ReplicaSettings:
     from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
 
     group, name = conf[options.GROUP], store_options.geo_store(conf)
@@ -288,12 +309,14 @@ def _holding_rules(conf: cfg.ConfigOpts) -> ReplicaSettings:
     )
 
 
-def start(conf: cfg.ConfigOpts, made: Agent, shows: Credentials) -> None:
-    """Start an agent on the configured addresses, and tell systemd."""
+def start(
+    conf: cfg.ConfigOpts, agent: Agent, node_credentials: Credentials
+) -> None:
+    """Start an agent on the configured addresses, and notify systemd."""
     group = conf[options.GROUP]
-    made.start(
+    agent.start(
         agent_options.address(conf, 'listen'),
-        shows,
+        node_credentials,
         group.agent_socket,
         group.peer_timeout,
         limits(conf),
@@ -304,4 +327,4 @@ def start(conf: cfg.ConfigOpts, made: Agent, shows: Credentials) -> None:
         if group.status_listen
         else None,
     )
-    made.monitor.notify(os.environ)
+    agent.monitor.notify(os.environ)

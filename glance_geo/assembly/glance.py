@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Puts the data API in the place of Glance's SQL one, once per process.
+"""Replaces Glance's SQL data API with glance_geo's, once per process.
 
-A process serves one site: the one of the configuration that Glance itself
-runs with, ``oslo_config.cfg.CONF``. Reading a configuration opens nothing;
-the data API is opened, and its engine with it, when it is first asked for.
+A process serves the one site that is configured in ``oslo_config.cfg.CONF``.
+Parsing the configuration opens nothing: the data API and its metadata backend
+are opened on first use.
 
-Other parts of a process read glance-api.conf too. The filters of Glance's
-paste file that have an ``oslo_config_project`` (and keystonemiddleware)
-parse the *default* files with a ``ConfigOpts`` of their own, whatever files
-Glance was started with. Such a reading never changes what the process serves.
+Other components also parse glance-api.conf. Paste filters that have an
+``oslo_config_project`` (and keystonemiddleware) parse the *default* files with
+their own ``ConfigOpts``, regardless of the files that Glance was started with.
+Such a configuration never changes which site the process serves.
 """
 
 from __future__ import annotations
@@ -43,10 +43,10 @@ if TYPE_CHECKING:
 
 LOG = logging.getLogger(__name__)
 
-# What those functions of Glance's SQL API begin with that are no calls of its
-# services: helpers, and those of glance-manage.
-_OF_SQL_ALONE = ('_', 'get_session', 'session_for_', 'visit_', 'purge_')
-# Some of its decorators do not keep the module of what they wrap.
+# Name prefixes of functions in Glance's SQL API that its services do not call:
+# internal helpers and functions for glance-manage.
+_SQL_ONLY_PREFIXES = ('_', 'get_session', 'session_for_', 'visit_', 'purge_')
+# Some of Glance's decorators do not preserve the wrapped function's module.
 _DECORATORS = 'glance.common.utils'
 _IGNORED = (
     'A part of this process read the configuration of %s. It %s, and is '
@@ -56,8 +56,11 @@ _IGNORED = (
 
 
 class ProcessDataAPI:
-    """The data API of this process, whose Glance asks for it, and the records
-    below it."""
+    """Holds this process's data API and record store, and opens them lazily.
+
+    It also warns if another component of the process parses a different
+    configuration.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
@@ -68,41 +71,41 @@ class ProcessDataAPI:
         self._others: dict[str, Mapping[str, Any]] = {}
 
     def opened(self) -> Any:
-        """Return the data API, or None if nobody asked for it yet."""
+        """Return the data API, or None if it has not been opened yet."""
         return self._data_api
 
     def open(self, conf: cfg.ConfigOpts) -> Any:
-        """Return the data API; the first call opens it.
+        """Return the data API, opening it on the first call.
 
-        :raises ConfigurationInvalid: naming the option
+        :raises ConfigurationInvalid: an option is invalid
         """
         with self._lock:
             if self._data_api is None:
                 check(conf)
                 if conf[options.GROUP].metadata_backend == options.SQL:
                     self._data_api = sql.open_data_api(conf)
-                    self._runs_with(conf)
+                    self._remember_config(conf)
                 else:
                     self._data_api = _data_api_over(self.records(conf), conf)
             return self._data_api
 
     def records(self, conf: cfg.ConfigOpts) -> RecordStore:
-        """Return the site's records; the first call opens them.
+        """Return the site's record store, opening it on the first call.
 
-        They need none of Glance's modules, which take a second to import and
-        25 MB: an agent does without the data API.
+        Unlike ``open``, this imports no Glance modules, which saves the agent
+        about one second and 25 MB.
 
-        :raises ConfigurationInvalid: naming the option
+        :raises ConfigurationInvalid: an option is invalid
         """
         with self._lock:
             if self._records is None:
                 check(conf)
                 self._records = _open_records(conf)
-                self._runs_with(conf)
+                self._remember_config(conf)
             return self._records
 
-    def _runs_with(self, conf: cfg.ConfigOpts) -> None:
-        """Note, and say, which configuration this process serves."""
+    def _remember_config(self, conf: cfg.ConfigOpts) -> None:
+        """Remember and log the configuration that this process serves."""
         self._values = parsing.values(conf)
         self._files = parsing.sources(conf)
         group = conf[options.GROUP]
@@ -119,10 +122,12 @@ class ProcessDataAPI:
         for files, values in self._others.items():
             self._compare(files, values)
 
-    def other_reading(self, conf: cfg.ConfigOpts) -> None:
-        """Note that a part of the process read a configuration of its own.
+    def note_other_config(self, conf: cfg.ConfigOpts) -> None:
+        """Record that another component of the process parsed its own
+        configuration.
 
-        One with other values is named in the log, once for the same files.
+        If its values differ from Glance's, a warning is logged once for each
+        set of files.
         """
         files = parsing.sources(conf)
         with self._lock:
@@ -195,9 +200,9 @@ def _data_api_over(records: RecordStore, conf: cfg.ConfigOpts) -> DataAPI:
 
 
 def check(conf: cfg.ConfigOpts) -> None:
-    """Check what can be checked without opening anything.
+    """Validate the site and placement options without opening any backend.
 
-    :raises ConfigurationInvalid: naming the option
+    :raises ConfigurationInvalid: an option is invalid
     """
     registration.register(conf)
     options.check_site(conf)
@@ -208,23 +213,27 @@ def check(conf: cfg.ConfigOpts) -> None:
         and conf.metadata_encryption_key
     ):
         raise errors.ConfigurationInvalid(
-            'metadata_encryption_key is set: agents must read locations. '
-            'geo locations are signed and hold no secret; unset it'
+            'metadata_encryption_key is set, but agents must be able to '
+            'read image locations: unset it. Geo locations are signed and '
+            'contain no secret'
         )
 
 
 def configuration_read(conf: cfg.ConfigOpts) -> None:
-    """Take note of a configuration that names glance_geo.
+    """Handle a newly parsed configuration that names glance_geo as a source.
 
-    :raises ConfigurationInvalid: it is Glance's own, and unusable; Glance
-        must not start then
+    Glance's global configuration is validated, and the data API is hooked into
+    Glance. Any other configuration is only compared with it.
+
+    :raises ConfigurationInvalid: Glance's configuration is invalid, so Glance
+        must not start
     """
     if conf is not cfg.CONF:
-        PROCESS.other_reading(conf)
+        PROCESS.note_other_config(conf)
         return
     check(conf)
     if PROCESS.opened() is not None:
-        PROCESS.other_reading(conf)
+        PROCESS.note_other_config(conf)
         return
     if conf[options.GROUP].metadata_backend == options.SQL:
         # Programs that use Glance's SQL without the data API, such as
@@ -235,27 +244,31 @@ def configuration_read(conf: cfg.ConfigOpts) -> None:
 
 
 def replace_get_api() -> None:
-    """Let ``glance.db.get_api`` follow Glance's configuration; repeatable."""
+    """Patch ``glance.db.get_api`` to return glance_geo's data API whenever
+    Glance is configured for it. Safe to call again.
+    """
     import glance.db
 
     if getattr(glance.db.get_api, '__module__', None) != __name__:
-        glance.db.get_api = _following(glance.db.get_api)
+        glance.db.get_api = _wrap_get_api(glance.db.get_api)
 
 
 def replace_get_api_if_loaded() -> None:
-    """Do so in a process of Glance's; other processes are let alone, and so
-    are our programs: they ask for the data API by another way.
+    """Patch ``glance.db.get_api`` if this is a Glance process.
 
-    oslo.config only logs a config_source whose ``driver`` is missing or
-    misspelt, and Glance would start on SQL. It does build every source driver
-    first, ours too: from then on, asking for the data API checks that nobody
-    meant us.
+    Other processes are left unchanged, including glance-geo programs, which
+    open the data API directly.
+
+    If the ``driver`` of a config_source is missing or misspelt, oslo.config
+    only logs the fact, and Glance would silently start on SQL. However,
+    oslo.config first instantiates every source driver, which calls this
+    function. The patched ``get_api`` then detects the misconfiguration.
     """
     if 'glance' in sys.modules and not startup.is_geo_program(cfg.CONF):
         replace_get_api()
 
 
-def _following(stock: Any) -> Any:
+def _wrap_get_api(stock: Any) -> Any:
     def get_api() -> Any:
         conf = cfg.CONF
         if PROCESS.opened() is None:
@@ -268,41 +281,43 @@ def _following(stock: Any) -> Any:
 
 
 def _open_or_exit(conf: cfg.ConfigOpts) -> None:
-    """Open the data API; where it can't be, Glance must not go on."""
+    """Open the data API and install the Glance patches, or exit on failure."""
     try:
         if not parsing.names_our_driver(conf):
             raise errors.ConfigurationInvalid(
                 '[DEFAULT] config_source names glance_geo, but [glance_geo] '
                 'driver is not glance_geo'
             )
-        opened = PROCESS.open(conf)
+        data_api = PROCESS.open(conf)
     except errors.GeoError as error:
         startup.exit_with_error(conf, error)
     # This is the one module of the API service that imports the SQL API
     # directly.
     import glance.quota.keystone
 
-    glance.quota.keystone.db = opened
+    glance.quota.keystone.db = data_api
     store_details.install()
     property_quota.install()
     installation.warn_if_glance_duplicated()
-    if installation.is_glance_newer() and (names := lacking(opened)):
+    if installation.is_glance_newer() and (names := missing_calls(data_api)):
         LOG.warning(
             'This Glance is newer than glance_geo, which lacks these calls '
-            'of its data API: %s. Requests that need them will fail. Upgrade '
-            'glance_geo',
+            'of its data API: %s. Requests that need them will fail. '
+            'Upgrade glance_geo',
             ', '.join(names),
         )
 
 
-def lacking(data_api: Any) -> list[str]:
-    """Return the calls of the installed Glance that a data API has not."""
+def missing_calls(data_api: Any) -> list[str]:
+    """Return the names of the installed Glance's database API functions that
+    ``data_api`` does not implement.
+    """
     from glance.db.sqlalchemy import api as stock
 
     return sorted(
         name
-        for name, its in inspect.getmembers(stock, inspect.isfunction)
-        if inspect.unwrap(its).__module__ in (stock.__name__, _DECORATORS)
-        and not name.startswith(_OF_SQL_ALONE)
+        for name, function in inspect.getmembers(stock, inspect.isfunction)
+        if inspect.unwrap(function).__module__ in (stock.__name__, _DECORATORS)
+        and not name.startswith(_SQL_ONLY_PREFIXES)
         and not hasattr(data_api, name)
     )

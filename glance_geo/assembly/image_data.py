@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Opens the metadata about the bits at this node."""
+"""Looks up in the metadata which image data this node should have."""
 
 from __future__ import annotations
 
@@ -20,8 +20,12 @@ if TYPE_CHECKING:
 
 
 def site_records(conf: cfg.ConfigOpts) -> RecordStore | None:
-    """Return the metadata; None, where it is in Glance's own database and no
-    agent follows it."""
+    """Return the site's record store.
+
+    :returns: None if the metadata is in a Glance SQL database that the agent
+        does not support (any other than CockroachDB)
+    :raises ConfigurationInvalid: an option is invalid
+    """
     try:
         return records(conf)
     except errors.ConfigurationInvalid:
@@ -30,32 +34,41 @@ def site_records(conf: cfg.ConfigOpts) -> RecordStore | None:
         return None
 
 
-def expected(conf: cfg.ConfigOpts) -> Iterable[ExpectedReplica]:
-    """Return the images that this node holds, as metadata says.
+def expected_replicas(conf: cfg.ConfigOpts) -> Iterable[ExpectedReplica]:
+    """Return the replicas that this node should have according to the
+    metadata.
 
-    Nothing, where no agent follows it.
+    The result is empty if the metadata is in a Glance SQL database that the
+    agent does not support.
     """
-    log = site_records(conf)
-    if log is None:
+    record_store = site_records(conf)
+    if record_store is None:
         return ()
     return referenced_data.list_expected_replicas(
-        log, conf[options.GROUP].site_name, options.node_name(conf)
+        record_store, conf[options.GROUP].site_name, options.node_name(conf)
     )
 
 
-def known(conf: cfg.ConfigOpts, store: str) -> ReferencedData:
-    """Return the bits that may be in a chunk store, as metadata lists them."""
-    log = site_records(conf)
-    if log is None:
+def referenced_image_data(conf: cfg.ConfigOpts, store: str) -> ReferencedData:
+    """Return the image data that the metadata refers to, for checking the
+    contents of the geo store named ``store``.
+
+    The result includes a predicate that tests whether the metadata knows an
+    image ID.
+    """
+    record_store = site_records(conf)
+    if record_store is None:
         return ReferencedData([], lambda image: False)
-    # All sites read Glance's own database: no record is missing at this one.
+    # All sites share Glance's SQL database, so no record can be missing here.
     has_all = conf[options.GROUP].metadata_backend == options.SQL
     return ReferencedData(
         referenced_data.list_locations(
-            log,
+            record_store,
             conf[options.GROUP].site_name,
             options.node_name(conf),
             conf[store].geo_dedup_scope == 'site',
         ),
-        lambda image: has_all or referenced_data.has_image_record(log, image),
+        lambda image: (
+            has_all or referenced_data.has_image_record(record_store, image)
+        ),
     )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Puts together what a site does with IPFS."""
+"""Builds the IPFS clients and the agent's IPFS backend from the configuration."""
 
 from __future__ import annotations
 
@@ -22,9 +22,11 @@ if TYPE_CHECKING:
 
 
 def node(conf: cfg.ConfigOpts, store: str) -> IPFSNode:
-    """Return the node of IPFS that a store uses; it may be down.
+    """Return a client for the IPFS node of the named store, without checking
+    that the node is running.
 
-    :raises ConfigurationInvalid: naming the option
+    :raises ConfigurationInvalid: an option is invalid, or the client library
+        is not installed
     """
     try:
         from glance_geo.store.ipfs.node import IPFSNode
@@ -37,37 +39,39 @@ def node(conf: cfg.ConfigOpts, store: str) -> IPFSNode:
 
 
 def stores(conf: cfg.ConfigOpts) -> list[StoreNode]:
-    """Return the stores of this site that use IPFS, with their nodes.
+    """Return this site's stores that use IPFS, each with its IPFS client.
 
-    :raises ConfigurationInvalid: there are none
+    :raises ConfigurationInvalid: no store uses IPFS
     """
     files, geo = store_options.ipfs_store(conf), store_options.geo_store(conf)
-    found = []
+    store_nodes = []
     if files is not None:
-        found.append(StoreNode(files, False, node(conf, files)))
+        store_nodes.append(StoreNode(files, False, node(conf, files)))
     if geo is not None and conf[geo].geo_ipfs_api:
-        found.append(StoreNode(geo, True, node(conf, geo)))
-    if not found:
+        store_nodes.append(StoreNode(geo, True, node(conf, geo)))
+    if not store_nodes:
         raise errors.ConfigurationInvalid(
             'no store of this site uses IPFS: enabled_backends names none '
             'of type ipfs, and the geo store has no geo_ipfs_api'
         )
-    return found
+    return store_nodes
 
 
 def assemble(
-    conf: cfg.ConfigOpts, log: SiteRecords, chunks: LocalChunks
+    conf: cfg.ConfigOpts, records: SiteRecords, chunks: LocalChunks
 ) -> IPFSBackend:
-    """Return the part of a node's agent that works with IPFS.
+    """Build the agent component that pins, publishes and fetches data in IPFS.
 
-    :raises ConfigurationInvalid: naming the option
+    The component is inactive if no store uses IPFS.
+
+    :raises ConfigurationInvalid: an option is invalid
     """
     probes: dict[str, Probe] = {}
     files, geo = store_options.ipfs_store(conf), store_options.geo_store(conf)
-    pinner = None if files is None else _pinner(conf, log, files, probes)
+    pinner = None if files is None else _pinner(conf, records, files, probes)
     if geo is None or not conf[geo].geo_ipfs_api:
         return IPFSBackend(pinner, probes=probes)
-    publications, provider = _for_chunks(conf, log, chunks, geo, probes)
+    publications, provider = _for_chunks(conf, records, chunks, geo, probes)
     return IPFSBackend(
         pinner, publications, provider, conf[geo].geo_ipfs_prefer, probes
     )
@@ -75,43 +79,43 @@ def assemble(
 
 def _pinner(
     conf: cfg.ConfigOpts,
-    log: SiteRecords,
+    records: SiteRecords,
     store: str,
     probes: dict[str, Probe],
 ) -> PinHolder:
-    made = node(conf, store)
+    ipfs_node = node(conf, store)
     from glance_geo.store.ipfs.pins import PinReferences
 
-    probes[store] = made.state
+    probes[store] = ipfs_node.state
     group = conf[options.GROUP]
     return PinHolder(
         group.site_name,
         options.node_name(conf),
         store,
-        log,
-        PinReferences(made, store),
+        records,
+        PinReferences(ipfs_node, store),
         group.geo_trash_days,
     )
 
 
 def _for_chunks(
     conf: cfg.ConfigOpts,
-    log: SiteRecords,
+    records: SiteRecords,
     chunks: LocalChunks,
     store: str,
     probes: dict[str, Probe],
 ) -> tuple[Publisher | None, IPFSChunkProvider]:
-    made = node(conf, store)
+    ipfs_node = node(conf, store)
     from glance_geo.store.ipfs.chunks import (
         IPFSChunkProvider,
         IPFSChunkPublisher,
     )
     from glance_geo.store.ipfs.pins import PinReferences
 
-    probes[store] = made.state
+    probes[store] = ipfs_node.state
     if not conf[store].geo_ipfs_publish:
-        return None, IPFSChunkProvider(made)
-    publisher = IPFSChunkPublisher(made, PinReferences(made, store))
+        return None, IPFSChunkProvider(ipfs_node)
+    publisher = IPFSChunkPublisher(ipfs_node, PinReferences(ipfs_node, store))
     return Publisher(
-        log, chunks, publisher, publisher.repair
-    ), IPFSChunkProvider(made)
+        records, chunks, publisher, publisher.repair
+    ), IPFSChunkProvider(ipfs_node)

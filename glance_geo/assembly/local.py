@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""This node's processes and its agent: how they find each other."""
+"""Connects glance-api and the command-line tool to the agent on the same node."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _local_agents: dict[str, LocalAgent] = {}
 
 
 def local_agent(conf: cfg.ConfigOpts) -> LocalAgent:
-    """Return this process's way to the node's agent."""
+    """Return the process-wide client for the agent's Unix socket on this node."""
     from glance_geo.replication.rpc.local import LocalAgent
 
     registration.register(conf)
@@ -30,7 +30,7 @@ def local_agent(conf: cfg.ConfigOpts) -> LocalAgent:
 
 
 def known_sites(conf: cfg.ConfigOpts) -> set[str]:
-    """Return the sites that this node knows of by its configuration."""
+    """Return the names of this site and of all sites in the ``peers`` option."""
     return {
         conf[options.GROUP].site_name,
         *(site for site, _, _ in agent_options.peers(conf)),
@@ -38,15 +38,17 @@ def known_sites(conf: cfg.ConfigOpts) -> set[str]:
 
 
 def chunk_source(conf: cfg.ConfigOpts) -> LocalAgent | None:
-    """Return where this node's missing chunks come from; None: nowhere."""
+    """Return the local agent client, which fetches chunks that this node
+    lacks, or None if ``agent_socket`` is empty.
+    """
     registration.register(conf)
     return local_agent(conf) if conf[options.GROUP].agent_socket else None
 
 
-def refuse_running_agent(conf: cfg.ConfigOpts) -> None:
-    """Refuse what can't be done under a running agent.
+def require_agent_stopped(conf: cfg.ConfigOpts) -> None:
+    """Check that this node's agent is stopped, before an offline operation.
 
-    :raises ConfigurationInvalid: saying what to do
+    :raises ConfigurationInvalid: the agent is running
     """
     if local_agent(conf).runs():
         raise errors.ConfigurationInvalid(

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Opens metadata: the data API's, and others to move from or to."""
+"""Opens the site's metadata, and the sources and targets of migrations."""
 
 from __future__ import annotations
 
@@ -30,8 +30,7 @@ def _records(conf: cfg.ConfigOpts, url: str) -> RecordStore:
 
     registration.register(conf)
     options.check_site(conf)
-    # Records that an operator imports were stored elsewhere before, maybe
-    # under wider limits.
+    # Imported records may have been stored under higher size limits.
     return RecordStore(
         open_backend(url),
         conf[options.GROUP].site_name,
@@ -43,9 +42,11 @@ def _records(conf: cfg.ConfigOpts, url: str) -> RecordStore:
 
 @contextlib.contextmanager
 def metadata_target(conf: cfg.ConfigOpts, url: str) -> Iterator[RecordStore]:
-    """Open the records at a URL, as this site.
+    """Open the metadata backend at ``url`` for writing, as this site.
 
-    :raises ConfigurationInvalid: it is no metadata engine's
+    The context manager closes the backend on exit.
+
+    :raises ConfigurationInvalid: the URL is not a usable metadata backend
     """
     records = _records(conf, url)
     try:
@@ -58,9 +59,9 @@ def metadata_target(conf: cfg.ConfigOpts, url: str) -> Iterator[RecordStore]:
 def metadata_source(
     conf: cfg.ConfigOpts, url: str
 ) -> Iterator[MigrationSource]:
-    """Open a metadata engine, or a Glance's SQL database, to read from.
+    """Open a metadata backend or a Glance SQL database as a migration source.
 
-    :raises ConfigurationInvalid: nothing like that is there
+    :raises ConfigurationInvalid: the URL refers to neither
     """
     from glance_geo.db.migration import sources
 
@@ -75,9 +76,10 @@ def metadata_source(
 
 @contextlib.contextmanager
 def metadata_reader(conf: cfg.ConfigOpts, url: str) -> Iterator[BackendReader]:
-    """Open the records at a URL to read them, as this site's.
+    """Open the metadata backend at ``url`` read-only, as this site.
 
-    :raises ConfigurationInvalid: there are none
+    :raises ConfigurationInvalid: the URL is ``sql``, or the backend contains
+        no metadata
     """
     from glance_geo.db.migration import read_only
 
@@ -86,7 +88,8 @@ def metadata_reader(conf: cfg.ConfigOpts, url: str) -> Iterator[BackendReader]:
     if url == options.SQL:
         raise errors.ConfigurationInvalid(
             "[glance_geo] metadata_backend = sql: metadata is in Glance's "
-            "own database, and this is for glance_geo's own engines"
+            'own database, but this operation requires a glance_geo '
+            'metadata backend such as SQLite or Redis'
         )
     reader = read_only.open_reader(url, conf[options.GROUP].site_name)
     try:
@@ -97,46 +100,53 @@ def metadata_reader(conf: cfg.ConfigOpts, url: str) -> Iterator[BackendReader]:
 
 @contextlib.contextmanager
 def present_records(conf: cfg.ConfigOpts) -> Iterator[BackendReader | None]:
-    """Open this node's own records to read them; None where there is no
-    database yet. Makes none.
+    """Open this node's configured metadata backend read-only.
 
-    :raises ConfigurationInvalid: what is there can't be read
+    Yields None if the database does not exist yet, and never creates it.
+
+    :raises ConfigurationInvalid: the database exists but cannot be read
     """
     from glance_geo.db.backends import open_backend
     from glance_geo.db.migration.read_only import BackendReader
 
     group = conf[options.GROUP]
     try:
-        engine = open_backend(group.metadata_backend, read_only=True)
+        backend = open_backend(group.metadata_backend, read_only=True)
     except errors.ConfigurationInvalid as error:
         if not isinstance(error.__cause__, FileNotFoundError):
             raise
         yield None
         return
     try:
-        yield BackendReader(engine, group.site_name)
+        yield BackendReader(backend, group.site_name)
     finally:
-        engine.close()
+        backend.close()
 
 
 def installed_data_api(conf: cfg.ConfigOpts) -> DataAPI:
-    """Return the data API of this process, opened if need be.
+    """Return this process's data API, opening it if necessary.
 
-    :raises ConfigurationInvalid: naming the option
+    :raises ConfigurationInvalid: an option is invalid, or ``metadata_backend``
+        is ``sql``
     """
     registration.register(conf)
     if conf[options.GROUP].metadata_backend == options.SQL:
         raise errors.ConfigurationInvalid(
             "[glance_geo] metadata_backend = sql: metadata is in Glance's "
-            "own database, and this is for glance_geo's own engines"
+            'own database, but this operation requires a glance_geo '
+            'metadata backend such as SQLite or Redis'
         )
     return glance.PROCESS.open(conf)
 
 
 def records(conf: cfg.ConfigOpts) -> RecordStore:
-    """Return the records that replication follows, opened if need be.
+    """Return this process's record store, opening it if necessary.
 
-    :raises ConfigurationInvalid: naming the option
+    With ``metadata_backend = sql``, the store is a view of Glance's tables in
+    CockroachDB.
+
+    :raises ConfigurationInvalid: an option is invalid, or Glance's SQL
+        database is not CockroachDB
     """
     global _sql_records
     registration.register(conf)
@@ -147,8 +157,9 @@ def records(conf: cfg.ConfigOpts) -> RecordStore:
         if not sql.on_cockroachdb(conf):
             raise errors.ConfigurationInvalid(
                 '[glance_geo] metadata_backend = sql: the agent needs a '
-                '[database] connection = cockroachdb://…; on other databases '
-                'geo stores serve what their node holds'
+                '[database] connection = cockroachdb://...; with other '
+                'databases, a geo store serves only the image data on its '
+                'own node'
             )
         from glance_geo.db.backends import open_backend
         from glance_geo.db.glance_sql.records import SQLRecords
@@ -162,8 +173,8 @@ def records(conf: cfg.ConfigOpts) -> RecordStore:
     return _sql_records
 
 
-def sql_records_tables(conf: cfg.ConfigOpts) -> None:
-    """Make the tables of what agents write beside Glance's own."""
+def create_sql_record_tables(conf: cfg.ConfigOpts) -> None:
+    """Create the agents' tables in Glance's CockroachDB database, if missing."""
     from glance_geo.db.backends import open_backend
 
     open_backend(conf.database.connection).close()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the HTTP API needs of the site at which it answers."""
+"""Builds the site object on which the ``/v2/geo`` HTTP API operates."""
 
 import functools
 
@@ -11,15 +11,15 @@ from glance_geo.core import errors
 from glance_geo.replication.rpc.local import LocalAgent
 from glance_geo.rest.calls import Site
 
-# An agent that hangs must not keep glance-api's threads from serving images.
-_ANSWER_SECONDS = 10.0
+# Timeouts prevent a hung agent from blocking the threads of glance-api.
+_REQUEST_SECONDS = 10.0
 _EVICTION_SECONDS = 120.0
 
 
 def site(conf: cfg.ConfigOpts) -> Site:
-    """Return this process's site, opened if need be.
+    """Return the local site's metadata and agent clients for the HTTP API.
 
-    :raises ConfigurationInvalid: this Glance is no site of a cloud
+    :raises ConfigurationInvalid: Glance is not configured to use glance_geo
     """
     if options.GROUP not in conf.config_source:
         raise errors.ConfigurationInvalid(
@@ -31,7 +31,7 @@ def site(conf: cfg.ConfigOpts) -> Site:
         group.site_name,
         local.known_sites(conf),
         records,
-        LocalAgent(group.agent_socket, timeout=_ANSWER_SECONDS),
+        LocalAgent(group.agent_socket, timeout=_REQUEST_SECONDS),
         LocalAgent(group.agent_socket, timeout=_EVICTION_SECONDS),
         None if is_sql else metadata.installed_data_api(conf),
         group.geo_trash_days,

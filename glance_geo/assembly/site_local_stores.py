@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The agent's way to the stores that are this site's own."""
+"""Gives the agent access to site-local Glance stores, such as Ceph or a file
+system, whose data is available at only one site.
+"""
 
 import threading
 from collections.abc import Callable
@@ -11,18 +13,21 @@ from oslo_config import cfg
 from glance_geo.conf import options
 from glance_geo.core import errors
 
-# Those of all sites, and one that Glance can only read.
-_OTHERS = ('geo', 'ipfs', 'http')
+# Store types that are not site-local: global stores, and read-only HTTP.
+_NON_LOCAL_TYPES = ('geo', 'ipfs', 'http')
 _SERVICE = 'keystone_authtoken'
 _SECONDS = 60.0
 _TEXT_MAXIMUM = 300
 
 
-def freeing(conf: cfg.ConfigOpts) -> Callable[[str, str | None], None]:
-    """Return a function that frees a location, given its URL and its store.
+def location_deleter(
+    conf: cfg.ConfigOpts,
+) -> Callable[[str, str | None], None]:
+    """Return a function ``free(url, store)`` that deletes a location's image
+    data.
 
-    It raises StoreUnusable if the bits may still be there. Glance's stores
-    are opened when they are needed first: most agents never do.
+    The function raises ``StoreUnusable`` if the data may still exist. It opens
+    Glance's stores on first use, because most agents never need them.
     """
     lock = threading.Lock()
     opened = False
@@ -44,46 +49,52 @@ def freeing(conf: cfg.ConfigOpts) -> Callable[[str, str | None], None]:
                 )
             glance_store.delete(url, store)
         except (exceptions.NotFound, exceptions.StoreDeleteNotSupported):
-            pass  # freed before, or never ours to free
+            pass  # already deleted, or the store is read-only
         except errors.StoreUnusable:
             raise
-        except Exception as error:  # whatever a store's driver trips over
+        except Exception as error:  # store drivers raise arbitrary exceptions
             raise errors.StoreUnusable(f'store {store}: {error}') from error
 
     return free
 
 
 def names(conf: cfg.ConfigOpts) -> frozenset[str]:
-    """Return the names of the stores that are this site's own, and that can
-    be filled."""
+    """Return the names of the writable site-local stores: all enabled stores
+    except those of type geo, ipfs or http.
+    """
     return frozenset(
         name
         for name, kind in (conf.enabled_backends or {}).items()
-        if kind not in _OTHERS
+        if kind not in _NON_LOCAL_TYPES
     )
 
 
-def usual(conf: cfg.ConfigOpts) -> str:
-    """Return the one of them for images that name none; '': none.
+def default_store(conf: cfg.ConfigOpts) -> str:
+    """Return the store named by the ``geo_materialize`` option, or '' if
+    unset.
 
-    :raises ConfigurationInvalid: it is not among them
+    Images are copied into this store unless they name another.
+
+    :raises ConfigurationInvalid: the store is not a writable site-local store
     """
     name: str = conf[options.GROUP].geo_materialize
     if name and name not in names(conf):
         raise errors.ConfigurationInvalid(
-            f'[{options.GROUP}] geo_materialize = {name}: enabled_backends '
-            f'has {", ".join(sorted(names(conf))) or "no store"} that can be '
-            f'filled at this site alone'
+            f'[{options.GROUP}] geo_materialize = {name} is not a writable '
+            'site-local store: enabled_backends has '
+            f'{", ".join(sorted(names(conf))) or "no store"} of that kind'
         )
     return name
 
 
-def copying(conf: cfg.ConfigOpts) -> Callable[[str, str], None]:
-    """Return a function that has this node's glance-api copy an image into a
-    store; see ``materializing.Copy``.
+def image_copier(conf: cfg.ConfigOpts) -> Callable[[str, str], None]:
+    """Return a function ``copy(image, store)`` that starts a ``copy-image``
+    import.
 
-    It does so as the user of ``[keystone_authtoken]``, at
-    ``worker_self_reference_url``.
+    The function calls glance-api at ``worker_self_reference_url`` with the
+    credentials in ``[keystone_authtoken]``. It raises ``Unreachable`` for a
+    failure that affects all images, and ``PeerRefused`` if Glance rejects this
+    image.
     """
     if 'worker_self_reference_url' not in conf:
         conf.register_opt(cfg.StrOpt('worker_self_reference_url'))
@@ -95,11 +106,14 @@ def copying(conf: cfg.ConfigOpts) -> Callable[[str, str], None]:
 
         url = conf.worker_self_reference_url
         if not url:
-            raise errors.Unreachable('worker_self_reference_url is not set')
+            raise errors.Unreachable(
+                'worker_self_reference_url is not set: set it to the URL of '
+                "this node's glance-api"
+            )
         try:
             if session is None:
                 session = _session(conf)
-            answer = session.post(
+            response = session.post(
                 f'{url.rstrip("/")}/v2/images/{quote(image, "")}/import',
                 json={'method': {'name': 'copy-image'}, 'stores': [store]},
                 raise_exc=False,
@@ -107,23 +121,23 @@ def copying(conf: cfg.ConfigOpts) -> Callable[[str, str], None]:
             )
         except exceptions.ClientException as error:
             raise errors.Unreachable(f'glance-api: {error}') from error
-        if answer.status_code == 202:
+        if response.status_code == 202:
             return
-        why = (
-            f'glance-api answers {answer.status_code}: '
-            f'{" ".join(answer.text.split())[:_TEXT_MAXIMUM]}'
+        reason = (
+            f'glance-api returned HTTP {response.status_code}: '
+            f'{" ".join(response.text.split())[:_TEXT_MAXIMUM]}'
         )
-        if answer.status_code == 401 or answer.status_code >= 500:
-            raise errors.Unreachable(why)  # so it is for every image
-        raise errors.PeerRefused(why)
+        if response.status_code == 401 or response.status_code >= 500:
+            raise errors.Unreachable(reason)  # not specific to this image
+        raise errors.PeerRefused(reason)
 
     return copy
 
 
 def _session(conf: cfg.ConfigOpts) -> Any:
-    """Return what speaks for Glance's own user.
+    """Return a Keystone session for Glance's service user.
 
-    :raises Unreachable: the configuration names none
+    :raises Unreachable: no service user is configured
     """
     from keystoneauth1 import loading
 
@@ -132,7 +146,8 @@ def _session(conf: cfg.ConfigOpts) -> Any:
     user = loading.load_auth_from_conf_options(conf, _SERVICE)
     if user is None:
         raise errors.Unreachable(
-            f'[{_SERVICE}] has no auth_type: no user of Glance to ask it as'
+            f"[{_SERVICE}] has no auth_type: configure Glance's service "
+            'user there, so that the agent can call glance-api'
         )
     return loading.load_session_from_conf_options(
         conf, _SERVICE, auth=user, timeout=_SECONDS

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Puts Glance's own SQL data API to work, repeated safely on CockroachDB."""
+"""Sets up ``metadata_backend = sql``: Glance's own SQL data API, with safe
+retries on CockroachDB.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +17,16 @@ from glance_geo.core import errors
 
 
 def on_cockroachdb(conf: cfg.ConfigOpts) -> bool:
+    """Return True if ``[database] connection`` is a CockroachDB URL."""
     return (conf.database.connection or '').startswith('cockroachdb')
 
 
 def configure(conf: cfg.ConfigOpts) -> None:
-    """Set Glance's own database up for CockroachDB, if that is what it is.
+    """Adjust the ``[database]`` options if Glance's database is CockroachDB.
 
-    :raises ConfigurationInvalid: a client library is missing
+    Disables oslo.db's retries and adds the statement timeout.
+
+    :raises ConfigurationInvalid: the client library is not installed
     """
     from oslo_db import options as db_options
 
@@ -37,7 +42,8 @@ def configure(conf: cfg.ConfigOpts) -> None:
             f'[database] connection: cockroachdb:// needs a client library: '
             f'{error}. Install glance_geo[cockroachdb]'
         ) from error
-    # oslo.db need not retry: our calls do, up to a limit of their own.
+    # Disable oslo.db's retries, because glance_geo retries with its own
+    # deadline.
     conf.set_override('max_retries', 0, group='database')
     conf.set_override(
         'connection_parameters',
@@ -51,8 +57,9 @@ def configure(conf: cfg.ConfigOpts) -> None:
 
 
 def count_events(conf: cfg.ConfigOpts) -> None:
-    """Have the node's agent count this process's retries and lost answers.
-    May be repeated."""
+    """Forward this process's SQL retry and failure events to the agent's
+    metrics. Safe to call again.
+    """
     from glance_geo.assembly.local import local_agent
     from glance_geo.db.cockroachdb import events
 
@@ -60,8 +67,9 @@ def count_events(conf: cfg.ConfigOpts) -> None:
 
 
 def open_data_api(conf: cfg.ConfigOpts) -> Any:
-    """Return Glance's own data API: its lists bounded, its locations checked,
-    and repeated safely on CockroachDB."""
+    """Return Glance's SQL data API, wrapped to limit list queries, verify
+    location signatures and, on CockroachDB, retry transactions.
+    """
     from glance.db.sqlalchemy import api as stock
 
     from glance_geo.db.calls.new_locations import LocationCheckingAPI
@@ -83,12 +91,16 @@ def open_data_api(conf: cfg.ConfigOpts) -> Any:
 
 
 @contextlib.contextmanager
-def opened(conf: cfg.ConfigOpts) -> Iterator[Any]:
-    """Open Glance's own database for an operator; its errors, also those of
-    whoever uses it, are told in a line.
+def open_database(conf: cfg.ConfigOpts) -> Iterator[Any]:
+    """Yield the SQLAlchemy engine of Glance's database, for a command-line
+    tool.
 
-    :raises EngineUnavailable: it can't be opened, or used
-    :raises ConfigurationInvalid: it is none that this package supports
+    Database errors, including those raised in the ``with`` block, are
+    converted to one-line messages.
+
+    :raises BackendUnavailable: the database cannot be opened or used
+    :raises ConfigurationInvalid: the metadata is not in a Glance database on
+        CockroachDB
     """
     from oslo_db import exception
     from sqlalchemy.exc import ArgumentError
@@ -115,20 +127,21 @@ def opened(conf: cfg.ConfigOpts) -> Iterator[Any]:
 
 
 def engine(conf: cfg.ConfigOpts) -> Any:
-    """Return the engine of Glance's own database, for its operators.
+    """Return the SQLAlchemy engine of Glance's database.
 
-    :raises ConfigurationInvalid: it is none that this package supports
+    :raises ConfigurationInvalid: ``metadata_backend`` is not ``sql``, or the
+        database is not CockroachDB
     """
     registration.register(conf)
     backend = conf[options.GROUP].metadata_backend
     if backend != options.SQL:
         raise errors.ConfigurationInvalid(
-            '[glance_geo] metadata_backend is not sql: there is no database '
-            "of Glance's own"
+            '[glance_geo] metadata_backend is not sql: this command applies '
+            "only to Glance's own SQL database"
         )
     if not on_cockroachdb(conf):
         raise errors.ConfigurationInvalid(
-            '[database] connection is no cockroachdb:// URL: use '
+            '[database] connection is not a cockroachdb:// URL: use '
             'glance-manage for other databases'
         )
     from glance.db.sqlalchemy import api

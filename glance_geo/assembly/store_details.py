@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lets ``/v2/info/stores/detail`` answer where a store is one of ours.
+"""Makes ``/v2/info/stores/detail`` work with geo and IPFS stores.
 
-Glance can describe the drivers of glance_store, and fails for all stores if
-one has another driver: nothing that the driver does is asked for.
+Glance can describe only the drivers that ship with glance_store. It has no
+hook for other drivers, and fails the entire request if one is enabled.
 """
 
 from __future__ import annotations
@@ -13,30 +13,35 @@ from typing import Any
 from oslo_config import cfg
 
 _SERVICE = 'glance.common.wsgi_app'
-"""Only glance-api has this module; it makes the controller after it has asked
-for the data API."""
+"""Only glance-api loads this module. It creates the controller after it has
+requested the data API.
+"""
 
 
 def install() -> None:
-    """Have this process, if it is a glance-api, describe our stores too; may
-    be repeated."""
+    """Patch Glance's store discovery to describe geo and IPFS stores.
+
+    Does nothing outside glance-api. Safe to call again.
+    """
     if _SERVICE not in sys.modules:
         return
     from glance.api.v2 import discovery
 
     if discovery.InfoController.__module__ != __name__:
-        discovery.InfoController = _with_ours(discovery.InfoController)
+        discovery.InfoController = _extend_controller(discovery.InfoController)
 
 
-def _with_ours(stock: Any) -> Any:
-    """Return Glance's controller, which asks drivers of ours themselves."""
+def _extend_controller(stock: Any) -> Any:
+    """Return a subclass of Glance's controller that gets the details of geo
+    and IPFS stores from their drivers.
+    """
     import glance_store
 
     def driver(store: dict[str, Any]) -> Any:
         return glance_store.get_store_from_store_identifier(store['id'])
 
     class Known(stock):  # type: ignore[misc]
-        """Has the stores that Glance can describe."""
+        """Lists only the stores that Glance itself can describe."""
 
         def get_stores(self, req: Any) -> dict[str, Any]:
             return {
@@ -49,7 +54,7 @@ def _with_ours(stock: Any) -> Any:
 
     class InfoController(stock):  # type: ignore[misc]
         def get_stores_detail(self, req: Any) -> dict[str, Any]:
-            # First: it looks whether the caller may know.
+            # Call Glance first, because it enforces the access policy.
             known = {
                 store['id']: store
                 for store in Known(self.policy).get_stores_detail(req)[

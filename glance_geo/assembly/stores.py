@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Opens the node's chunk store, and says where images may be stored and
-read."""
+"""Opens the node's chunk store, and enforces placement on reads and uploads."""
 
 from __future__ import annotations
 
@@ -24,8 +23,12 @@ if TYPE_CHECKING:
 
 
 def location_metadata(conf: cfg.ConfigOpts) -> dict[str, str]:
-    """Return the metadata of a new location. It names the site where no record
-    does: in Glance's own database."""
+    """Return the metadata to store with a new image location.
+
+    With ``metadata_backend = sql`` it names this site, because Glance's
+    database does not record where an image was uploaded. Otherwise it is
+    empty.
+    """
     registration.register(conf)
     group = conf[options.GROUP]
     if group.metadata_backend != options.SQL:
@@ -34,15 +37,16 @@ def location_metadata(conf: cfg.ConfigOpts) -> dict[str, str]:
 
 
 def chunk_store(conf: cfg.ConfigOpts) -> ChunkStore:
-    """Open the node's chunk store.
+    """Open this node's chunk store, which holds image data on the local disk.
 
-    :raises ConfigurationInvalid, StoreUnusable: naming what is wrong
+    :raises ConfigurationInvalid: no geo store is configured
+    :raises StoreUnusable: the store's directory cannot be used
     """
     from glance_geo.store.chunks.chunkstore import ChunkStore
 
-    name, folder = store_options.store_directory(conf)
+    name, directory = store_options.store_directory(conf)
     return ChunkStore(
-        folder,
+        directory,
         store_options.store_owner(conf, name),
         **store_options.store_limits(conf, name),
     )
@@ -51,12 +55,14 @@ def chunk_store(conf: cfg.ConfigOpts) -> ChunkStore:
 def dedup_project(
     conf: cfg.ConfigOpts, store: str, image: str, context: Any = None
 ) -> str:
-    """Return the project among whose chunks an image's are stored.
+    """Return the ID of the project within which an image's data is
+    deduplicated.
 
-    '' for what all projects share: public images, and with
-    ``geo_dedup_scope = site`` all.
+    '' is the scope that all projects share. It applies to public images, and
+    to all images if ``geo_dedup_scope = site``.
 
-    :param context: says whose an image is that metadata does not know
+    :param context: request context, whose project is used if the metadata has
+        no record of the image
     """
     from glance_geo.core.images.image_info import (
         chunk_project,
@@ -77,7 +83,9 @@ def dedup_project(
 
 
 def local_chunks(conf: cfg.ConfigOpts) -> LocalChunks:
-    """Open the node's chunk store, or what stands in where it has none."""
+    """Open this node's chunk store, or return an empty placeholder if the node
+    has only an IPFS store.
+    """
     if store_options.geo_store(conf) is None and store_options.ipfs_store(
         conf
     ):
@@ -101,30 +109,39 @@ def _known_images(
     from glance_geo.core.images.image_info import read_image_info
 
     try:
-        known = records(conf)
+        record_store = records(conf)
     except errors.ConfigurationInvalid:
         return
 
     def candidates() -> Iterator[Record]:
-        if record := known.get('image', image):
+        if record := record_store.get('image', image):
             yield record
         yield from (
-            each for each in known.images_of(image) if each.id != image
+            other
+            for other in record_store.images_of(image)
+            if other.id != image
         )
 
-    for bits in map(read_image_info, candidates()):
-        yield bits, Placement(known, bits, include_prefetch=False)
+    for image_info in map(read_image_info, candidates()):
+        yield (
+            image_info,
+            Placement(record_store, image_info, include_prefetch=False),
+        )
 
 
 def check_placement(conf: cfg.ConfigOpts, image: str, cid: str) -> None:
-    """Refuse to read a file of IPFS that placement keeps from this site.
+    """Check that the placement policy allows this site to read an image from
+    IPFS.
 
-    :raises BitsElsewhere: saying why
+    :param cid: the IPFS content ID of the image's file
+    :raises BitsElsewhere: the policy excludes this site
     """
     site = conf[options.GROUP].site_name
-    for bits, placement in _known_images(conf, image):
+    for image_info, placement in _known_images(conf, image):
         decision = placement.at(site)
-        if not decision.allowed and any(its.cid == cid for its in bits.files):
+        if not decision.allowed and any(
+            file.cid == cid for file in image_info.files
+        ):
             raise user_messages.read_forbidden_error(
                 image, site, decision.reason
             )
@@ -137,8 +154,8 @@ def check_read_zone(conf: cfg.ConfigOpts, image: str, manifest: bytes) -> None:
     :raises BitsElsewhere: the site is outside the zones
     """
     site = conf[options.GROUP].site_name
-    for bits, placement in _known_images(conf, image):
-        if bits.ready and manifest in bits.manifests:
+    for image_info, placement in _known_images(conf, image):
+        if image_info.ready and manifest in image_info.manifests:
             if placement.is_in_zones(site):
                 return
             raise user_messages.read_forbidden_error(
@@ -153,30 +170,30 @@ def check_upload_zone(conf: cfg.ConfigOpts, image: str) -> None:
 
     :raises BitsElsewhere: the site is outside the zones
     """
-    for bits, placement in _known_images(conf, image):
-        if bits.image == image:
+    for image_info, placement in _known_images(conf, image):
+        if image_info.image == image:
             placement.check_upload(conf[options.GROUP].site_name)
             return
 
 
-def is_local(conf: cfg.ConfigOpts, bits: ImageInfo) -> bool:
+def is_local(conf: cfg.ConfigOpts, image_info: ImageInfo) -> bool:
     """Return True if this node has all data of an image in one store."""
-    if bits.manifests and store_options.geo_store(conf) is not None:
+    if image_info.manifests and store_options.geo_store(conf) is not None:
         with contextlib.closing(chunk_store(conf)) as chunks:
-            for manifest in bits.manifests:
-                here, total, _ = chunks.view(
-                    bits.names, manifest
+            for manifest in image_info.manifests:
+                present, total, _ = chunks.view(
+                    image_info.names, manifest
                 ).chunk_counts()
-                if here == total > 0:
+                if present == total > 0:
                     return True
     ipfs_store = store_options.ipfs_store(conf)
-    if not bits.files or ipfs_store is None:
+    if not image_info.files or ipfs_store is None:
         return False
     from glance_geo.assembly import ipfs
     from glance_geo.store.ipfs.pins import PinReferences
 
-    cids = {file.cid for file in bits.files}
+    cids = {file.cid for file in image_info.files}
     return any(
-        pin.image in bits.names and pin.cid in cids
+        pin.image in image_info.names and pin.cid in cids
         for pin in PinReferences(ipfs.node(conf, ipfs_store), ipfs_store).all()
     )

@@ -107,7 +107,10 @@ class StoreAdopt(output.Lister):
         from glance_geo.assembly import adoption
 
         progress, dry_run = ProgressBars(in_bytes=True), parsed_args.dry_run
-        with adoption.opened(conf, parsed_args.store) as (copier, deleter):
+        with adoption.open_adoption(conf, parsed_args.store) as (
+            copier,
+            deleter,
+        ):
             if parsed_args.database:
                 yield from self._migrate(conf, parsed_args.database)
             # Names can be resolved only after the metadata has been migrated.

@@ -243,7 +243,7 @@ class BackupRestore(_BackupCommand):
             directory, not parsed_args.no_metadata, parsed_args.data == 'packs'
         )
         if not parsed_args.dry_run:
-            local.refuse_running_agent(conf)
+            local.require_agent_stopped(conf)
         backups.verify(directory, backup, ProgressBars(in_bytes=True))
         node = _make_restore_target(conf, backup)
         with (
@@ -313,7 +313,7 @@ def _make_restore_target(conf, backup):
         directory,
         owner,
         lambda: metadata.records(conf),
-        lambda: image_data.known(conf, store_name),
+        lambda: image_data.referenced_image_data(conf, store_name),
     )
 
 

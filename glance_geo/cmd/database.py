@@ -19,10 +19,10 @@ class DBSync(output.ShowOne):
         from glance_geo.operations import database
 
         conf = self.app.configuration()
-        with sql.opened(conf) as engine:
+        with sql.open_database(conf) as engine:
             # Create the agents' tables too, because the database user of the
             # agents is not allowed to create tables.
-            metadata.sql_records_tables(conf)
+            metadata.create_sql_record_tables(conf)
             revisions = database.upgrade(engine, self.report)
         return ('Revisions',), (list(revisions),)
 
@@ -39,7 +39,7 @@ class DBVersion(output.ShowOne):
     def take_action(self, parsed_args):
         from glance_geo.operations import database
 
-        with sql.opened(self.app.configuration()):
+        with sql.open_database(self.app.configuration()):
             revisions = database.revisions()
         return zip(
             ('Current', ', '.join(revisions.present) or 'none'),
@@ -61,7 +61,7 @@ class DBCheck(output.Lister):
     def take_action(self, parsed_args):
         from glance_geo.operations import database
 
-        with sql.opened(self.app.configuration()) as engine:
+        with sql.open_database(self.app.configuration()) as engine:
             findings = database.check(engine)
         if any(finding.advice for finding in findings):
             self.exit_code = 2
@@ -119,7 +119,7 @@ class DBLocalityPlan(_LocalityCommand):
 
         text = parsed_args.regions
         regions = None if text is None else list(filter(None, text.split(',')))
-        with sql.opened(self.app.configuration()) as engine:
+        with sql.open_database(self.app.configuration()) as engine:
             steps = database.plan(
                 engine, parsed_args.primary, parsed_args.near, regions
             )
@@ -142,7 +142,7 @@ class DBLocalityApply(_LocalityCommand):
     def take_action(self, parsed_args):
         from glance_geo.operations import database
 
-        with sql.opened(self.app.configuration()) as engine:
+        with sql.open_database(self.app.configuration()) as engine:
             steps = database.plan(
                 engine, parsed_args.primary, parsed_args.near
             )

@@ -100,7 +100,7 @@ class SiteJoin(output.ShowOne):
 
     def take_action(self, parsed_args):
         conf, text = self.app.configuration(), parsed_args.token
-        local.refuse_running_agent(conf)
+        local.require_agent_stopped(conf)
         token = join.accept(
             sys.stdin.read() if text == '-' else text,
             conf[options.GROUP].site_name,

@@ -221,7 +221,7 @@ class SiteBootstrap(output.ShowOne):
 
     def take_action(self, parsed_args):
         conf, source = self.app.configuration(), parsed_args.source
-        local.refuse_running_agent(conf)
+        local.require_agent_stopped(conf)
         records, peer = metadata.records(conf), agent.peer(conf, source)
         result = sites.bootstrap_from(
             records, peer, parsed_args.export, ProgressBars()

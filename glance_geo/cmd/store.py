@@ -184,7 +184,7 @@ class StoreCheck(output.Lister):
             stores.chunk_store(conf),
             fraction,
             seed,
-            image_data.expected(conf),
+            image_data.expected_replicas(conf),
             local.local_agent(conf) if parsed_args.repair else None,
             ProgressBars(),
         )
@@ -214,13 +214,13 @@ class StoreRebuildIndex(output.ShowOne):
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
-        local.refuse_running_agent(conf)
+        local.require_agent_stopped(conf)
         store_name, directory = store_options.store_directory(conf)
         owner = store_options.store_owner(conf, store_name)
         result = operations.rebuild_index(
             directory,
             owner,
-            image_data.known(conf, store_name),
+            image_data.referenced_image_data(conf, store_name),
             ProgressBars(),
         )
         if result.unknown:

@@ -92,7 +92,7 @@ def test_a_newer_glance_starts_and_what_it_asks_for_is_named(run, tmp_path):
 
 
 def test_nothing_lacks_for_the_installed_glance():
-    assert glance.lacking(api.load('memory://')) == []
+    assert glance.missing_calls(api.load('memory://')) == []
     assert {'image_get', 'image_create', 'metadef_tag_create'} < {
-        *glance.lacking(object())
+        *glance.missing_calls(object())
     }

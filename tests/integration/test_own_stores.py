@@ -224,7 +224,7 @@ def test_what_freeing_takes_for_freed(monkeypatch):
     import glance_store
     from oslo_config import cfg
 
-    from glance_geo.assembly.site_local_stores import freeing
+    from glance_geo.assembly.site_local_stores import location_deleter
 
     conf = cfg.ConfigOpts()
     conf.register_opts(
@@ -233,7 +233,7 @@ def test_what_freeing_takes_for_freed(monkeypatch):
     conf([])
     monkeypatch.setattr(glance_store, 'register_store_opts', lambda conf: 0)
     monkeypatch.setattr(glance_store, 'create_multi_stores', lambda conf: 0)
-    free = freeing(conf)
+    free = location_deleter(conf)
     for error, freed in (
         (exceptions.NotFound(image='x'), True),
         (exceptions.StoreDeleteNotSupported(), True),
@@ -268,16 +268,16 @@ def test_how_glance_is_asked_to_copy_an_image(monkeypatch):
             )
         ]
     )
-    copy = edge.copying(conf)
+    copy = edge.image_copier(conf)
     conf([])
     # Glance can only read what is on the web.
     assert edge.names(conf) == {'ceph'}
     conf.register_opt(cfg.StrOpt('geo_materialize'), 'glance_geo')
     conf.set_override('geo_materialize', 'ceph', 'glance_geo')
-    assert edge.usual(conf) == 'ceph'
+    assert edge.default_store(conf) == 'ceph'
     conf.set_override('geo_materialize', 'web', 'glance_geo')
     with pytest.raises(errors.ConfigurationInvalid, match='has ceph that'):
-        edge.usual(conf)
+        edge.default_store(conf)
     with pytest.raises(errors.Unreachable, match='worker_self_reference_url'):
         copy(ID, 'ceph')
     conf.set_override('worker_self_reference_url', 'http://here/')

@@ -32,7 +32,9 @@ def rebuild(store):
     """Make the index anew; return what is kept, after a collection."""
     store.close()
     store.directory.index.unlink()
-    stores.rebuild_index(str(store.path), '', image_data.known(CONF, 'geo'))
+    stores.rebuild_index(
+        str(store.path), '', image_data.referenced_image_data(CONF, 'geo')
+    )
     again = ChunkStore(store.path)
     again.collect()
     return again
