@@ -108,7 +108,7 @@ def test_p1_a_setting_that_is_changed_later_stops_writes_and_no_reads(
     redis, name, value, monkeypatch
 ):
     monkeypatch.setattr(durability, 'CHECK_SECONDS', 0.05)
-    monkeypatch.setattr(durability, '_AGAIN_SECONDS', 0.05)
+    monkeypatch.setattr(durability, '_RECHECK_SECONDS', 0.05)
     data_api = api.load(with_options(redis, f'prefix=later-{name}{value}'))
     data_api.image_create(ADMIN, image(1))
     numbers = iter(range(2, 1_000_000))

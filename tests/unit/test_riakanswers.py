@@ -4,7 +4,7 @@
 import pytest
 
 from glance_geo.db.backends.riak import client_import
-from glance_geo.db.backends.riak.responses import Answer
+from glance_geo.db.backends.riak.responses import RiakResponse
 
 riak = client_import.load()
 
@@ -53,7 +53,7 @@ def test_answers_are_read_as_by_the_clients_own_reader(name, decode, rng):
     kind = getattr(riak.pb.riak_kv_pb2, name)
     for _ in range(50):
         text = some(rng, kind).SerializeToString()
-        assert read(Answer, text, decode) == read(kind, text, decode)
+        assert read(RiakResponse, text, decode) == read(kind, text, decode)
 
 
 def test_an_answer_that_is_cut_short_is_none(rng):
@@ -61,4 +61,4 @@ def test_an_answer_that_is_cut_short_is_none(rng):
     text.content.add(value=b'x' * 100)
     text = text.SerializeToString()
     with pytest.raises((ValueError, IndexError)):
-        Answer().ParseFromString(text[:-3])
+        RiakResponse().ParseFromString(text[:-3])

@@ -19,22 +19,24 @@ from glance_geo.core.interfaces.backend import MetadataBackend
 NAMESPACE = 'glance_geo.metadata_backends'
 
 
-@functools.cache  # it looks through all packages that are installed
-def _known() -> dict[str, metadata.EntryPoint]:
+@functools.cache  # scanning all installed packages is slow
+def _entry_points() -> dict[str, metadata.EntryPoint]:
     return {
         point.name: point for point in metadata.entry_points(group=NAMESPACE)
     }
 
 
 def open_backend(url: str, **requirements: Any) -> MetadataBackend:
-    """Open the engine at a URL.
+    """Open the metadata backend that the scheme of ``url`` selects.
 
-    :param requirements: ``node``: the name of the node that opens it;
-        ``read_only``: it is there, and nothing is made or written
-    :raises ConfigurationInvalid: unknown scheme, or the engine refuses
+    :param requirements: ``node`` is the name of the calling node;
+        ``read_only`` opens an existing database without creating or writing
+        anything
+    :raises ConfigurationInvalid: the scheme is unknown, its client library is
+        missing, or the backend rejects the URL or the database
     """
     scheme = urlsplit(url).scheme
-    names = _known()
+    names = _entry_points()
     if scheme not in names:
         raise errors.ConfigurationInvalid(
             f'metadata_backend: unknown scheme {scheme!r}; use one of '

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata in this process's memory: for tests, and to read how little an
-engine must do."""
+"""In-memory metadata backend, for tests and as a minimal reference
+implementation.
+"""
 
 import bisect
 import itertools
@@ -24,7 +25,9 @@ from glance_geo.core.interfaces.backend import (
 
 
 class MemoryBackend(MetadataBackend):
-    """A dictionary and sorted lists under one lock."""
+    """Non-durable metadata backend that keeps entries in a dictionary and
+    indexes in sorted lists, under one lock.
+    """
 
     traits = frozenset((Trait.COMPARE_AND_SET, Trait.CHANGE_FEED))
 
@@ -131,8 +134,8 @@ class MemoryBackend(MetadataBackend):
             low = max(low, high - range.limit)
         elif range.limit is not None:
             high = min(high, low + range.limit)
-        found = positions[low:high]
-        return found[::-1] if range.reverse else found
+        selected = positions[low:high]
+        return selected[::-1] if range.reverse else selected
 
     def indexes(self, prefix: str) -> list[str]:
         with self._lock:
@@ -144,17 +147,17 @@ class MemoryBackend(MetadataBackend):
 
     def entries(self) -> Iterator[tuple[str, Entry]]:
         with self._lock:
-            found = list(self._entries.items())
-        yield from found
+            snapshot = list(self._entries.items())
+        yield from snapshot
 
     def postings(self) -> Iterator[tuple[str, bytes, str]]:
         with self._lock:
-            found = [
+            snapshot = [
                 (index, term, key)
                 for index, positions in self._indexes.items()
                 for term, key in positions
             ]
-        yield from found
+        yield from snapshot
 
     def repair(self, repair: Repair) -> bool:
         with self._lock:
@@ -179,8 +182,8 @@ class MemoryBackend(MetadataBackend):
         deadline = time.monotonic() + timeout
         with self._lock:
             while self._number <= number:
-                left = deadline - time.monotonic()
-                if left <= 0 or not self._lock.wait(left):
+                remaining = deadline - time.monotonic()
+                if remaining <= 0 or not self._lock.wait(remaining):
                     break
             return self._number
 
@@ -189,5 +192,5 @@ class MemoryBackend(MetadataBackend):
 
 
 def open_backend(url: str, **requirements: Any) -> MemoryBackend:
-    """Open a new, empty engine; every call gives another one."""
+    """Return a new, empty in-memory backend. The arguments are ignored."""
     return MemoryBackend()

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata in tables of a CockroachDB, over SQLAlchemy Core.
+"""Metadata backend for CockroachDB, built on SQLAlchemy Core.
 
-- ``engine`` on ``transactions``, which are made again when they lose against
-  others; ``tables``: three, beside Glance's own
-- ``ranges``: the index, read; ``writes``: what a put does in its transaction
+- ``backend``: the backend class
+- ``transactions``: runs transactions and retries them after conflicts
+- ``tables``: the three tables
+- ``ranges``: index range queries
+- ``writes``: the statements of each write transaction
 """

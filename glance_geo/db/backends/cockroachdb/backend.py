@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata in tables of a CockroachDB, over SQLAlchemy Core.
+"""Metadata backend for CockroachDB, built on SQLAlchemy Core.
 
-Three tables beside Glance's own. A put is one serializable transaction, made
-again when it lost against another, and certain of its commit
-(``glance_geo.db.cockroachdb``); reads are one statement each.
+It uses three tables, which can share a database with Glance's tables. Each put
+is one serializable transaction that is retried after a conflict.
+``glance_geo.db.cockroachdb`` resolves commits with an unknown outcome. Each
+read is a single statement.
 """
 
 import time
@@ -42,9 +43,10 @@ _POLL_SECONDS = 0.5
 
 
 class CockroachDBBackend(MetadataBackend):
-    """Three tables of a database.
+    """Stores metadata entries and their index in CockroachDB tables.
 
-    :param url: SQLAlchemy's, of the ``cockroachdb`` dialect
+    :param url: SQLAlchemy URL with the ``cockroachdb`` dialect
+    :param read_only: require existing tables instead of creating them
     """
 
     traits = frozenset(
@@ -64,7 +66,8 @@ class CockroachDBBackend(MetadataBackend):
                 self._create()
             elif not tables.exist(self._transactions.engine):
                 raise errors.ConfigurationInvalid(
-                    f'metadata_backend: {url.database} holds no records'
+                    f'metadata_backend: database {url.database} contains no '
+                    'glance_geo metadata; check the URL'
                 )
         except (sa.exc.SQLAlchemyError, DBError) as error:
             raise errors.ConfigurationInvalid(
@@ -103,7 +106,7 @@ class CockroachDBBackend(MetadataBackend):
 
     # -- reading ----------------------------------------------------------
     def get_many(self, keys: Sequence[str]) -> dict[str, Entry]:
-        found: dict[str, Entry] = {}
+        entries: dict[str, Entry] = {}
         for start in range(0, len(keys), _KEYS_PER_QUERY):
             rows = self._transactions.query(
                 sa.select(
@@ -115,11 +118,11 @@ class CockroachDBBackend(MetadataBackend):
                     ENTRIES.c.key.in_(keys[start : start + _KEYS_PER_QUERY])
                 )
             )
-            found |= {
+            entries |= {
                 row.key: Entry((row.value,), row.stamp, row.revision)
                 for row in rows
             }
-        return found
+        return entries
 
     def scan_and_get(
         self, ranges: Sequence[Range], keys: Sequence[str] = ()
@@ -131,8 +134,8 @@ class CockroachDBBackend(MetadataBackend):
         )
         return (
             [
-                [(row.term, row.key) for row in its]
-                for its in by_range(ranges, rows)
+                [(row.term, row.key) for row in range_rows]
+                for range_rows in by_range(ranges, rows)
             ],
             self.get_many(keys) if keys else {},
         )
@@ -142,11 +145,11 @@ class CockroachDBBackend(MetadataBackend):
     ) -> list[list[tuple[bytes, str, Entry]]]:
         if not ranges:
             return []
-        found = positions(ranges)
+        subquery = positions(ranges)
         rows = self._transactions.query(
             sa.select(
-                found, ENTRIES.c.value, ENTRIES.c.stamp, ENTRIES.c.revision
-            ).join(ENTRIES, ENTRIES.c.key == found.c.key)
+                subquery, ENTRIES.c.value, ENTRIES.c.stamp, ENTRIES.c.revision
+            ).join(ENTRIES, ENTRIES.c.key == subquery.c.key)
         )
         return [
             [
@@ -155,9 +158,9 @@ class CockroachDBBackend(MetadataBackend):
                     row.key,
                     Entry((row.value,), row.stamp, row.revision),
                 )
-                for row in its
+                for row in range_rows
             ]
-            for its in by_range(ranges, rows)
+            for range_rows in by_range(ranges, rows)
         ]
 
     def indexes(self, prefix: str) -> list[str]:
@@ -168,7 +171,7 @@ class CockroachDBBackend(MetadataBackend):
             )
         ]
 
-    # -- the index and the entries, held against each other ---------------
+    # -- index consistency checks --
     def entries(self) -> Iterator[tuple[str, Entry]]:
         query = sa.select(
             ENTRIES.c.key, ENTRIES.c.value, ENTRIES.c.stamp, ENTRIES.c.revision
@@ -190,7 +193,9 @@ class CockroachDBBackend(MetadataBackend):
     def _paged(
         self, query: Any, order: Sequence[Any], size: int
     ) -> Iterator[Any]:
-        """Yield rows, which begin with what they are ordered by."""
+        """Yield a query's rows page by page; the ``order`` columns must come
+        first.
+        """
         part = query
         while True:
             page = self._transactions.query(part.limit(size))
@@ -213,7 +218,7 @@ class CockroachDBBackend(MetadataBackend):
         return self._transactions.query(sa.select(NUMBERS.c.put))[0][0]
 
     def wait(self, number: int, timeout: float) -> int:
-        # Changefeeds need a licence; one row of the nearest node does not.
+        # Poll one row, because changefeeds require a CockroachDB licence.
         deadline = time.monotonic() + timeout
         while True:
             last = self.last_number()
@@ -233,10 +238,10 @@ class CockroachDBBackend(MetadataBackend):
         numbered: bool = False,
         generation: str | None = None,
     ) -> PutResult:
-        wanted = list(terms)
+        term_list = list(terms)
         return self._transactions.run(
             lambda connection: writes.put(
-                connection, key, value, token, wanted, numbered, generation
+                connection, key, value, token, term_list, numbered, generation
             )
         )
 

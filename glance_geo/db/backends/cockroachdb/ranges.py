@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ranges of the index, several in one query."""
+"""Reads several index ranges with one SQL query."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -20,34 +20,41 @@ SELECT idx FROM (WITH RECURSIVE found(idx) AS (
     SELECT idx FROM found WHERE idx < :stop) AS its""")
 
 
-def _range(number: int, wanted: Range) -> Any:
+def _range(number: int, index_range: Range) -> Any:
     query = sa.select(
         sa.literal(number).label('place'), TERMS.c.term, TERMS.c.key
-    ).where(TERMS.c.idx == wanted.index)
-    if wanted.start is not None:
-        query = query.where(TERMS.c.term >= wanted.start)
-    if wanted.stop is not None:
-        query = query.where(TERMS.c.term < wanted.stop)
-    order = sa.desc if wanted.reverse else sa.asc
+    ).where(TERMS.c.idx == index_range.index)
+    if index_range.start is not None:
+        query = query.where(TERMS.c.term >= index_range.start)
+    if index_range.stop is not None:
+        query = query.where(TERMS.c.term < index_range.stop)
+    order = sa.desc if index_range.reverse else sa.asc
     query = query.order_by(order(TERMS.c.term), order(TERMS.c.key))
-    return query if wanted.limit is None else query.limit(wanted.limit)
+    return (
+        query if index_range.limit is None else query.limit(index_range.limit)
+    )
 
 
 def positions(ranges: Sequence[Range]) -> Any:
-    """Return one query for all the ranges."""
+    """Return a subquery that selects (place, term, key) from all index ranges.
+
+    ``place`` is the position in ``ranges`` of the range that a row belongs to.
+    """
     return sa.union_all(
         *(
-            _range(number, wanted).subquery().select()
-            for number, wanted in enumerate(ranges)
+            _range(number, index_range).subquery().select()
+            for number, index_range in enumerate(ranges)
         )
     ).subquery()
 
 
 def by_range(ranges: Sequence[Range], rows: Iterable[Any]) -> list[list[Any]]:
-    """Return the rows of each range, in its order."""
-    found: list[list[Any]] = [[] for _ in ranges]
+    """Split the rows of a ``positions`` query into one sorted list per range."""
+    groups: list[list[Any]] = [[] for _ in ranges]
     for row in rows:
-        found[row.place].append(row)
-    for wanted, its in zip(ranges, found, strict=True):
-        its.sort(key=lambda row: (row.term, row.key), reverse=wanted.reverse)
-    return found
+        groups[row.place].append(row)
+    for index_range, group in zip(ranges, groups, strict=True):
+        group.sort(
+            key=lambda row: (row.term, row.key), reverse=index_range.reverse
+        )
+    return groups

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The tables: entries, their index terms, and the numbers of puts."""
+"""Defines the tables for entries, index terms and the write counter."""
 
 import random
 import time
@@ -8,8 +8,8 @@ import sqlalchemy as sa
 
 from glance_geo.db.cockroachdb import call_context
 
-_BEGINNERS = 10
-_LONGEST_PAUSE = 1.0
+_CREATE_ATTEMPTS = 10
+_MAX_BACKOFF = 1.0
 
 _METADATA = sa.MetaData()
 ENTRIES = sa.Table(
@@ -38,16 +38,18 @@ NUMBERS = sa.Table(
 
 
 def exist(engine: sa.Engine) -> bool:
-    """Say whether the database has the tables."""
+    """Return True if the backend's tables exist in the database."""
     return sa.inspect(engine).has_table(NUMBERS.name)
 
 
 def create(engine: sa.Engine) -> None:
-    """Create the tables, unless they exist; several nodes may do so at once.
+    """Create the backend's tables if they are missing.
 
-    :raises DBAPIError: the database refuses, each time
+    Retries after an error, so several nodes can call this concurrently.
+
+    :raises DBAPIError: every attempt failed
     """
-    for attempt in range(_BEGINNERS):
+    for attempt in range(_CREATE_ATTEMPTS):
         if exist(engine):
             break
         try:
@@ -58,6 +60,6 @@ def create(engine: sa.Engine) -> None:
                 for table in (ENTRIES, TERMS, NUMBERS):
                     table.create(connection, checkfirst=False)
         except sa.exc.DBAPIError:
-            if attempt == _BEGINNERS - 1:
+            if attempt == _CREATE_ATTEMPTS - 1:
                 raise
-            time.sleep(random.random() * _LONGEST_PAUSE)
+            time.sleep(random.random() * _MAX_BACKOFF)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Transactions that are made again when they lose against others."""
+"""Runs CockroachDB transactions and retries them after conflicts."""
 
 import random
 import time
@@ -19,24 +19,27 @@ from glance_geo.db.cockroachdb import (
     plugin,
 )
 
-_LOST = ('40001', '40P01', '25006')
-_SECONDS = 15.0
-_FIRST_PAUSE, _LONGEST_PAUSE = 0.004, 1.0
+_RETRYABLE_STATES = ('40001', '40P01', '25006')
+_RETRY_SECONDS = 15.0
+_FIRST_BACKOFF, _MAX_BACKOFF = 0.004, 1.0
 _T = TypeVar('_T')
 
 
 def _connected(url: sa.URL) -> sa.Engine:
-    """Return a pool whose server is known: what SQLAlchemy asks a server
-    first must not fall into a scope of one statement."""
+    """Return an engine that has already connected once.
+
+    SQLAlchemy's initial queries must not run in a single-statement call
+    context.
+    """
     engine = sa.create_engine(plugin.with_plugin(url))
     with call_context.within(call_context.CallContext()), engine.connect():
         return engine
 
 
 class Transactions:
-    """One pool of connections per process.
+    """Runs transactions with retries, using one connection pool per process.
 
-    :param url: SQLAlchemy's, of the ``cockroachdb`` dialect
+    :param url: SQLAlchemy URL with the ``cockroachdb`` dialect
     """
 
     def __init__(self, url: sa.URL):
@@ -44,27 +47,30 @@ class Transactions:
 
     @property
     def engine(self) -> sa.Engine:
-        """SQLAlchemy's engine of this process."""
+        """The SQLAlchemy engine of the current process."""
         return self._engines.get()
 
     def run(self, work: Callable[[sa.Connection], _T]) -> _T:
-        """Run a transaction, again if it lost against another.
+        """Call ``work`` in a transaction and return its result.
 
-        :raises EngineUnavailable: the database does not answer, or others
-            always win
+        After a conflict or a lost connection, the transaction is retried with
+        exponential backoff for up to 15 seconds.
+
+        :raises BackendUnavailable: the retries timed out, or another database
+            error occurred
         """
-        deadline = time.monotonic() + _SECONDS
-        pause = _FIRST_PAUSE
+        deadline = time.monotonic() + _RETRY_SECONDS
+        backoff = _FIRST_BACKOFF
         while True:
             try:
                 with self.engine.begin() as connection:
                     return work(connection)
             except sa.exc.DBAPIError as error:
-                again = (
-                    error_translation.sqlstate(error) in _LOST
+                retryable = (
+                    error_translation.sqlstate(error) in _RETRYABLE_STATES
                     or error.connection_invalidated
                 )
-                if not again or time.monotonic() > deadline:
+                if not retryable or time.monotonic() > deadline:
                     events.emit(SQLEvent.FAILURE)
                     raise errors.BackendUnavailable(
                         error_translation.explain(error)
@@ -75,11 +81,13 @@ class Transactions:
                     error_translation.explain(error)
                 ) from error
             events.emit(SQLEvent.RETRY)
-            time.sleep(random.random() * pause)
-            pause = min(2 * pause, _LONGEST_PAUSE)
+            time.sleep(random.random() * backoff)
+            backoff = min(2 * backoff, _MAX_BACKOFF)
 
     def query(self, query: Any, arguments: Any = None) -> Sequence[Any]:
-        """Run one statement that reads; it needs no transaction."""
+        """Run one read-only statement and return all rows, retrying like
+        ``run``.
+        """
         single = call_context.CallContext(single=True)
         with call_context.within(single) as allowed:
 
@@ -90,6 +98,7 @@ class Transactions:
             return self.run(read)
 
     def close(self) -> None:
+        """Close this process's pooled connections."""
         engine = self._engines.peek()
         if engine is not None:
             engine.dispose()

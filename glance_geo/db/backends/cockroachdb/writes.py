@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a write does to the tables, within one transaction."""
+"""The SQL statements of each write, run in the caller's transaction."""
 
 import uuid
 from typing import Any
@@ -26,9 +26,10 @@ def put(
     numbered: bool,
     generation: str | None,
 ) -> PutResult:
-    """Store an entry with its terms; see ``MetadataEngine.put``.
+    """Store an entry and update its index terms; see ``MetadataBackend.put``.
 
-    :raises StaleToken: it was written since, or the database was put back
+    :raises StaleToken: the entry changed after ``token`` was read, or the
+        database's generation differs because it was restored
     """
     row = _locked(connection, key)
     if (row.revision if row else None) != token:
@@ -38,24 +39,24 @@ def put(
         number, present = _number(connection, numbered)
         if generation not in (None, present):
             raise errors.StaleToken(key)
-    wanted = {
+    new_terms = {
         (t.index, t.value + (b'%016x' % number if t.stamped else b''))
         for t in terms
     }
-    written = {
+    columns = {
         'value': value,
         'stamp': number,
         'revision': uuid.uuid4(),
-        'terms': msgpack.packb(sorted(wanted)),
+        'terms': msgpack.packb(sorted(new_terms)),
     }
     connection.execute(
         insert(ENTRIES)
-        .values(key=key, **written)
-        .on_conflict_do_update(index_elements=['key'], set_=written)
+        .values(key=key, **columns)
+        .on_conflict_do_update(index_elements=['key'], set_=columns)
     )
     present_terms = _unpacked(row.terms) if row else set()
-    _remove(connection, key, present_terms - wanted)
-    _add(connection, key, wanted - present_terms)
+    _remove(connection, key, present_terms - new_terms)
+    _add(connection, key, new_terms - present_terms)
     return PutResult(number)
 
 
@@ -105,10 +106,10 @@ def _add(
 
 
 def delete(connection: sa.Connection, key: str, token: Any) -> None:
-    """Remove an entry and its terms.
+    """Delete an entry and its index terms.
 
-    :param token: what the entry must have; None: any
-    :raises StaleToken: it has another
+    :param token: the revision that the entry must have; None for any
+    :raises StaleToken: the entry has another revision
     """
     row = _locked(connection, key)
     if token is not None and (row is None or row.revision != token):
@@ -119,7 +120,11 @@ def delete(connection: sa.Connection, key: str, token: Any) -> None:
 
 
 def repair_terms(connection: sa.Connection, repair: Repair) -> bool:
-    """Make an entry's terms what they should be; see ``MetadataEngine``."""
+    """Add an entry's missing index terms and remove its orphaned ones.
+
+    :returns: False, without changes, if the entry was modified after
+        ``repair`` was computed
+    """
     row = _locked(connection, repair.key)
     if (row.revision if row else None) != (
         repair.entry and repair.entry.token

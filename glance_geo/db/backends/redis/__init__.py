@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata in Redis: one server, Sentinel, or Cluster.
+"""Metadata backend for Redis: a single server, Sentinel or Cluster.
 
-- ``engine`` has ``runner`` run ``scripts`` on the server; ``layout``: its keys
-- ``address``: URLs, and the servers behind them; ``durability``: whether these
-  keep what they acknowledge
+- ``backend``: the backend class
+- ``scripts``: the Lua scripts; ``runner``: runs them on the current master
+- ``layout``: the encoding of keys, entries and indexes
+- ``address``: URL parsing and server discovery
+- ``durability``: checks that the servers persist acknowledged writes
 """

@@ -44,8 +44,7 @@ _OPTIONS = (
     'password_file',
 )
 _NODE_SECONDS = 1.0
-# Flags of a node that Sentinels, or the other nodes of a Cluster, know not to
-# answer.
+# Flags with which Sentinel or Cluster marks a node as unreachable.
 _DOWN = {
     's_down',
     'o_down',
@@ -55,7 +54,7 @@ _DOWN = {
     'handshake',
     'noaddr',
 }
-_TRUE = {
+_BOOLEANS = {
     'true': True,
     '1': True,
     'yes': True,
@@ -67,7 +66,10 @@ _TRUE = {
 
 @dataclasses.dataclass(frozen=True)
 class RedisAddress:
-    """Where a Redis is, and how to talk to it. Its text holds no secret."""
+    """The hosts, credentials and options of a parsed Redis URL.
+
+    ``str()`` and ``repr()`` omit passwords, so they are safe to log.
+    """
 
     form: str
     hosts: tuple[tuple[str, int], ...]
@@ -92,10 +94,10 @@ class RedisAddress:
 
     @property
     def options(self) -> dict[str, Any]:
-        """The client's options for a connection to a data server."""
-        # The client repeats commands by itself unless told not to: a put
-        # whose answer was lost must not be sent twice.
-        found: dict[str, Any] = {
+        """Keyword arguments for a redis-py connection to a data server."""
+        # Disable the client's automatic retries: a put whose response was lost
+        # must not be sent twice.
+        options: dict[str, Any] = {
             'username': self.username,
             'password': self.password,
             'socket_timeout': self.timeout,
@@ -109,33 +111,42 @@ class RedisAddress:
                 'cert_file': 'ssl_certfile',
                 'key_file': 'ssl_keyfile',
             }
-            found.update(
+            options.update(
                 {names[name]: path for name, path in self.files},
                 ssl=True,
                 ssl_cert_reqs='required',
             )
-        return found
+        return options
 
     def node(self, host: str, port: int) -> redis.Redis:
-        """Return a client of one server, which answers soon or not at all."""
-        soon = min(self.timeout, _NODE_SECONDS)
+        """Return a client for one Redis server, with a timeout of at most 1
+        second.
+        """
+        timeout = min(self.timeout, _NODE_SECONDS)
         return redis.Redis(
             host=host,
             port=port,
             db=self.database,
             **{
                 **self.options,
-                'socket_timeout': soon,
-                'socket_connect_timeout': soon,
+                'socket_timeout': timeout,
+                'socket_connect_timeout': timeout,
             },
         )
 
     def connect(self) -> RedisServers:
+        """Return the object that locates the master for this deployment type:
+        single server, Sentinel or Cluster.
+        """
         return _FORMS[self.form](self)
 
 
 class RedisServers:
-    """Finds the server that has the data: here, always the same one."""
+    """Provides connections to the Redis master.
+
+    This base class handles a single fixed server. Subclasses discover the
+    master through Sentinel or Cluster.
+    """
 
     def __init__(self, address: RedisAddress):
         ((host, port),) = address.hosts
@@ -144,33 +155,36 @@ class RedisServers:
         )
 
     def server(self) -> Any:
-        """Return a client of the server that takes writes now."""
+        """Return a redis-py client for the current master."""
         return self._server
 
-    def where(self) -> str:
-        """Return the address of the server that was asked last."""
-        its = self._server.connection_pool.connection_kwargs
-        return f'{its["host"]}:{its["port"]}'
+    def master_address(self) -> str:
+        """Return ``host:port`` of the most recently used master."""
+        kwargs = self._server.connection_pool.connection_kwargs
+        return f'{kwargs["host"]}:{kwargs["port"]}'
 
-    def others(self, client: Any) -> list[tuple[str, int]]:
-        """Return the servers that have the data too, or may come to have it:
-        replicas, and the other nodes of a Cluster; but for those known to be
-        down.
+    def other_servers(self, client: Any) -> list[tuple[str, int]]:
+        """Return (host, port) of the other servers that could become the
+        master.
 
-        :param client: of the server that takes writes now
-        :raises RedisError: who knows them does not answer
+        These are the replicas and the other nodes of a Cluster, except those
+        known to be down.
+
+        :param client: a client for the current master
+        :raises RedisError: the topology cannot be queried
         """
         return []
 
-    def lost(self, error: Exception) -> None:
-        """Note that the server did not answer, or is not the one."""
+    def invalidate(self, error: Exception) -> None:
+        """Discard cached connection state after the master failed or changed."""
 
     def close(self) -> None:
+        """Close all connections."""
         self._server.close()
 
 
 class SentinelServers(RedisServers):
-    """Asks Sentinels who the master is, whenever a connection is made."""
+    """Discovers the Redis master through Sentinel for every new connection."""
 
     def __init__(self, address: RedisAddress):
         sentinel_options = {
@@ -187,18 +201,18 @@ class SentinelServers(RedisServers):
             address.master, db=address.database, **address.options
         )
 
-    def where(self) -> str:
+    def master_address(self) -> str:
         pool: Any = self._server.connection_pool
         host, port = pool.master_address or ('?', '?')
         return f'{host}:{port}'
 
-    def others(self, client: Any) -> list[tuple[str, int]]:
+    def other_servers(self, client: Any) -> list[tuple[str, int]]:
         for sentinel in self._sentinel.sentinels:
             try:
                 return [
-                    (its['ip'], its['port'])
-                    for its in sentinel.sentinel_slaves(self._master)
-                    if not _DOWN & set(its['flags'].split(','))
+                    (replica['ip'], replica['port'])
+                    for replica in sentinel.sentinel_slaves(self._master)
+                    if not _DOWN & set(replica['flags'].split(','))
                 ]
             except (
                 redis.exceptions.ConnectionError,
@@ -207,7 +221,7 @@ class SentinelServers(RedisServers):
                 continue
         return []
 
-    def lost(self, error: Exception) -> None:
+    def invalidate(self, error: Exception) -> None:
         self._server.connection_pool.disconnect(inuse_connections=False)
 
     def close(self) -> None:
@@ -217,7 +231,9 @@ class SentinelServers(RedisServers):
 
 
 class ClusterServers(RedisServers):
-    """Knows which node of a Cluster has the slot of our keys."""
+    """Locates the Redis Cluster node that owns the hash slot of the backend's
+    keys.
+    """
 
     def __init__(self, address: RedisAddress):
         self._address = address
@@ -235,22 +251,22 @@ class ClusterServers(RedisServers):
         node = self._cluster.get_node_from_key(f'{{{self._address.prefix}}}')
         return self._cluster.get_redis_connection(node)
 
-    def where(self) -> str:
+    def master_address(self) -> str:
         node = self._cluster and self._cluster.get_node_from_key(
             f'{{{self._address.prefix}}}'
         )
         return node.name if node else '?'
 
-    def others(self, client: Any) -> list[tuple[str, int]]:
-        found = []
-        for name, its in client.cluster('NODES').items():
-            if not ({'myself', *_DOWN} & set(its['flags'].split(','))):
+    def other_servers(self, client: Any) -> list[tuple[str, int]]:
+        addresses = []
+        for name, node in client.cluster('NODES').items():
+            if not ({'myself', *_DOWN} & set(node['flags'].split(','))):
                 host, _, port = name.rpartition(':')
-                found.append((host, int(port)))
-        return found
+                addresses.append((host, int(port)))
+        return addresses
 
-    def lost(self, error: Exception) -> None:
-        # Learn anew who has the slot: from any node that still answers.
+    def invalidate(self, error: Exception) -> None:
+        # Reconnect on next use, to rediscover the owner of the slot.
         self.close()
 
     def close(self) -> None:
@@ -271,35 +287,39 @@ def _invalid(text: str) -> errors.ConfigurationInvalid:
 
 
 def _hosts(text: str, port: int) -> tuple[tuple[str, int], ...]:
-    found = []
+    hosts = []
     for part in text.split(','):
         try:
             parsed = urlsplit(f'//{part}')
             if not parsed.hostname:
                 raise ValueError
-            found.append((parsed.hostname, parsed.port or port))
+            hosts.append((parsed.hostname, parsed.port or port))
         except ValueError:
             raise _invalid(f'{part!r} is not host[:port]') from None
-    return tuple(found)
+    return tuple(hosts)
 
 
 def _secret(path: str) -> str:
     try:
         return Path(path).read_text().strip()
     except OSError as error:
-        raise _invalid(f'password file {path}: {error.strerror}') from error
+        raise _invalid(
+            f'cannot read the password file {path}: {error.strerror}'
+        ) from error
 
 
 def _flag(name: str, text: str) -> bool:
-    if text.lower() not in _TRUE:
+    if text.lower() not in _BOOLEANS:
         raise _invalid(f'{name}={text}: use true or false')
-    return _TRUE[text.lower()]
+    return _BOOLEANS[text.lower()]
 
 
 def _allowed(text: str) -> frozenset[str]:
-    """Return the names of the faults that are accepted."""
-    if text.lower() in _TRUE:
-        return durability.LAST_WRITES if _TRUE[text.lower()] else frozenset()
+    """Parse ``allow_nondurable`` into the names of the checks that may fail."""
+    if text.lower() in _BOOLEANS:
+        return (
+            durability.LAST_WRITES if _BOOLEANS[text.lower()] else frozenset()
+        )
     names = frozenset(filter(None, text.split(',')))
     unknown = sorted(names - set(durability.ALLOWABLE))
     if unknown:
@@ -307,7 +327,7 @@ def _allowed(text: str) -> frozenset[str]:
             f'allow_nondurable={unknown[0]}: name what to accept, '
             'of '
             + ', '.join(durability.ALLOWABLE)
-            + '; true: all but maxmemory-policy'
+            + ', or true for all except maxmemory-policy'
         )
     return names
 
@@ -318,14 +338,17 @@ def _number(name: str, text: str, kind: type) -> Any:
         if value < 0:
             raise ValueError
     except ValueError:
-        raise _invalid(f'{name}={text}: use a number') from None
+        raise _invalid(
+            f'{name}={text}: use a number that is not negative'
+        ) from None
     return value
 
 
 def parse(url: str) -> RedisAddress:
-    """Return the address of a URL.
+    """Parse a ``redis://``, ``redis+sentinel://`` or ``redis+cluster://`` URL.
 
-    :raises ConfigurationInvalid: it is wrong; the text holds no secret
+    :raises ConfigurationInvalid: the URL is invalid, or a password file cannot
+        be read
     """
     parts = urlsplit(url)
     form = parts.scheme.replace('rediss', 'redis')
@@ -342,16 +365,20 @@ def parse(url: str) -> RedisAddress:
     if form == 'redis+sentinel':
         if not path:
             raise _invalid(
-                'a Sentinel address ends in /MASTER, the name '
-                'under which the Sentinels watch the servers'
+                'a Sentinel URL must end in /MASTER, the name under which '
+                'the Sentinels monitor the servers'
             )
         master = unquote(path.pop(0))
     if form == 'redis+cluster' and path:
-        raise _invalid('a Cluster has no numbered databases')
-    found = _hosts(hosts, 26379 if master else 6379)
-    if form == 'redis' and len(found) > 1:
         raise _invalid(
-            'several servers: use redis+sentinel:// or redis+cluster://'
+            'a Redis Cluster has no numbered databases: remove the path '
+            'from the URL'
+        )
+    addresses = _hosts(hosts, 26379 if master else 6379)
+    if form == 'redis' and len(addresses) > 1:
+        raise _invalid(
+            'a redis:// URL cannot list several servers: use '
+            'redis+sentinel:// or redis+cluster://'
         )
     if 'password_file' in options:
         password = _secret(options['password_file'])
@@ -364,10 +391,13 @@ def parse(url: str) -> RedisAddress:
         )
     prefix = options.get('prefix', 'glance_geo')
     if not prefix or set('{}') & set(prefix):
-        raise _invalid(f'prefix={prefix}: one character or more, no braces')
+        raise _invalid(
+            f'prefix={prefix}: the prefix must not be empty and must contain '
+            'no braces'
+        )
     return RedisAddress(
         form=form,
-        hosts=found,
+        hosts=addresses,
         tls=parts.scheme.startswith('rediss'),
         username=unquote(username) or None,
         password=unquote(password) or None,

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata in Redis: one server, Sentinel, or Cluster.
+"""Metadata backend for Redis: a single server, Sentinel or Cluster.
 
-All keys begin with one prefix in braces, so that one Redis serves several
-services, and so that in a Cluster an entry, its index terms and the numbers
-share a slot: each put is one Lua script there, atomic with its indexes.
+All keys start with one prefix in braces (a hash tag). This lets several
+services share a Redis, and keeps entries, indexes and counters in one Cluster
+slot. Each put is one Lua script, so an entry and its indexes change
+atomically.
 """
 
 import functools
@@ -45,7 +46,11 @@ _BLOCK_SECONDS = 5.0
 
 
 class RedisBackend(MetadataBackend):
-    """One Redis behind an address of any of its three forms."""
+    """Stores metadata in a Redis server, Sentinel group or Cluster.
+
+    The constructor fails if the servers could lose acknowledged writes, unless
+    the address allows that.
+    """
 
     def __init__(self, address: RedisAddress):
         self._address = address
@@ -66,15 +71,15 @@ class RedisBackend(MetadataBackend):
             scripts.GENERATION, uuid.uuid4().hex[:12]
         ).decode()
         if generation != self._generation:
-            # Another server, or this one started anew.
-            self._runner.doubt()
+            # The server restarted or failed over.
+            self._runner.invalidate()
             if self._generation.split('.')[1:2] not in (
                 [],
                 generation.split('.')[1:2],
             ):
                 LOG.error(
-                    'Redis at %s was emptied, or has other data than '
-                    'it had: what was here is asked of other sites',
+                    'Redis at %s was emptied or its data was replaced; the '
+                    'missing metadata will be requested from other sites',
                     self._address,
                 )
             self._generation = generation
@@ -87,16 +92,16 @@ class RedisBackend(MetadataBackend):
         self._runner.run(scripts.SKIP, number, wait=True)
 
     def get_many(self, keys: Sequence[str]) -> dict[str, Entry]:
-        found: dict[str, Entry] = {}
+        entries_by_key: dict[str, Entry] = {}
         for start in range(0, len(keys), _KEYS_PER_CALL):
             part = keys[start : start + _KEYS_PER_CALL]
             entries = self._runner.run(scripts.GET, *part)
-            found.update(
+            entries_by_key.update(
                 (key, entry_of(key, fields))
                 for key, fields in zip(part, entries, strict=True)
                 if fields
             )
-        return found
+        return entries_by_key
 
     def put(
         self,
@@ -108,7 +113,9 @@ class RedisBackend(MetadataBackend):
         generation: str | None = None,
     ) -> PutResult:
         if '\0' in key:
-            raise ValueError(f'a key holds a zero byte: {key!r}')
+            raise ValueError(
+                f'a metadata key must not contain a zero byte: {key!r}'
+            )
         positions = [
             [
                 f'{self._base}:i:{term.index}',
@@ -124,7 +131,7 @@ class RedisBackend(MetadataBackend):
             msgpack.packb(positions, use_bin_type=False),
             int(numbered),
             generation or '',
-            again=False,
+            idempotent=False,
             wait=True,
         )
         if number < 0:
@@ -144,10 +151,10 @@ class RedisBackend(MetadataBackend):
             for argument in range_arguments(self._base, range)
         ]
         positions, entries = self._runner.run(
-            scripts.LOOK, len(ranges), *ranged, *keys
+            scripts.SCAN_AND_GET, len(ranges), *ranged, *keys
         )
         return (
-            [[split(member) for member in found] for found in positions],
+            [[split(member) for member in matches] for matches in positions],
             {
                 key: entry_of(key, fields)
                 for key, fields in zip(keys, entries, strict=True)
@@ -166,10 +173,10 @@ class RedisBackend(MetadataBackend):
         return [
             [
                 (term, key, entry_of(key, fields))
-                for member, *fields in found
+                for member, *fields in matches
                 for term, key in (split(member),)
             ]
-            for found in self._runner.run(scripts.FETCH, *ranged)
+            for matches in self._runner.run(scripts.FETCH, *ranged)
         ]
 
     def indexes(self, prefix: str) -> list[str]:
@@ -181,15 +188,15 @@ class RedisBackend(MetadataBackend):
             )
         ]
 
-    # -- the index and the entries, held against each other ---------------
+    # -- index consistency checks --
     def entries(self) -> Iterator[tuple[str, Entry]]:
-        cursor, met = b'0', set()
+        cursor, seen = b'0', set()
         while True:
             cursor, page = self._runner.run(scripts.ENTRIES, cursor)
             for name, *fields in page:
-                # A server may name a key twice while it makes room.
-                if name not in met:
-                    met.add(name)
+                # SCAN can return a key twice while the server rehashes.
+                if name not in seen:
+                    seen.add(name)
                     key = name.decode(errors='surrogateescape')
                     yield key, entry_of(key, fields)
             if cursor == b'0':
@@ -197,7 +204,7 @@ class RedisBackend(MetadataBackend):
 
     def postings(self) -> Iterator[tuple[str, bytes, str]]:
         cut = len(f'{self._base}:i:')
-        for name in self._runner.run(scripts.TIDY, wait=True):
+        for name in self._runner.run(scripts.REPAIR_INDEX_LIST, wait=True):
             index = name[cut:].decode(errors='surrogateescape')
             start, page = b'-', [b'']
             while page:
@@ -241,14 +248,19 @@ class RedisBackend(MetadataBackend):
         return self._runner.run(scripts.LAST)
 
     def wait(self, number: int, timeout: float) -> int:
-        """Wait for a message of a put; ask again now and then, since Redis
-        loses messages when a connection breaks."""
+        """Wait up to ``timeout`` seconds for a write numbered above
+        ``number``, and return the latest number.
+
+        Uses pub/sub, and also polls, because Redis drops messages when a
+        connection breaks.
+        """
         deadline = time.monotonic() + timeout
         last = self.last_number()
         while last <= number and time.monotonic() < deadline:
-            left = min(deadline - time.monotonic(), _BLOCK_SECONDS)
+            remaining = min(deadline - time.monotonic(), _BLOCK_SECONDS)
             self._runner.call(
-                functools.partial(self._listen, number, left), again=True
+                functools.partial(self._listen, number, remaining),
+                idempotent=True,
             )
             last = self.last_number()
         return last
@@ -257,11 +269,11 @@ class RedisBackend(MetadataBackend):
         deadline = time.monotonic() + timeout
         with client.pubsub() as channel:
             channel.subscribe(f'{self._base}:puts')
-            # A put between the last look and the subscription sends nothing.
+            # Catch a put that happened just before the subscription.
             if self.last_number() > number:
                 return
-            while (left := deadline - time.monotonic()) > 0:
-                message = channel.get_message(timeout=left)
+            while (remaining := deadline - time.monotonic()) > 0:
+                message = channel.get_message(timeout=remaining)
                 if message is not None and message['type'] == 'message':
                     return
 
@@ -273,15 +285,15 @@ class RedisBackend(MetadataBackend):
 
 
 def open_backend(url: str, **requirements: Any) -> RedisBackend:
-    """Open ``redis://``, ``redis+sentinel://`` or ``redis+cluster://``.
+    """Open a ``redis://``, ``redis+sentinel://`` or ``redis+cluster://`` URL.
 
-    :raises ConfigurationInvalid: the URL is wrong, or the server loses
-        writes and nobody allowed that
+    :raises ConfigurationInvalid: the URL is invalid, or the server could lose
+        acknowledged writes and ``allow_nondurable`` does not permit that
     """
     address = parse(url)
     try:
         return RedisBackend(address)
-    except durability.NotKept as error:
+    except durability.RedisNotDurable as error:
         raise errors.ConfigurationInvalid(
             f'metadata_backend: {error}'
         ) from error

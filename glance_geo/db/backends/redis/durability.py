@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether the nodes of a Redis keep what they acknowledge.
+"""Checks that Redis servers are configured to persist acknowledged writes.
 
-Read when the engine is opened, and again before writes: an operator may
-change a setting while the server runs, and a failover may end at a node that
-is configured otherwise.
+The check runs when the backend is opened and periodically before writes,
+because settings can change at runtime and a failover can promote a differently
+configured node.
 """
 
 import threading
@@ -15,36 +15,41 @@ import redis.exceptions
 
 from glance_geo.core import errors
 
-#: What a setting must be.
+#: The required value of each Redis setting.
 SETTINGS = {
     'appendonly': 'yes',
     'appendfsync': 'always',
     'no-appendfsync-on-rewrite': 'no',
     'maxmemory-policy': 'noeviction',
 }
-#: What the server must say of its log.
+#: The required status of the append-only file, as reported by INFO.
 STATES = {'aof_last_write_status': 'ok', 'aof_last_bgrewrite_status': 'ok'}
 ALLOWABLE = (*SETTINGS, *STATES)
-#: What ``allow_nondurable=true`` accepts: the loss of what was written last.
+#: Checks that ``allow_nondurable=true`` waives; they risk only the latest
+#: writes.
 LAST_WRITES = frozenset(ALLOWABLE) - {'maxmemory-policy'}
-_AFTER = {
-    'aof_last_write_status': 'see its log, and free its disk',
-    'aof_last_bgrewrite_status': 'see its log, then run BGREWRITEAOF',
+_REMEDIES = {
+    'aof_last_write_status': 'check the Redis log and free disk space on '
+    'that node',
+    'aof_last_bgrewrite_status': 'check the Redis log, then run BGREWRITEAOF',
 }
 
 CHECK_SECONDS = 5.0
-"""A change is noticed by the first write so long after the last check."""
-_AGAIN_SECONDS = 1.0
+"""Seconds after a check until the next write triggers another check."""
+_RECHECK_SECONDS = 1.0
 
 
-class NotKept(errors.BackendUnavailable):
-    """The server may lose what it acknowledges; nothing is written to it."""
+class RedisNotDurable(errors.BackendUnavailable):
+    """A write was rejected because Redis could lose acknowledged writes."""
 
 
-class Fault(NamedTuple):
-    """Why a node may lose what it acknowledged.
+class DurabilityFault(NamedTuple):
+    """A setting or state that could make a Redis node lose acknowledged
+    writes.
 
-    :ivar value: None: it can't be read, for the reason in ``detail``
+    :ivar name: the name of the setting or INFO field
+    :ivar value: its actual value; None if it cannot be read, for the reason in
+        ``detail``
     """
 
     node: str
@@ -56,29 +61,31 @@ class Fault(NamedTuple):
         if self.name == 'role':
             return (
                 f'node {self.node} is a replica (role {self.value}) and '
-                'loses what is written to it: name the master'
+                "would lose writes: put the master's address in the URL"
             )
         if self.value is None:
             return (
-                f'node {self.node} does not let us read {self.name} '
+                f'cannot read {self.name} from node {self.node} '
                 f'({self.detail})'
             )
-        after = _AFTER.get(self.name) or (
+        remedy = _REMEDIES.get(self.name) or (
             f'set "{self.name} {SETTINGS[self.name]}" there, by CONFIG SET '
             'and in its configuration file'
         )
-        return f'node {self.node} has {self.name} {self.value}: {after}'
+        return f'node {self.node} has {self.name} {self.value}: {remedy}'
 
 
 def read(client: Any) -> dict[str, str]:
-    """Return what a node tells of itself; ``error`` holds what it refused.
+    """Return a Redis node's role and its persistence settings and status.
 
-    :raises RedisError: it does not answer
+    If the node rejects INFO or CONFIG GET, the key ``error`` holds the reason.
+
+    :raises RedisError: the node does not respond
     """
-    found: dict[str, str] = {}
+    settings: dict[str, str] = {}
     try:
         info = client.info()
-        found.update(
+        settings.update(
             {
                 name: str(info[name])
                 for name in (*STATES, 'role')
@@ -86,95 +93,114 @@ def read(client: Any) -> dict[str, str]:
             }
         )
         if 'maxmemory_policy' in info:
-            found['maxmemory-policy'] = str(info['maxmemory_policy'])
+            settings['maxmemory-policy'] = str(info['maxmemory_policy'])
         if 'aof_enabled' in info:
-            found['appendonly'] = 'yes' if info['aof_enabled'] else 'no'
+            settings['appendonly'] = 'yes' if info['aof_enabled'] else 'no'
     except redis.exceptions.ResponseError as error:
-        found['error'] = str(error)
+        settings['error'] = str(error)
     try:
         for pattern in ('*append*', 'maxmemory-policy'):
-            found.update(client.config_get(pattern))
+            settings.update(client.config_get(pattern))
     except redis.exceptions.ResponseError as error:
-        found['error'] = str(error)
-    return found
+        settings['error'] = str(error)
+    return settings
 
 
-def faults(node: str, told: Mapping[str, str], writable: bool) -> list[Fault]:
-    """Return why a node that told this may lose what it acknowledged.
+def faults(
+    node: str, settings: Mapping[str, str], writable: bool
+) -> list[DurabilityFault]:
+    """Return the durability problems in a Redis node's settings.
 
-    :param writable: it is where writes go
+    :param node: the node's address, for messages
+    :param settings: the result of ``read``
+    :param writable: the node receives writes, so it must be a master
     """
-    found = [
-        Fault(node, name, told.get(name), told.get('error', 'not told'))
-        for name, wanted in {**SETTINGS, **STATES}.items()
-        if told.get(name) != wanted
+    problems = [
+        DurabilityFault(
+            node,
+            name,
+            settings.get(name),
+            settings.get('error', 'not reported'),
+        )
+        for name, required in {**SETTINGS, **STATES}.items()
+        if settings.get(name) != required
     ]
-    if writable and told.get('role', 'master') != 'master':
-        found.append(Fault(node, 'role', told['role']))
-    return found
+    if writable and settings.get('role', 'master') != 'master':
+        problems.append(DurabilityFault(node, 'role', settings['role']))
+    return problems
 
 
-class Watch:
-    """What one process knows of a Redis' durability, and since when.
+class DurabilityMonitor:
+    """Periodically checks Redis durability, and rejects writes while it fails.
 
-    :param look: returns the faults of all nodes now
-    :param allowed: names of settings and states whose faults are accepted
+    :param find_faults: returns the current problems of all nodes
+    :param name: the Redis address, for messages
+    :param allowed: names of the settings and states whose problems are
+        accepted
     """
 
     def __init__(
         self,
-        look: Callable[[], Iterable[Fault]],
+        find_faults: Callable[[], Iterable[DurabilityFault]],
         name: str,
         allowed: frozenset[str],
     ):
-        self._look = look
+        self._look = find_faults
         self._name = name
         self._allowed = allowed
         self._lock = threading.Lock()
         self._next = 0.0
         self._refusal: str | None = None
 
-    def doubt(self) -> None:
-        """Look again before the next write: it may be another server."""
+    def invalidate(self) -> None:
+        """Force a check before the next write, for example after a failover."""
         self._next = 0.0
 
     def check(self) -> bool:
-        """Look now.
+        """Check the durability of all Redis nodes now.
 
-        :returns: whether nothing at all is wrong, not even what is allowed
-        :raises NotKept: writes may be lost, in a way that nobody allowed
-        :raises EngineUnavailable: the server does not answer
+        :returns: True if there are no problems, False if there are only
+            allowed ones
+        :raises RedisNotDurable: a problem is not allowed
+        :raises BackendUnavailable: the server does not respond
         """
         with self._lock:
             return self._check()
 
     def _check(self) -> bool:
-        found = list(self._look())
-        wrong = [fault for fault in found if fault.name not in self._allowed]
-        self._refusal = self._text(wrong) if wrong else None
+        problems = list(self._look())
+        disallowed = [
+            fault for fault in problems if fault.name not in self._allowed
+        ]
+        self._refusal = self._text(disallowed) if disallowed else None
         self._next = time.monotonic() + (
-            _AGAIN_SECONDS if wrong else CHECK_SECONDS
+            _RECHECK_SECONDS if disallowed else CHECK_SECONDS
         )
-        self.refuse()
-        return not found
+        self.raise_if_unsafe()
+        return not problems
 
     def before_write(self) -> None:
-        """Look, if the last look was long ago; refuse what may be lost.
+        """Check durability if a check is due, and raise if writes could be
+        lost.
 
-        :raises NotKept, EngineUnavailable: as ``check``
+        :raises RedisNotDurable: a problem is not allowed
+        :raises BackendUnavailable: the server does not respond
         """
         if time.monotonic() >= self._next:
             with self._lock:
                 if time.monotonic() >= self._next:
                     self._check()
-        self.refuse()
+        self.raise_if_unsafe()
 
-    def refuse(self) -> None:
+    def raise_if_unsafe(self) -> None:
+        """Raise ``RedisNotDurable`` if the last check found a problem that is
+        not allowed.
+        """
         if self._refusal is not None:
-            raise NotKept(self._refusal)
+            raise RedisNotDurable(self._refusal)
 
-    def _text(self, wrong: Iterable[Fault]) -> str:
-        names = sorted({fault.name for fault in wrong} & set(ALLOWABLE))
+    def _text(self, disallowed: Iterable[DurabilityFault]) -> str:
+        names = sorted({fault.name for fault in disallowed} & set(ALLOWABLE))
         allow = (
             f'; or accept the loss with ?allow_nondurable={",".join(names)}'
             if names
@@ -182,5 +208,5 @@ class Watch:
         )
         return (
             f'Redis at {self._name} may lose writes that it '
-            f'acknowledged: {"; ".join(map(str, wrong))}{allow}'
+            f'acknowledged: {"; ".join(map(str, disallowed))}{allow}'
         )

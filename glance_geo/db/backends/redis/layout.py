@@ -1,11 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How entries and positions of indexes lie in Redis.
+"""Encodes entries and index positions as Redis keys and values.
 
-Keys, with ``{P}`` the prefix: ``{P}:e:KEY`` an entry (hash: ``v`` value,
-``s`` stamp, ``t`` token, ``x`` its terms, ``c`` a checksum of key, stamp and
-value, which early ones lack); ``{P}:i:INDEX`` an index (sorted
-set, all scores 0, so that members order bytewise); ``{P}:indexes`` their
-names (the same way); ``{P}:n`` the counters.
+With ``{P}`` as the prefix, the keys are:
+
+- ``{P}:e:KEY``: an entry. It is a hash with the fields ``v`` (value), ``s``
+  (stamp), ``t`` (token), ``x`` (index terms) and ``c`` (checksum of key, stamp
+  and value; absent in old entries).
+- ``{P}:i:INDEX``: an index. It is a sorted set with all scores 0, so members
+  sort bytewise.
+- ``{P}:indexes``: the index names, as a sorted set of the same kind.
+- ``{P}:n``: the counters.
 """
 
 import hashlib
@@ -17,10 +21,13 @@ _CHECK_DIGITS = 16
 
 
 def member_of(term: bytes, key: str, stamped: bool = False) -> list[Any]:
-    """Return a position of an index: a prefix, and what follows a stamp.
+    """Encode (term, key) as a sorted-set member, returned as [head, tail].
 
-    Members order as (term, key): a zero byte within a term is followed by
-    0xff, which no key holds, and one alone ends the term.
+    If ``stamped``, the server inserts the write's sequence number between head
+    and tail. Otherwise head is the entire member.
+
+    Members sort by (term, key): a single zero byte ends the term, and a zero
+    byte inside the term is followed by 0xff, which no key contains.
     """
     head = term.replace(b'\0', b'\0\xff')
     tail = b'\0' + key.encode(errors='surrogateescape')
@@ -28,7 +35,10 @@ def member_of(term: bytes, key: str, stamped: bool = False) -> list[Any]:
 
 
 def split(member: bytes) -> tuple[bytes, str]:
-    """Return a position; of a damaged member, one that nothing is at."""
+    """Decode a sorted-set member into (term, key).
+
+    A corrupt member yields a position that matches no entry.
+    """
     head, _, key = member.rpartition(b'\0')
     return (
         head.replace(b'\0\xff', b'\0'),
@@ -46,7 +56,11 @@ def _check(key: str, stamp: bytes, value: bytes) -> bytes:
 
 
 def entry_of(key: str, fields: list[Any]) -> Entry:
-    """Return an entry of its hash's fields: v, s, t and c."""
+    """Build an entry from the Redis hash fields (value, stamp, token,
+    checksum).
+
+    A corrupt entry gets the value ``UNREADABLE``.
+    """
     value, stamp, token, check = fields
     if (
         value is None
@@ -59,8 +73,13 @@ def entry_of(key: str, fields: list[Any]) -> Entry:
 
 
 def range_arguments(base: str, range: Range) -> list[Any]:
-    """Return what a script is told of a range: the index, from, to, whether
-    it is walked down, and how many at most (-1: all)."""
+    """Return the five Lua script arguments that describe an index range.
+
+    They are the index key, the lower bound, the upper bound, a reverse flag
+    and a limit (-1 for none).
+
+    :param base: the key prefix, in braces
+    """
     low = (
         b'-'
         if range.start is None

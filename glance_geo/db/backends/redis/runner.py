@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs scripts on the server that has the data, whichever that is now."""
+"""Runs Lua scripts on the current Redis master, with retries after a failover."""
 
 import logging
 import time
@@ -26,23 +26,23 @@ _DOWN = (
     redis.exceptions.TryAgainError,
     redis.exceptions.ClusterError,
 )
-# Answers of a server that is not, or no longer, the one to ask: it has done
-# nothing, so that asking again is safe for puts too.
-_ELSEWHERE = (
+# Errors from a server that is not the active master. The command was not
+# executed, so even a put can be retried safely.
+_NOT_EXECUTED = (
     redis.exceptions.MovedError,
     redis.exceptions.AskError,
     redis.exceptions.ReadOnlyError,
     redis.exceptions.BusyLoadingError,
 )
-# What a server answers to writes while it has no room, disk or replica.
-_PASSING = ('OOM', 'MISCONF', 'NOREPLICAS', 'MASTERDOWN', 'BUSY')
+# Temporary write errors: no memory, disk or replica is available.
+_TEMPORARY = ('OOM', 'MISCONF', 'NOREPLICAS', 'MASTERDOWN', 'BUSY')
 _TRIES = 3
 
 
 class ScriptRunner:
-    """Calls one Redis, and watches whether it keeps what it acknowledges.
+    """Sends commands to the Redis master, and checks durability before writes.
 
-    :ivar base: what all keys begin with
+    :ivar base: the prefix of all keys, in braces
     """
 
     def __init__(self, address: RedisAddress):
@@ -50,37 +50,39 @@ class ScriptRunner:
         self.base = f'{{{address.prefix}}}'
         self._clients = forks.PerProcess(address.connect)
         self._watches = forks.PerProcess(
-            lambda: durability.Watch(
+            lambda: durability.DurabilityMonitor(
                 self._faults, str(address), address.allow_nondurable
             )
         )
 
     def is_durable(self) -> bool:
-        """Look whether the nodes keep what they acknowledge.
+        """Check that all Redis nodes persist the writes that they acknowledge.
 
-        :raises NotKept: they do not, and nobody allowed that
+        :returns: False if they may not, but ``allow_nondurable`` permits it
+        :raises RedisNotDurable: they may not, and that is not permitted
         """
         return self._watches.get().check()
 
-    def doubt(self) -> None:
-        """Have that looked at again before the next write."""
-        self._watches.get().doubt()
+    def invalidate(self) -> None:
+        """Force a durability check before the next write."""
+        self._watches.get().invalidate()
 
     @property
     def client(self) -> RedisServers:
-        """This process's connections."""
+        """The Redis connections of the current process."""
         return self._clients.get()
 
-    def _faults(self) -> Iterator[durability.Fault]:
-        """Yield why some node may lose what it acknowledged.
+    def _faults(self) -> Iterator[durability.DurabilityFault]:
+        """Yield the durability problems of all nodes.
 
-        Another node than the one that takes the writes may be down: it is
-        looked at once it is back.
+        An unreachable node other than the master is skipped until it returns.
         """
-        found = self.call(durability.read, again=True)
-        yield from durability.faults(self.client.where(), found, True)
+        settings = self.call(durability.read, idempotent=True)
+        yield from durability.faults(
+            self.client.master_address(), settings, True
+        )
         others = self.call(
-            lambda client: self.client.others(client), again=True
+            lambda client: self.client.other_servers(client), idempotent=True
         )
         for host, port in others:
             yield from self._faults_of(
@@ -88,39 +90,45 @@ class ScriptRunner:
             )
 
     @staticmethod
-    def _faults_of(name: str, client: Any) -> list[durability.Fault]:
+    def _faults_of(name: str, client: Any) -> list[durability.DurabilityFault]:
         try:
-            found = durability.read(client)
+            settings = durability.read(client)
         except (
             redis.exceptions.AuthenticationError,
             redis.exceptions.AuthorizationError,
         ) as error:
-            found = {'error': str(error)}
+            settings = {'error': str(error)}
         except redis.exceptions.RedisError as error:
             INCIDENTS.failed(
-                f'Look at Redis node {name}', str(error), logging.INFO
+                f'Checking the durability of Redis node {name}',
+                str(error),
+                logging.INFO,
             )
             return []
         finally:
             client.close()
-        return durability.faults(name, found, False)
+        return durability.faults(name, settings, False)
 
-    def call(self, call: Callable[[Any], Any], again: bool) -> Any:
-        """Call the server that has the data.
+    def call(self, call: Callable[[Any], Any], idempotent: bool) -> Any:
+        """Call ``call`` with a client for the master, trying up to three
+        times.
 
-        :param again: the call may be repeated when its outcome is unknown
-        :raises EngineUnavailable, EngineRefused: see ``run``
+        :param idempotent: a retry is safe even if the first attempt may have
+            run
+        :raises BackendUnavailable: the server is unreachable or temporarily
+            failing
+        :raises BackendRefused: the server rejected the command
         """
         for attempt in range(1, _TRIES + 1):
             try:
                 return call(self.client.server())
             except redis.exceptions.NoScriptError:
                 raise
-            except _DOWN + _ELSEWHERE as error:
-                self.client.lost(error)
-                self._watches.get().doubt()
-                sure = isinstance(error, _ELSEWHERE)
-                if attempt == _TRIES or not (again or sure):
+            except _DOWN + _NOT_EXECUTED as error:
+                self.client.invalidate(error)
+                self._watches.get().invalidate()
+                not_executed = isinstance(error, _NOT_EXECUTED)
+                if attempt == _TRIES or not (idempotent or not_executed):
                     raise errors.BackendUnavailable(
                         f'Redis at {self._address}: {error}'
                     ) from error
@@ -128,7 +136,7 @@ class ScriptRunner:
             except redis.exceptions.RedisError as error:
                 if isinstance(error, redis.exceptions.OutOfMemoryError) or str(
                     error
-                ).startswith(_PASSING):
+                ).startswith(_TEMPORARY):
                     raise errors.BackendUnavailable(
                         f'Redis at {self._address}: {error}'
                     ) from error
@@ -141,15 +149,17 @@ class ScriptRunner:
         self,
         script: scripts.Script,
         *arguments: Any,
-        again: bool = True,
+        idempotent: bool = True,
         wait: bool = False,
     ) -> Any:
-        """Run a script on the server that has the data.
+        """Run a Lua script on the master and return its result.
 
-        :param again: it may be repeated when its outcome is unknown
-        :param wait: it writes: wait for as many replicas as are asked for
-        :raises EngineUnavailable: it may have run, unless ``again``
-        :raises EngineRefused: the server will not run it
+        :param idempotent: a retry is safe even if the first attempt may have
+            run
+        :param wait: the script writes, so check durability first and then wait
+            for ``wait_replicas`` replicas
+        :raises BackendUnavailable: the script may or may not have run
+        :raises BackendRefused: the server rejected the script
         """
         if wait:
             self._watches.get().before_write()
@@ -160,7 +170,7 @@ class ScriptRunner:
                     return client.execute_command(
                         command, text, 1, self.base, *arguments
                     )
-                # Both in one round trip.
+                # Send the script and WAIT in one round trip.
                 pipe = client.pipeline(transaction=False)
                 pipe.execute_command(command, text, 1, self.base, *arguments)
                 pipe.execute_command(
@@ -168,23 +178,24 @@ class ScriptRunner:
                     self._address.wait_replicas,
                     int(self._address.timeout * 500),
                 )
-                done, copies = pipe.execute()
-                if copies < self._address.wait_replicas:
+                result, acknowledged = pipe.execute()
+                if acknowledged < self._address.wait_replicas:
                     raise errors.BackendUnavailable(
-                        f'Redis at {self._address}: stored, but only '
-                        f'{copies} of {self._address.wait_replicas} replicas '
-                        f'have it'
+                        f'Redis at {self._address}: the write was stored, '
+                        f'but only {acknowledged} of {self._address.wait_replicas} '
+                        'replicas acknowledged it; check the Redis replicas'
                     )
-                return done
+                return result
 
             return call
 
         try:
-            return self.call(by('EVALSHA', script.sha), again)
+            return self.call(by('EVALSHA', script.sha), idempotent)
         except redis.exceptions.NoScriptError:
-            return self.call(by('EVAL', script.text), again)
+            return self.call(by('EVAL', script.text), idempotent)
 
     def close(self) -> None:
+        """Close this process's Redis connections."""
         client = self._clients.peek()
         if client is not None:
             client.close()

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The Lua scripts that ``engine.py`` runs on the server.
+"""The Lua scripts that the Redis backend runs on the server.
 
-``KEYS[1]`` is the prefix in braces. What else a script touches has the same
-hash tag, so that a Cluster has it in the same slot.
+``KEYS[1]`` is the prefix in braces. Every key that a script accesses has this
+hash tag, so all are in the same Cluster slot.
 """
 
 import dataclasses
@@ -11,20 +11,21 @@ import hashlib
 
 @dataclasses.dataclass(frozen=True)
 class Script:
-    """A script, and the name under which the server caches it."""
+    """The source of a Lua script, and the SHA-1 under which Redis caches it."""
 
     text: str
 
     @property
     def sha(self) -> str:
+        """The script's SHA-1 in hexadecimal, as EVALSHA expects it."""
         return hashlib.sha1(
             self.text.encode(), usedforsecurity=False
         ).hexdigest()
 
 
-# The server's run id names the data's generation: it changes with each restart
-# and each failover, after which the last puts may be missing. So does a name
-# that lies among the data: a server that was emptied has another one.
+# The generation includes the server's run ID, which changes with each restart
+# or failover, when the latest puts may be lost. It also includes a random ID
+# stored with the data, which changes if the server is flushed.
 _LIFE = """
 local function life()
   return string.match(redis.call('INFO', 'server'), 'run_id:(%w+)')
@@ -33,8 +34,8 @@ local function life()
 end
 """
 
-# ARGV: a name for the data, if they have none. Of damaged counters nothing is
-# known but that numbers may have been given out: another generation begins.
+# ARGV: a random ID to store if the data has none. Corrupt counters start a new
+# generation, because their numbers may already have been used.
 GENERATION = Script(
     _LIFE
     + """
@@ -59,7 +60,7 @@ RENEW_GENERATION = Script(
     "return redis.call('HINCRBY', KEYS[1] .. ':n', 'life', 1)"
 )
 
-# ARGV: the number.
+# ARGV: the minimum value of the put counter.
 SKIP = Script("""
 local last = tonumber(redis.call('HGET', KEYS[1] .. ':n', 'put') or 0)
 if tonumber(ARGV[1]) > last then
@@ -68,7 +69,8 @@ end
 return 0
 """)
 
-# Of a damaged entry, whatever is left: it is not absent.
+# A corrupt entry returns its remaining fields, so that it does not appear
+# absent.
 _ENTRY = """
 local function entry(key)
   local found = redis.pcall('HMGET', KEYS[1] .. ':e:' .. key,
@@ -208,7 +210,7 @@ end
 )
 
 # ARGV: how many ranges, five arguments for each, then keys.
-LOOK = Script(
+SCAN_AND_GET = Script(
     _ENTRY
     + _RANGE
     + """
@@ -241,7 +243,7 @@ return all
 """
 )
 
-# The list of indexes is made anew where it was lost.
+# Rebuilds the list of indexes if it is missing.
 INDEXES = Script(
     _SCAN
     + """
@@ -255,7 +257,7 @@ return redis.call('ZRANGEBYLEX', names, '[' .. ARGV[1],
 """
 )
 
-# ARGV: a cursor. A page of entries, and the next cursor.
+# ARGV: a cursor. Returns the next cursor and a page of entries.
 ENTRIES = Script(
     _ENTRY
     + _PATTERN
@@ -274,10 +276,10 @@ return {page[1], found}
 """
 )
 
-# The names of all indexes, and their list made whole. What is there under an
-# index's name and is none goes, since it stands in the way of every write, and
-# what has a score, since it is out of order: both are found lacking then.
-TIDY = Script(
+# Repairs the list of indexes and returns their names. Deletes index keys of
+# the wrong type, which would block every write, and members with a non-zero
+# score, which are out of order. The index check then reports both as missing.
+REPAIR_INDEX_LIST = Script(
     _SCAN
     + """
 local names, found = KEYS[1] .. ':indexes', {}
@@ -304,14 +306,14 @@ return found
 # ARGV: index key, member.
 DISCARD = Script("return redis.call('ZREM', ARGV[1], ARGV[2])")
 
-# ARGV: index key, where to begin, how many at most.
+# ARGV: index key, lower bound, limit.
 MEMBERS = Script(
     "return redis.call('ZRANGEBYLEX', ARGV[1], ARGV[2], '+', "
     "'LIMIT', 0, ARGV[3])"
 )
 
-# ARGV: key, whether there is an entry, its token, members that it must have,
-# and those that it must not.
+# ARGV: key, whether the entry exists, its token, members to add, members to
+# remove.
 REPAIR = Script("""
 local entry = KEYS[1] .. ':e:' .. ARGV[1]
 if redis.call('EXISTS', entry) ~= tonumber(ARGV[2])

@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata in Riak KV: one cluster across sites, which takes every write.
+"""Metadata backend for a Riak KV cluster that spans all sites.
 
-- ``engine`` on ``nodes``; ``address``: the URL; ``answers``: what the cluster
-  says, read for its values alone; ``terms``: the index
-- ``client_import``: the client on a current Python
+- ``backend``: the backend class
+- ``nodes``: load balancing and failover between Riak nodes
+- ``address``: URL parsing
+- ``responses``: a fast parser for get and put responses
+- ``terms``: the encoding of secondary indexes
+- ``client_import``: imports the Riak client on current Python versions
 """

@@ -1,14 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The URL of a Riak cluster."""
+"""Parses the URL of a Riak cluster."""
 
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, urlsplit
 
 from glance_geo.core import errors
 
-#: What is not there is believed only from a majority of the nodes that own a
-#: key, and written to as many: others stand in for those that are away, and
-#: know nothing of what was there before.
+#: Reads and writes require a majority of a key's primary nodes. Fallback nodes
+#: do not have the earlier data, so they would report keys as missing.
 _QUORUM = {
     'r': 'quorum',
     'pr': 'quorum',
@@ -19,11 +18,11 @@ _QUORUM = {
 
 
 class RiakAddress(NamedTuple):
-    """Where a bucket is, and how it is asked.
+    """The nodes, bucket and request options of a parsed Riak URL.
 
-    :ivar hosts: (host, port) of nodes
-    :ivar timeout: seconds that a call may take
-    :ivar quorum: Riak's ``r``, ``pr``, ``w``, ``dw`` and ``pw``
+    :ivar hosts: (host, port) of each node
+    :ivar timeout: request timeout in seconds
+    :ivar quorum: Riak's ``r``, ``pr``, ``w``, ``dw`` and ``pw`` parameters
     """
 
     hosts: list[tuple[str, int]]
@@ -38,9 +37,10 @@ def _invalid(text: str) -> errors.ConfigurationInvalid:
 
 
 def parse(url: str) -> RiakAddress:
-    """Read ``riak://host[:8087],host…/[bucket][?type=…&timeout=…&pw=…]``.
+    """Parse
+    ``riak://host[:8087],host.../[bucket][?type=...&timeout=...&pw=...]``.
 
-    :raises ConfigurationInvalid: it is wrong, and how
+    :raises ConfigurationInvalid: the URL is invalid
     """
     parts = urlsplit(url)
     options = dict(parse_qsl(parts.query))
@@ -53,10 +53,10 @@ def parse(url: str) -> RiakAddress:
     hosts = []
     for part in parts.netloc.split(','):
         try:
-            one = urlsplit(f'//{part}')
-            if not one.hostname or one.username:
+            parsed = urlsplit(f'//{part}')
+            if not parsed.hostname or parsed.username:
                 raise ValueError
-            hosts.append((one.hostname, one.port or 8087))
+            hosts.append((parsed.hostname, parsed.port or 8087))
         except ValueError:
             raise _invalid(f'{part!r} is not host[:port]') from None
     try:
@@ -67,7 +67,9 @@ def parse(url: str) -> RiakAddress:
             if name in _QUORUM
         }
     except ValueError:
-        raise _invalid('timeout is a number of seconds') from None
+        raise _invalid(
+            'the URL option timeout must be a number of seconds'
+        ) from None
     return RiakAddress(
         hosts,
         parts.path.strip('/') or 'glance_geo',

@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata in Riak KV: one cluster across sites, which takes every write.
+"""Metadata backend for a Riak KV cluster that spans all sites.
 
-The bucket's type must keep siblings (``allow_mult``) with dotted version
-vectors, on a backend with secondary indexes (leveldb or leveled). Every put
-carries the causal context of what was read; what was written concurrently is
-handed up, and merged by the same function that merges sites.
+The bucket type must keep siblings (``allow_mult``) with dotted version
+vectors, and Riak's storage must support secondary indexes (leveldb or
+leveled). Every put carries the causal context of the preceding read.
+Concurrent values are returned to the caller, which merges them in the same way
+as records from other sites.
 """
 
 import contextlib
@@ -29,8 +30,8 @@ from glance_geo.core.interfaces.backend import (
 from glance_geo.db.backends.riak.address import RiakAddress, parse
 from glance_geo.db.backends.riak.nodes import (
     CONCURRENCY,
-    Cluster,
-    Node,
+    RiakCluster,
+    RiakNode,
     riak,
     wrong_type,
 )
@@ -47,7 +48,7 @@ _PAGE = 1000
 
 
 class RiakBackend(MetadataBackend):
-    """One bucket of a cluster, through any of its nodes."""
+    """Stores metadata in one Riak bucket, through any node of the cluster."""
 
     traits = frozenset(
         (Trait.SIBLINGS, Trait.DURABLE, Trait.REPLICATES, Trait.SHARED)
@@ -57,7 +58,7 @@ class RiakBackend(MetadataBackend):
         self._timeout_ms = int(address.timeout * 1000)
         self._clusters = forks.PerProcess(
             functools.partial(
-                Cluster,
+                RiakCluster,
                 address.hosts,
                 address.timeout,
                 address.bucket_type,
@@ -70,23 +71,26 @@ class RiakBackend(MetadataBackend):
             self._check_type()
 
     @property
-    def _cluster(self) -> Cluster:
+    def _cluster(self) -> RiakCluster:
         return self._clusters.get()
 
     def _check_type(self) -> None:
-        """See that the bucket's type keeps siblings, each once.
+        """Check that the bucket type keeps siblings and uses dotted version
+        vectors.
 
-        Riak does not tell over its protocol whether a type has dotted version
-        vectors. Without, a value that a later write has seen stays beside what
-        others wrote, and siblings grow until the key takes no more.
+        Riak's protocol does not report the latter, so it is tested with a
+        probe key. Without dotted version vectors, overwritten values survive
+        and siblings accumulate until writes to the key fail.
         """
 
-        def keeps_siblings(node: Node) -> bool:
+        def keeps_siblings(node: RiakNode) -> bool:
             return bool(node.bucket.get_property('allow_mult'))
 
         if not self._cluster.call(keeps_siblings):
-            raise wrong_type(self._type, 'keeps no siblings')
-        # A cluster in trouble is looked at by the next start.
+            raise wrong_type(
+                self._type, 'keeps no siblings (allow_mult is false)'
+            )
+        # If the cluster is degraded, leave this check to the next start.
         with contextlib.suppress(errors.BackendUnavailable):
             if b'1' in self._siblings_of_a_probe():
                 raise wrong_type(
@@ -94,42 +98,46 @@ class RiakBackend(MetadataBackend):
                 )
 
     def _siblings_of_a_probe(self) -> tuple[bytes, ...]:
-        """Write 1, then 2 beside it, then 3 by who has seen 1."""
+        """Write 1, a concurrent 2, and a 3 that replaces 1; return the
+        siblings.
+        """
         key = f'probe/{uuid.uuid4().hex}'
         self.put(key, b'1', None, ())
         first = self.get(key)
         self.put(key, b'2', None, ())
         self.put(key, b'3', first and first.token, ())
-        now = self.get(key)
+        current = self.get(key)
         self.delete(key)
-        return now.values if now else ()
+        return current.values if current else ()
 
     # -- the interface ----------------------------------------------------
-    def _entry(self, found: Any) -> Entry | None:
+    def _entry(self, stored: Any) -> Entry | None:
         values = tuple(
             dict.fromkeys(
                 bytes(sibling.encoded_data)
-                for sibling in found.siblings
+                for sibling in stored.siblings
                 if sibling.exists
             )
         )
-        if not values or found.vclock is None:
+        if not values or stored.vclock is None:
             return None
-        # Siblings of equal value are one; the next put unites them.
-        return Entry(values, 0, found.vclock.encode('binary'))
+        # Equal siblings count as one value; the next put merges them.
+        return Entry(values, 0, stored.vclock.encode('binary'))
 
     def get(self, key: str) -> Entry | None:
         return self._cluster.call(
             lambda node: self._entry(self._read(node, key))
         )
 
-    def _read(self, node: Node, key: str, **quorum: Any) -> Any:
-        # Not by its bucket, which would ask for the type's properties first.
+    def _read(self, node: RiakNode, key: str, **quorum: Any) -> Any:
+        # Avoid bucket.get(), which first requests the bucket type's
+        # properties.
         return riak.RiakObject(node.client, node.bucket, key).reload(
-            timeout=self._timeout_ms, **self._of('r', 'pr') | quorum
+            timeout=self._timeout_ms,
+            **self._quorum_options('r', 'pr') | quorum,
         )
 
-    def _of(self, *names: str) -> dict[str, Any]:
+    def _quorum_options(self, *names: str) -> dict[str, Any]:
         return {
             name: self._quorum[name] for name in names if name in self._quorum
         }
@@ -146,24 +154,29 @@ class RiakBackend(MetadataBackend):
         }
 
     def propagate(self, keys: Sequence[str]) -> list[str]:
-        """Read from all owners: Riak gives those what they lack ("read
-        repair"). While one is away, few keys find out for all."""
-        left = list(keys)
-        while left:
-            some = left[:CONCURRENCY]
-            behind = [
+        """Trigger Riak's read repair by reading each key from all its primary
+        nodes.
+
+        Stops at the first batch with a failure, since a node is probably down.
+
+        :returns: the keys that are not yet confirmed on all their nodes
+        """
+        remaining = list(keys)
+        while remaining:
+            batch = remaining[:CONCURRENCY]
+            failed = [
                 key
                 for key, done in zip(
-                    some,
-                    self._cluster.pool.map(self._reaches_all, some),
+                    batch,
+                    self._cluster.pool.map(self._reaches_all, batch),
                     strict=True,
                 )
                 if not done
             ]
-            left = left[CONCURRENCY:] + behind
-            if behind:
+            remaining = remaining[CONCURRENCY:] + failed
+            if failed:
                 break
-        return left
+        return remaining
 
     def _reaches_all(self, key: str) -> bool:
         try:
@@ -185,36 +198,38 @@ class RiakBackend(MetadataBackend):
     ) -> PutResult:
         indexes = fields(terms)
 
-        def store(node: Node) -> Entry | None:
-            made = riak.RiakObject(node.client, node.bucket, key)
+        def store(node: RiakNode) -> Entry | None:
+            stored = riak.RiakObject(node.client, node.bucket, key)
             if token is not None:
-                made.vclock = riak.riak_object.VClock(token, 'binary')
-            made.content_type = 'application/octet-stream'
-            made.encoded_data = value
-            made.indexes = indexes
-            made.store(
+                stored.vclock = riak.riak_object.VClock(token, 'binary')
+            stored.content_type = 'application/octet-stream'
+            stored.encoded_data = value
+            stored.indexes = indexes
+            stored.store(
                 return_body=True,
                 timeout=self._timeout_ms,
-                **self._of('w', 'dw', 'pw'),
+                **self._quorum_options('w', 'dw', 'pw'),
             )
-            return self._entry(made)
+            return self._entry(stored)
 
-        now = self._cluster.call(store)
-        return PutResult(0, now if now and now.values != (value,) else None)
+        current = self._cluster.call(store)
+        return PutResult(
+            0, current if current and current.values != (value,) else None
+        )
 
     def delete(self, key: str, token: Any = None) -> None:
-        def remove(node: Node) -> None:
+        def remove(node: RiakNode) -> None:
             if token is None:
-                found = self._read(node, key)
-                if not found.exists:
+                stored = self._read(node, key)
+                if not stored.exists:
                     return
             else:
-                # What was written since stays, as a sibling of the removal.
-                found = riak.RiakObject(node.client, node.bucket, key)
-                found.vclock = riak.riak_object.VClock(token, 'binary')
-            found.delete(
+                # A write made after the token was read survives as a sibling.
+                stored = riak.RiakObject(node.client, node.bucket, key)
+                stored.vclock = riak.riak_object.VClock(token, 'binary')
+            stored.delete(
                 timeout=self._timeout_ms,
-                **self._of('r', 'pr', 'w', 'dw', 'pw'),
+                **self._quorum_options('r', 'pr', 'w', 'dw', 'pw'),
             )
 
         self._cluster.call(remove)
@@ -236,26 +251,26 @@ class RiakBackend(MetadataBackend):
             range.index, range.start, range.stop, range.reverse
         )
         field = DOWN if range.reverse else UP
-        found: list[Position] = []
+        positions: list[Position] = []
         continuation = None
-        while range.limit is None or len(found) < range.limit:
+        while range.limit is None or len(positions) < range.limit:
             size = (
                 _PAGE
                 if range.limit is None
-                else min(_PAGE, range.limit - len(found))
+                else min(_PAGE, range.limit - len(positions))
             )
             pairs, continuation = self._cluster.scan(
                 functools.partial(
                     self._page, field, first, last, size, continuation
                 )
             )
-            found += [
+            positions += [
                 (term_of(range.index, value, range.reverse), key)
                 for value, key in pairs
             ]
             if continuation is None:
                 break
-        return found
+        return positions
 
     def _page(
         self,
@@ -264,7 +279,7 @@ class RiakBackend(MetadataBackend):
         last: str,
         size: int,
         continuation: Any,
-        node: Node,
+        node: RiakNode,
     ) -> tuple[list, Any]:
         page = node.client.get_index(
             node.bucket,
@@ -284,13 +299,13 @@ class RiakBackend(MetadataBackend):
     def last_number(self) -> int:
         return 0
 
-    # -- the index and the entries, held against each other ---------------
+    # -- index consistency checks --
     def entries(self) -> Iterator[tuple[str, Entry]]:
         keys = self._cluster.scan(self._keys)
         for start in range(0, len(keys), _PAGE):
             yield from self.get_many(keys[start : start + _PAGE]).items()
 
-    def _keys(self, node: Node) -> list[str]:
+    def _keys(self, node: RiakNode) -> list[str]:
         return sorted(
             node.client.get_index(
                 node.bucket, '$bucket', '_', timeout=self._timeout_ms
@@ -318,8 +333,12 @@ class RiakBackend(MetadataBackend):
         )
 
     def repair(self, repair: Repair) -> bool:
-        """Store an entry anew; what is left of one that is gone, Riak has
-        in its index alone and mends itself ("riak admin repair-2i")."""
+        """Rewrite an entry so that Riak rebuilds its index terms.
+
+        :returns: False if the entry has siblings or no longer exists. Only
+            ``riak admin repair-2i`` removes the index terms of a deleted
+            entry.
+        """
         if repair.entry is None or len(repair.entry.values) > 1:
             return False
         self.put(
@@ -342,9 +361,10 @@ class RiakBackend(MetadataBackend):
 
 
 def open_backend(url: str, **requirements: Any) -> RiakBackend:
-    """Open ``riak://host[:8087],host…/[bucket][?type=…&timeout=…&pw=…]``.
+    """Open
+    ``riak://host[:8087],host.../[bucket][?type=...&timeout=...&pw=...]``.
 
-    :raises ConfigurationInvalid: the URL is wrong, or the bucket's type
-        keeps no siblings
+    :raises ConfigurationInvalid: the URL is invalid, or the bucket type does
+        not keep siblings with dotted version vectors
     """
     return RiakBackend(parse(url), bool(requirements.get('read_only')))

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Imports the ``riak`` client on a current Python.
+"""Imports the ``riak`` client on current Python versions.
 
-Its last release (2.7.0) looks for abstract classes in ``collections``, calls
-``namedtuple(verbose=…)``, and uses ``distutils`` and ``cgi``, which newer
-Pythons dropped. All of that is supplied while it is imported and taken back
-afterwards: nothing else in the process sees it.
+Its last release (2.7.0) expects abstract classes in ``collections``, calls
+``namedtuple(verbose=...)``, and imports ``distutils`` and ``cgi``, all of
+which Python has removed. This module provides substitutes during the import
+and removes them afterwards.
 """
 
 import collections
@@ -39,10 +39,10 @@ _plain_namedtuple = collections.namedtuple
 
 
 class _LooseVersion:
-    """As much of distutils' class as the client asks for: comparison.
+    """Minimal substitute for distutils' ``LooseVersion``: comparison only.
 
-    Releases call themselves ``3.2.1``, ``3.0`` or ``3.2.2p1-nhse``; one that
-    does not begin with a number is taken for a new one.
+    Riak versions look like ``3.2.1``, ``3.0`` or ``3.2.2p1-nhse``. A version
+    that does not start with a number is treated as recent.
     """
 
     def __init__(self, text: str):
@@ -70,7 +70,7 @@ def _absent_modules() -> dict[str, types.ModuleType]:
 
 
 @contextlib.contextmanager
-def _supplied() -> Iterator[None]:
+def _compatibility_shims() -> Iterator[None]:
     moved = [name for name in _MOVED if not hasattr(collections, name)]
     absent = _absent_modules()
     for name in moved:
@@ -92,18 +92,19 @@ def _supplied() -> Iterator[None]:
 
 
 def load() -> Any:
-    """Return the ``riak`` module.
+    """Import and return the ``riak`` module, patched for current Python and
+    Riak.
 
-    :raises ImportError: it is not installed
+    :raises ImportError: the client is not installed
     """
-    with _supplied():
+    with _compatibility_shims():
         module = importlib.import_module('riak')
         transport = importlib.import_module('riak.transports.tcp.transport')
-    # The client's own reads nothing but three numbers.
+    # The client's own method accepts only versions of three numbers.
     transport.TcpTransport._server_version = lambda self: (
         self.get_server_info()['server_version']
     )
     messages = module.pb.messages
     for code in (messages.MSG_CODE_GET_RESP, messages.MSG_CODE_PUT_RESP):
-        messages.MESSAGE_CLASSES[code] = responses.Answer
+        messages.MESSAGE_CLASSES[code] = responses.RiakResponse
     return module

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The nodes of a Riak cluster: called in turn, past those that fail."""
+"""Distributes requests over Riak nodes in round-robin order, with failover."""
 
 import concurrent.futures
 import itertools
@@ -18,9 +18,9 @@ except ImportError as error:
     ) from error
 
 CONCURRENCY = 16
-"""Calls to one node at a time."""
-_BAD_SECONDS = 5.0
-_WORST_SECONDS = 60.0
+"""Maximum number of parallel requests in a batch operation."""
+_FIRST_BACKOFF = 5.0
+_MAX_BACKOFF = 60.0
 _LISTS_SECONDS = 5.0
 _MAKE_TYPE = (
     """riak admin bucket-type create glance_geo """
@@ -29,17 +29,24 @@ _MAKE_TYPE = (
 )
 
 
-def wrong_type(kind: str, why: str) -> errors.ConfigurationInvalid:
-    """Return the error of a bucket's type that does not do."""
+def wrong_type(kind: str, reason: str) -> errors.ConfigurationInvalid:
+    """Return the error for an unsuitable Riak bucket type, with the commands
+    that create a suitable one.
+
+    :param reason: completes the sentence "the bucket type ..."
+    """
     return errors.ConfigurationInvalid(
-        f"metadata_backend: Riak's bucket type {kind!r} {why}. Make one "
-        f'that does, and name it as type=…: {_MAKE_TYPE}'
+        f"metadata_backend: Riak's bucket type {kind!r} {reason}. Create a "
+        f'suitable type and set it with type=NAME in the URL: {_MAKE_TYPE}'
     )
 
 
-class Node:
-    """One node, with a client of its own, so that a call never waits for
-    another node than the one that it was sent to."""
+class RiakNode:
+    """The client and failure state of one Riak node.
+
+    Each node has its own client, so that a request never waits for a different
+    node.
+    """
 
     def __init__(
         self, host: str, port: int, timeout: float, kind: str, bucket: str
@@ -54,24 +61,31 @@ class Node:
         self.bad_until = 0.0
         self._failures = 0
 
-    def failed(self, error: Exception) -> None:
-        """Note that a call failed: avoid the node for a while, longer each
-        time. One that answers, if with an error, has others' troubles."""
+    def record_failure(self, error: Exception) -> None:
+        """Record a failed request, and avoid this node with exponential
+        backoff.
+
+        An error response from Riak is ignored, because it shows that the node
+        itself is running.
+        """
         if isinstance(error, riak.RiakError):
             return
         self._failures += 1
         self.bad_until = time.monotonic() + min(
-            _BAD_SECONDS * 2 ** (self._failures - 1), _WORST_SECONDS
+            _FIRST_BACKOFF * 2 ** (self._failures - 1), _MAX_BACKOFF
         )
 
-    def answered(self) -> None:
+    def record_success(self) -> None:
+        """Record a successful request, which resets the backoff."""
         self._failures = 0
 
 
-class Cluster:
-    """One process's clients and threads, and who of the nodes answers.
+class RiakCluster:
+    """One process's connections to a Riak cluster, with failover between
+    nodes.
 
-    :ivar no_lists_until: by the monotonic clock; lists are refused until then
+    :ivar no_lists_until: monotonic time until which index queries fail
+        immediately
     """
 
     def __init__(
@@ -81,76 +95,82 @@ class Cluster:
         kind: str,
         bucket: str,
     ):
-        # The server gives up first, and says why.
+        # Use a longer timeout than the server, so that its error message
+        # arrives.
         self.nodes = [
-            Node(host, port, timeout * 4 / 3, kind, bucket)
+            RiakNode(host, port, timeout * 4 / 3, kind, bucket)
             for host, port in hosts
         ]
         self._kind = kind
         self._turn = itertools.count()
         self.no_lists_until = 0.0
-        self._why_no_lists = ''
+        self._scan_error = ''
         self.pool = concurrent.futures.ThreadPoolExecutor(
             CONCURRENCY, thread_name_prefix='riak'
         )
 
-    def _order(self) -> list[Node]:
-        """Return the nodes to try: in turn, those that failed lately last."""
+    def _order(self) -> list[RiakNode]:
+        """Return the nodes in round-robin order, with recently failed nodes
+        last.
+        """
         first = next(self._turn) % len(self.nodes)
         nodes = self.nodes[first:] + self.nodes[:first]
         now = time.monotonic()
         return sorted(nodes, key=lambda node: node.bad_until > now)
 
-    def call(self, call: Callable[[Node], Any], at_most: int = 0) -> Any:
-        """Make a call at one node, then at others until one answers.
+    def call(self, call: Callable[[RiakNode], Any], at_most: int = 0) -> Any:
+        """Call ``call`` with one node after another, and return the first
+        result.
 
-        :param at_most: how many nodes to try; 0: all
+        Puts are also safe to retry: a duplicate creates at worst an identical
+        sibling, which is merged.
 
-        Puts too: the same value with the same causal context twice is one
-        sibling more at worst, equal to the first, and merged with it.
-
-        :raises EngineUnavailable: none answered
-        :raises ConfigurationInvalid: the bucket's type does not exist
+        :param at_most: maximum number of nodes to try; 0 for all
+        :raises BackendUnavailable: every attempt failed
+        :raises ConfigurationInvalid: the bucket type does not exist
         """
         failures = []
         for node in self._order():
             try:
                 with node.client.retry_count(1):
-                    found = call(node)
-                node.answered()
-                return found
+                    result = call(node)
+                node.record_success()
+                return result
             except errors.GeoError:
                 raise
-            except Exception as error:  # its client raises all kinds
+            # the Riak client raises arbitrary exceptions
+            except Exception as error:
                 if b'No bucket-type named' in str(error).encode():
                     raise wrong_type(self._kind, 'does not exist') from error
-                node.failed(error)
+                node.record_failure(error)
                 failures.append(f'{node.name}: {error or type(error)}')
                 if len(failures) == at_most:
                     break
         raise errors.BackendUnavailable('Riak: ' + '; '.join(failures))
 
-    def scan(self, call: Callable[[Node], Any]) -> Any:
-        """Ask for what all nodes together know: an index, or all keys.
+    def scan(self, call: Callable[[RiakNode], Any]) -> Any:
+        """Run a query that involves all Riak nodes, such as an index scan.
 
-        One node that hangs holds up each such call, whichever node is asked,
-        until the others take it for down. So two are asked, and who comes
-        within the next seconds is told at once.
+        One hung node blocks every such query until the cluster marks it as
+        down. Therefore only two nodes are tried, and after a failure further
+        scans fail immediately for 5 seconds.
 
-        :raises EngineUnavailable: neither answered, now or just before
+        :raises BackendUnavailable: this scan or a recent one failed
         """
         if time.monotonic() < self.no_lists_until:
-            raise errors.BackendUnavailable(self._why_no_lists)
+            raise errors.BackendUnavailable(self._scan_error)
         try:
             return self.call(call, 2)
         except errors.BackendUnavailable as error:
-            self._why_no_lists = (
-                f'lists wait for a node that does not answer: {error}'
+            self._scan_error = (
+                'list queries are unavailable because a Riak node does not '
+                f'respond: {error}'
             )
             self.no_lists_until = time.monotonic() + _LISTS_SECONDS
-            raise errors.BackendUnavailable(self._why_no_lists) from error
+            raise errors.BackendUnavailable(self._scan_error) from error
 
     def close(self) -> None:
+        """Stop the thread pool and close the connections to all nodes."""
         self.pool.shutdown(wait=False)
         for node in self.nodes:
             node.client.close()

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Riak's answers to gets and puts, read for their values alone.
+"""Fast parser for Riak's get and put responses that skips index entries.
 
-Most of such an answer, and of the time that the client's own reader takes, is
-the object's index entries: about sixty of each image, behind the value.
+An image has about 60 index entries, which follow the value. They make up most
+of a response and most of the parsing time of the standard client.
 """
 
 from collections.abc import Iterator
@@ -13,44 +13,53 @@ _CONTENT, _VCLOCK = 1, 2  # of RpbGetResp and RpbPutResp
 
 
 def _fields(text: bytes) -> Iterator[tuple[int, int, int]]:
-    """Yield each field of a message in protocol buffers: its number, and where
-    its bytes begin and end; a number itself in the place of the beginning."""
-    at, end = 0, len(text)
-    while at < end:
-        tag, at = _number(text, at)
+    """Yield (field number, start, end) for each field of a protobuf message.
+
+    For a varint field, its value takes the place of ``start``.
+    """
+    offset, end = 0, len(text)
+    while offset < end:
+        tag, offset = _varint(text, offset)
         kind = tag & 7
         if kind == _BYTES:
-            length, at = _number(text, at)
-            start, at = at, at + length
-            yield tag >> 3, start, at
+            length, offset = _varint(text, offset)
+            start, offset = offset, offset + length
+            yield tag >> 3, start, offset
         elif kind == _VARINT:
-            value, at = _number(text, at)
-            yield tag >> 3, value, at
+            value, offset = _varint(text, offset)
+            yield tag >> 3, value, offset
         elif kind in (_EIGHT, _FOUR):
-            at += 8 if kind == _EIGHT else 4
+            offset += 8 if kind == _EIGHT else 4
         else:
-            raise ValueError(f'no answer of Riak: a field of type {kind}')
-    if at > end:
-        raise ValueError('an answer of Riak was cut short')
+            raise ValueError(
+                'invalid response from Riak: unknown protobuf wire type '
+                f'{kind}'
+            )
+    if offset > end:
+        raise ValueError(
+            'invalid response from Riak: the message is truncated'
+        )
 
 
-def _number(text: bytes, at: int) -> tuple[int, int]:
-    """Return the number that begins at a place, and where it ends."""
-    byte = text[at]
+def _varint(text: bytes, offset: int) -> tuple[int, int]:
+    """Decode the varint at an offset; return its value and the next offset."""
+    byte = text[offset]
     if byte < 128:
-        return byte, at + 1
-    found, shift = byte & 127, 7
+        return byte, offset + 1
+    value, shift = byte & 127, 7
     while True:
-        at += 1
-        byte = text[at]
-        found |= (byte & 127) << shift
+        offset += 1
+        byte = text[offset]
+        value |= (byte & 127) << shift
         if byte < 128:
-            return found, at + 1
+            return value, offset + 1
         shift += 7
 
 
 class _Content:
-    """One sibling, as the client's ``decode_content`` looks at it."""
+    """One sibling, with the attributes that the client's ``decode_content``
+    reads.
+    """
 
     links = usermeta = indexes = ()
 
@@ -60,7 +69,7 @@ class _Content:
             if field == _VALUE:
                 self.value = text[start:end]
                 if self.value:
-                    break  # What was deleted has none.
+                    break  # A deleted sibling has no value.
             elif field == _DELETED:
                 self.deleted = bool(start)
 
@@ -68,16 +77,19 @@ class _Content:
         return name == 'deleted'
 
 
-class Answer:
-    """In the place of the client's RpbGetResp and RpbPutResp."""
+class RiakResponse:
+    """Replacement for the Riak client's ``RpbGetResp`` and ``RpbPutResp``
+    messages that decodes only the values and the vector clock.
+    """
 
     content: list[_Content]
     vclock: bytes | None = None
 
     def ParseFromString(self, text: bytes) -> None:  # noqa: N802, likewise
-        """Read an answer.
+        """Parse a serialized get or put response into ``content`` and
+        ``vclock``.
 
-        :raises ValueError, IndexError: it is none
+        :raises ValueError, IndexError: the message is malformed
         """
         self.content = []
         for field, start, end in _fields(text):

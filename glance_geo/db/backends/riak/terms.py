@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Index terms as Riak's secondary index entries.
+r"""Encodes index terms as Riak secondary index entries.
 
-An index position is an entry ``INDEX \\x01 TERM`` of the field ``up_bin``;
-Riak only walks indexes upwards, so that terms which are walked down too have a
-complemented twin in ``down_bin``. Bytes are mapped to code points from 2 on,
-whose UTF-8 orders as the bytes do.
+An index position is the value ``INDEX \\x01 TERM`` in the field ``up_bin``.
+Riak scans indexes only in ascending order, so terms that need descending scans
+are also stored, complemented, in ``down_bin``. Bytes are mapped to code points
+from 2 upwards, whose UTF-8 encoding preserves their order.
 """
 
 from collections.abc import Iterable
@@ -12,8 +12,8 @@ from collections.abc import Iterable
 from glance_geo.core.interfaces.backend import Term
 
 UP, DOWN = 'up_bin', 'down_bin'
-_END = '\x01'  # ends a term that is walked up …
-_END_DOWN, _PAST_DOWN = 'Ą', 'ą'  # … and one that is walked down
+_END = '\x01'  # terminates an ascending term
+_END_DOWN, _PAST_DOWN = 'Ą', 'ą'  # terminate a descending term
 _LAST = 'Ć'  # sorts after every position of an index
 HIGHEST = '\U0010ffff'
 
@@ -27,14 +27,19 @@ def _downwards(term: bytes) -> str:
 
 
 def position(index: str, term: bytes, down: bool = False) -> str:
-    """Return the secondary index value of a term."""
+    """Encode a term of the named index as a Riak secondary index value.
+
+    :param down: use the encoding for descending scans
+    """
     if down:
         return f'{index}\x01{_downwards(term)}{_END_DOWN}'
     return f'{index}\x01{_upwards(term)}{_END}'
 
 
 def term_of(index: str, value: str, down: bool) -> bytes:
-    """Return the term of a secondary index value."""
+    """Decode a Riak secondary index value into its term; the inverse of
+    ``position``.
+    """
     text = value[len(index) + 1 : -1]
     return bytes((257 - ord(c)) if down else (ord(c) - 2) for c in text)
 
@@ -42,7 +47,11 @@ def term_of(index: str, value: str, down: bool) -> bytes:
 def bounds(
     index: str, start: bytes | None, stop: bytes | None, down: bool
 ) -> tuple[str, str]:
-    """Return the first and the last value of a range, both inclusive."""
+    """Return the inclusive Riak index bounds for the terms ``start <= term <
+    stop``.
+
+    None means unbounded. ``down`` selects the encoding for descending scans.
+    """
     prefix = f'{index}\x01'
     if down:
         return (
@@ -57,12 +66,19 @@ def bounds(
 
 
 def fields(terms: Iterable[Term]) -> set[tuple[str, str]]:
-    """Return the secondary index entries of some terms."""
-    found = set()
+    """Return the Riak secondary index entries, as (field, value), for index
+    terms.
+
+    :raises ValueError: a term needs a write sequence number, which Riak lacks
+    """
+    entries = set()
     for term in terms:
         if term.stamped:
-            raise ValueError('Riak numbers no puts')
-        found.add((UP, position(term.index, term.value)))
+            raise ValueError(
+                'Riak does not support stamped index terms, because it does '
+                'not number puts'
+            )
+        entries.add((UP, position(term.index, term.value)))
         if term.descends:
-            found.add((DOWN, position(term.index, term.value, True)))
-    return found
+            entries.add((DOWN, position(term.index, term.value, True)))
+    return entries

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata in an SQLite file: the embedded default, one file per node.
+"""Metadata backend for SQLite: the embedded default, with one file per node.
 
-- ``engine``; ``file``: made, recognised, refused, lent; ``rows``: its entries
-- ``wanted``, ``puts``: writes of several processes in one transaction
+- ``backend``: the backend class
+- ``file``: creates, validates and connects to the database file
+- ``rows``: row encoding and checksums
+- ``puts``, ``pending_writes``: group commit across threads and processes
 """

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata in an SQLite file: the embedded default, one file per node.
+"""Metadata backend for SQLite: the embedded default, with one file per node.
 
-The file itself, and how it is opened: ``file``.
+The ``file`` module opens and validates the database.
 """
 
 import contextlib
@@ -24,7 +24,7 @@ from glance_geo.core.interfaces.backend import (
 )
 from glance_geo.db.backends.sqlite import puts
 from glance_geo.db.backends.sqlite import rows as sqlite_rows
-from glance_geo.db.backends.sqlite.file import SQLiteFile, is_damage
+from glance_geo.db.backends.sqlite.file import SQLiteFile, is_corruption
 
 _REST = f'value, stamp, revision, substr(terms, 1, {sqlite_rows.SUM_BYTES})'
 _ONE = f'SELECT {_REST} FROM entries WHERE key = ?'
@@ -33,7 +33,7 @@ _ROWS_PER_QUERY = 5000
 _POLL_SECONDS = 0.05
 
 
-# By damage: positions that nothing is at.
+# Matches index rows whose column types are corrupt.
 _MISTYPED = (
     "typeof(idx) <> 'text' OR typeof(term) <> 'blob' OR typeof(key) <> 'text'"
 )
@@ -48,7 +48,7 @@ def _raw(text: str) -> bytes:
 
 
 class SQLiteBackend(SQLiteFile, MetadataBackend):
-    """Entries and their index terms, in tables of one file."""
+    """Stores metadata entries and their index in one local SQLite file."""
 
     traits = frozenset(
         (Trait.COMPARE_AND_SET, Trait.DURABLE, Trait.CHANGE_FEED)
@@ -58,16 +58,18 @@ class SQLiteBackend(SQLiteFile, MetadataBackend):
         try:
             rows = self._query(_ONE, (key,))
         except errors.BackendUnavailable as error:
-            if not is_damage(error.__cause__):
+            if not is_corruption(error.__cause__):
                 raise
             return Entry((UNREADABLE,), 0, None)
         return sqlite_rows.entry(key, *rows[0]) if rows else None
 
     def get_many(self, keys: Sequence[str]) -> dict[str, Entry]:
-        found = {}
+        entries = {}
         for start in range(0, len(keys), _KEYS_PER_QUERY):
-            found.update(self._get_part(keys[start : start + _KEYS_PER_QUERY]))
-        return found
+            entries.update(
+                self._get_part(keys[start : start + _KEYS_PER_QUERY])
+            )
+        return entries
 
     def _get_part(self, keys: Sequence[str]) -> dict[str, Entry]:
         marks = ','.join('?' * len(keys))
@@ -80,9 +82,9 @@ class SQLiteBackend(SQLiteFile, MetadataBackend):
                 )
             }
         except errors.BackendUnavailable as error:
-            if not is_damage(error.__cause__):
+            if not is_corruption(error.__cause__):
                 raise
-        # A page is damaged: what lies on others is read.
+        # A page is corrupt. Read keys one by one to get those on other pages.
         return {
             key: entry for key in keys if (entry := self.get(key)) is not None
         }
@@ -96,7 +98,7 @@ class SQLiteBackend(SQLiteFile, MetadataBackend):
         numbered: bool = False,
         generation: str | None = None,
     ) -> PutResult:
-        with self._told():
+        with self._translate_errors():
             number = self._puts.make(
                 puts.Put.of(key, value, token, terms, numbered, generation)
             )
@@ -118,16 +120,16 @@ class SQLiteBackend(SQLiteFile, MetadataBackend):
 
     @staticmethod
     def _select(range: Range) -> tuple[str, list[Any]]:
-        # What is no bytes, by damage, sorts before all bytes.
+        # The lower bound excludes corrupt non-blob terms, which sort first.
         where = ['idx = ?', 'term >= ?']
         arguments: list[Any] = [range.index, range.start or b'']
         if range.stop is not None:
             where.append('term < ?')
             arguments.append(range.stop)
-        way = 'DESC' if range.reverse else 'ASC'
+        direction = 'DESC' if range.reverse else 'ASC'
         return (
             f'SELECT term, key FROM terms WHERE {" AND ".join(where)} '
-            f'ORDER BY term {way}, key {way} LIMIT ?',
+            f'ORDER BY term {direction}, key {direction} LIMIT ?',
             [*arguments, -1 if range.limit is None else range.limit],
         )
 
@@ -157,12 +159,14 @@ class SQLiteBackend(SQLiteFile, MetadataBackend):
                 )
             ]
         except errors.BackendUnavailable as error:
-            if not is_damage(error.__cause__):
+            if not is_corruption(error.__cause__):
                 raise
         positions = self._query(sql, arguments)
-        found = self.get_many([key for _, key in positions])
+        entries = self.get_many([key for _, key in positions])
         return [
-            (term, key, found[key]) for term, key in positions if key in found
+            (term, key, entries[key])
+            for term, key in positions
+            if key in entries
         ]
 
     def indexes(self, prefix: str) -> list[str]:
@@ -181,7 +185,7 @@ class SQLiteBackend(SQLiteFile, MetadataBackend):
             last, comparison = rows[0][0], '>'
             names.append(last)
 
-    # -- the index and the entries, held against each other ---------------
+    # -- index consistency checks --
     def entries(self) -> Iterator[tuple[str, Entry]]:
         last = ''
         try:
@@ -189,9 +193,9 @@ class SQLiteBackend(SQLiteFile, MetadataBackend):
                 yield last, entry
             return
         except errors.BackendUnavailable as error:
-            if not is_damage(error.__cause__):
+            if not is_corruption(error.__cause__):
                 raise
-        # A page is damaged: of what lies on it and behind, the index knows.
+        # A page is corrupt. Find the remaining keys through the index.
         keys = sorted({key for _, _, key in self.postings() if key > last})
         for start in range(0, len(keys), _KEYS_PER_QUERY):
             yield from self.get_many(
@@ -208,7 +212,8 @@ class SQLiteBackend(SQLiteFile, MetadataBackend):
                 (last, _KEYS_PER_QUERY),
             )
             for last, *rest in page:
-                # Whose key can't be read is lost: the index names it.
+                # Skip an entry with a corrupt key; the index check reports it
+                # as lost.
                 with contextlib.suppress(UnicodeDecodeError):
                     key = last.decode()
                     yield key, sqlite_rows.entry(key, *rest)
@@ -256,7 +261,7 @@ class SQLiteBackend(SQLiteFile, MetadataBackend):
                 connection.execute(
                     'UPDATE entries SET terms = ? WHERE key = ?',
                     (
-                        sqlite_rows.listed(
+                        sqlite_rows.encode_terms(
                             repair.key,
                             present.values[0],
                             present.stamp,
@@ -271,7 +276,7 @@ class SQLiteBackend(SQLiteFile, MetadataBackend):
         return self._query('SELECT put FROM numbers')[0][0]
 
     def wait(self, number: int, timeout: float) -> int:
-        # SQLite tells nobody; looking at one row costs microseconds.
+        # SQLite has no change notifications, and polling one row is cheap.
         deadline = time.monotonic() + timeout
         while True:
             last = self.last_number()
@@ -286,16 +291,17 @@ class SQLiteBackend(SQLiteFile, MetadataBackend):
 
 
 def path_of(url: str) -> str:
-    """Return the file that a URL names.
+    """Return the file path in an ``sqlite:///`` URL.
 
-    :raises ConfigurationInvalid: it names none
+    :raises ConfigurationInvalid: the URL has a host or no path
     """
     parts = urlsplit(url)
     path = unquote(parts.path)
     if parts.netloc or not path.startswith('//'):
         if parts.netloc or len(path) < 2:
             raise errors.ConfigurationInvalid(
-                f'metadata_backend: {url}: use sqlite:////absolute/path'
+                f'metadata_backend: {url} is not a valid SQLite URL: use '
+                'sqlite:////absolute/path'
             )
         path = path[1:]  # sqlite:///relative, as SQLAlchemy has it
     else:
@@ -304,10 +310,12 @@ def path_of(url: str) -> str:
 
 
 def open_backend(url: str, **requirements: Any) -> SQLiteBackend:
-    """Open ``sqlite:////absolute/path``.
+    """Open the database at ``sqlite:////absolute/path``, creating it if
+    needed.
 
-    :param requirements: ``node``: refuse a file that another node opened;
-        ``read_only``: write nothing, and make nothing
+    :param requirements: ``node`` rejects a file that belongs to another node;
+        ``read_only`` creates and writes nothing
+    :raises ConfigurationInvalid: the URL or the file is unusable
     """
     return SQLiteBackend(
         path_of(url),

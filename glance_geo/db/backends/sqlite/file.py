@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The file of the SQLite engine: made, recognised, refused, lent.
+"""Creates, validates and connects to the SQLite metadata file.
 
-WAL mode with ``synchronous=FULL``: what was answered is on stable storage.
-Several processes and threads of the node share the file; a second node is
-refused, since SQLite's locks mean nothing across hosts.
+The file uses WAL mode with ``synchronous=FULL``, so acknowledged writes are on
+stable storage. The processes and threads of one node share the file. A second
+node is rejected, because SQLite's locks do not work across hosts.
 """
 
 import contextlib
@@ -38,46 +38,60 @@ INSERT INTO numbers VALUES (0, 0, NULL, '');
 _LOG_PAGES = 8000
 _DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 _REPAIR = (
-    'put a backup back in its place, or move the file and those beside '
-    'it away and get its records from the other sites ("glance-geo '
-    'site bootstrap")'
+    'restore a backup, or move the database and its companion files away '
+    'and fetch the metadata from the other sites ("glance-geo site '
+    'bootstrap")'
 )
 
 
-def is_damage(error: BaseException | None) -> bool:
+def is_corruption(error: BaseException | None) -> bool:
+    """Return True if an exception is SQLite's report of a corrupt database
+    file.
+    """
     return (getattr(error, 'sqlite_errorcode', 0) & 0xFF) in _DAMAGED
 
 
 class SQLiteFile:
-    """Connections of each process; writers queue on the file."""
+    """Opens the SQLite metadata file and manages its connections.
+
+    Creates and validates the schema, and serializes writers.
+
+    :param node: the node that owns the file; another node's file is rejected
+    :param read_only: open an existing file without modifying it
+    :raises ConfigurationInvalid: the file is missing, corrupt or not usable by
+        this node
+    """
 
     def __init__(
         self, path: str, node: str | None = None, read_only: bool = False
     ):
         self._path = path
-        fixed = not read_only and self._is_on_fixed_disk()
-        self._read_only = read_only or fixed
+        disk_read_only = not read_only and self._is_on_read_only_disk()
+        self._read_only = read_only or disk_read_only
         self.file: str | None = os.path.realpath(path)
         self.place: str | None = f'sqlite:{self.file}'
         self._closed = False
         self._connections = sqlite.ConnectionPool(path, self._connect)
-        self._puts = puts.Puts(path, self._connections)
-        if fixed:
+        self._puts = puts.GroupCommitter(path, self._connections)
+        if disk_read_only:
             LOG.error(
-                '%s: its disk is read-only. What is there is read; '
-                'nothing can be changed before this process is started '
-                'again on a disk that can be written to',
+                '%s: its disk is read-only. Metadata can be read but not '
+                'changed. Make the disk writable, then restart this process',
                 path,
             )
-            # None is kept open: the file may change all the same later.
+            # Keep no connection open, because the file could still change
+            # later.
             self._connections.close()
         try:
             if self._read_only:
-                with self._told(), self._connections.lend() as connection:
+                with (
+                    self._translate_errors(),
+                    self._connections.lend() as connection,
+                ):
                     self._check(connection)
                 return
             ownership.make_directory(os.path.dirname(path) or '.')
-            self._refuse_others()
+            self._reject_foreign_database()
             self._create(node)
         except (errors.BackendUnavailable, OSError) as error:
             raise errors.ConfigurationInvalid(
@@ -90,25 +104,24 @@ class SQLiteFile:
             return sqlite.read_only(self._path)
         connection = sqlite.connect(self._path)
         sqlite.enable_wal(connection)
-        # The file is not mapped: each connection would map all of it for
-        # itself, and anew after each write of another one, which costs more
-        # than reading does. Nor does a larger cache save anything among
-        # 100,000 images.
+        # Do not use mmap: every connection would remap the entire file after
+        # each write by another connection, which costs more than reading. A
+        # larger cache did not help with 100,000 images either.
         connection.execute(f'PRAGMA wal_autocheckpoint={_LOG_PAGES}')
         return connection
 
     def _failure(self, error: sqlite3.Error) -> errors.BackendUnavailable:
-        advice = f'; {_REPAIR}' if is_damage(error) else ''
+        advice = f'; {_REPAIR}' if is_corruption(error) else ''
         return errors.BackendUnavailable(f'{self._path}: {error}{advice}')
 
-    def _refuse_closed(self) -> None:
+    def _check_open(self) -> None:
         if self._closed:
             raise errors.BackendUnavailable(f'{self._path} was closed')
 
     @contextmanager
-    def _told(self) -> Iterator[None]:
-        """Raise ``EngineUnavailable`` for what SQLite raises."""
-        self._refuse_closed()
+    def _translate_errors(self) -> Iterator[None]:
+        """Convert SQLite errors to ``BackendUnavailable``."""
+        self._check_open()
         try:
             yield
         except sqlite3.Error as error:
@@ -116,13 +129,14 @@ class SQLiteFile:
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
-        """Run a write transaction, when it is this thread's turn."""
-        with self._told(), self._connections.write() as connection:
+        """Run a write transaction, after waiting for the write lock."""
+        with self._translate_errors(), self._connections.write() as connection:
             yield connection
 
     def _query(self, sql: str, arguments: Sequence[Any] = ()) -> list[tuple]:
-        # Not by ``lend``: its context managers cost as much as a read.
-        self._refuse_closed()
+        # Avoid the pool's context managers, which cost as much as the read
+        # itself.
+        self._check_open()
         try:
             connection = self._connections.acquire()
             try:
@@ -133,12 +147,13 @@ class SQLiteFile:
             raise self._failure(error) from error
 
     def _create(self, node: str | None) -> None:
-        # In this order: of a database that is being made both grow.
+        # Check the WAL first: both files grow while another process creates
+        # them.
         if self._size('-wal') and not self._size(''):
-            raise self._gone('-wal')
+            raise self._missing_file_error('-wal')
         with self._transaction() as connection:
             (version,) = connection.execute('PRAGMA user_version').fetchone()
-            found = {
+            table_names = {
                 name
                 for (name,) in connection.execute(
                     "SELECT name FROM sqlite_master WHERE type = 'table'"
@@ -148,15 +163,15 @@ class SQLiteFile:
                 self._begin(connection)
             else:
                 self._check(connection)
-                self._complete(connection, found)
+                self._check_tables(connection, table_names)
             self._bind(connection, node)
-            self._recognise(connection)
+            self._detect_copy(connection)
 
     def _check(self, connection: sqlite3.Connection) -> None:
         (version,) = connection.execute('PRAGMA user_version').fetchone()
         tables = connection.execute('SELECT 1 FROM sqlite_master LIMIT 1')
         if version == 0 and tables.fetchone() is None:
-            # An empty one is left where making it was refused.
+            # A failed attempt to create the database leaves an empty file.
             raise FileNotFoundError(
                 errno.ENOENT, 'There is no metadata', self._path
             )
@@ -166,51 +181,60 @@ class SQLiteFile:
                 f'{version}; this release reads {_SCHEMA_VERSION}'
             )
 
-    def _refuse_others(self) -> None:
-        """Write nothing into a database of somebody else; also switching it
-        to write-ahead logging would."""
+    def _reject_foreign_database(self) -> None:
+        """Reject another application's database before anything modifies it.
+
+        Even enabling write-ahead logging would modify the file.
+        """
         if not self._size(''):
             return
-        found: list[str] = []
+        table_names: list[str] = []
         with (
             contextlib.closing(sqlite.connect(self._path)) as connection,
             contextlib.suppress(sqlite3.Error),
-        ):  # said when opened
-            found += [
+        ):  # reported later, when the file is opened
+            table_names += [
                 name
                 for (name,) in connection.execute(
                     'SELECT name FROM sqlite_master, pragma_user_version '
                     "WHERE type = 'table' AND user_version = 0"
                 )
             ]
-        if found:
+        if table_names:
             raise errors.ConfigurationInvalid(
-                f'metadata_backend: {self._path} is the database of something '
-                f'else (it has a table {min(found)!r}): name another file'
+                f'metadata_backend: {self._path} is the database of another '
+                f'application (it has a table {min(table_names)!r}): choose '
+                'another file'
             )
 
     def _begin(self, connection: sqlite3.Connection) -> None:
-        """Make the tables of a new database, if it is one."""
+        """Create the tables, unless a leftover file shows that a database was
+        lost.
+        """
         if self._size('-number'):
-            raise self._gone('-number')
+            raise self._missing_file_error('-number')
         for statement in (*_SCHEMA.split(';'), _TERMS):
             connection.execute(statement)
         connection.execute(f'PRAGMA user_version={_SCHEMA_VERSION}')
 
-    def _complete(
-        self, connection: sqlite3.Connection, found: set[str]
+    def _check_tables(
+        self, connection: sqlite3.Connection, table_names: set[str]
     ) -> None:
-        """Refuse a database that lacks what can't be made anew."""
-        if not found >= {'entries', 'numbers'} or connection.execute(
+        """Rebuild a missing index table, and reject a database that lacks
+        other tables.
+        """
+        if not table_names >= {'entries', 'numbers'} or connection.execute(
             'SELECT typeof(put), typeof(revision) FROM numbers LIMIT 2'
         ).fetchall() != [('integer', 'integer')]:
             raise errors.ConfigurationInvalid(
-                f'metadata_backend: {self._path} is damaged: a table, or its '
-                f'last number, is missing; {_REPAIR}'
+                f'metadata_backend: {self._path} is damaged: a table or the '
+                f'write counter is missing; {_REPAIR}'
             )
-        if 'terms' in found:
+        if 'terms' in table_names:
             return
-        LOG.warning('%s: its index is lost; it is made anew', self._path)
+        LOG.warning(
+            '%s: the index table is missing and is being rebuilt', self._path
+        )
         connection.execute(_TERMS)
         for key, packed in connection.execute(
             'SELECT key, terms FROM entries'
@@ -219,8 +243,8 @@ class SQLiteFile:
                 listed = rows.terms(packed)
             except ValueError:
                 LOG.error(
-                    '%s can not be listed before it is written again: '
-                    'its terms are damaged',
+                    'Record %s will not appear in lists until it is written '
+                    'again, because its index terms are damaged',
                     key,
                 )
                 continue
@@ -229,22 +253,22 @@ class SQLiteFile:
                 [(index, term, key) for index, term in listed],
             )
 
-    def _is_on_fixed_disk(self) -> bool:
+    def _is_on_read_only_disk(self) -> bool:
         return bool(
             self._size('') and os.statvfs(self._path).f_flag & os.ST_RDONLY
         )
 
-    def _size(self, end: str) -> int:
+    def _size(self, suffix: str) -> int:
         try:
-            return os.stat(self._path + end).st_size
+            return os.stat(self._path + suffix).st_size
         except FileNotFoundError:
             return 0
 
-    def _gone(self, end: str) -> errors.ConfigurationInvalid:
+    def _missing_file_error(self, suffix: str) -> errors.ConfigurationInvalid:
         return errors.ConfigurationInvalid(
-            f'metadata_backend: {self._path} is missing or empty, and was '
-            f'there before: {self._path}{end} is left of it. Is its file '
-            f'system mounted? {_REPAIR[0].upper()}{_REPAIR[1:]}'
+            f'metadata_backend: {self._path} is missing or empty, but '
+            f'{self._path}{suffix} shows that it existed before. Is its file '
+            f'system mounted? If it is, {_REPAIR}'
         )
 
     def _bind(self, connection: sqlite3.Connection, node: str | None) -> None:
@@ -255,18 +279,19 @@ class SQLiteFile:
             connection.execute('UPDATE numbers SET node = ?', (node,))
         elif present != node:
             raise errors.ConfigurationInvalid(
-                f'metadata_backend: {self._path} belongs to node {present!r}, '
-                f'this is {node!r}; SQLite serves one node: nodes of one site '
-                f'need a Redis, Riak or CockroachDB that they share, those of '
-                f'others a file each'
+                f'metadata_backend: {self._path} belongs to node '
+                f'{present!r}, this is {node!r}. An SQLite file serves one '
+                'node: give each site its own file, and use Redis, Riak or '
+                'CockroachDB for a site with several nodes'
             )
 
-    # -- the data's generation ------------------------------------------------
-    def _recognise(self, connection: sqlite3.Connection) -> None:
-        """Begin a new generation if this is another file than the one in which
-        its generation began: a copy. A file that was put back into itself
-        shows by its last number, to whoever noted a higher one (see
-        ``db/records/fence.py``).
+    # -- generations --
+    def _detect_copy(self, connection: sqlite3.Connection) -> None:
+        """Start a new generation if the inode changed, which means the file is
+        a copy.
+
+        A backup restored in place keeps the inode. The fence detects that case
+        by the lower write number (see ``db/records/fence.py``).
         """
         (generation,) = connection.execute(
             'SELECT life FROM numbers'

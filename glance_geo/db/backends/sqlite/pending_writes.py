@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What those who wait for their turn to write want written, for others to see.
+"""Shared queue in which blocked writers publish their writes for group commit.
 
-A file of slots, shared by the threads and processes of a node. Who shows a
-write in one has it locked meanwhile; the kernel frees those of processes that
-die. Nothing in it has to last: who finds a slot unreadable leaves it to its
-owner.
+The queue is a file of fixed-size slots that all threads and processes of a
+node share. A writer locks its slot while it waits, and the kernel releases the
+lock if the process dies. The file need not be durable: an unreadable slot is
+skipped, and its owner commits the write itself.
 """
 
 import contextlib
@@ -24,14 +24,17 @@ _HEAD = struct.Struct('<I16s16sdI')  # checksum, boot, id, since, length
 _LOCK = struct.Struct('hhqqi4x')  # struct flock of 64-bit Linux
 _FIRST = SLOTS * _HEAD.size
 _SECONDS = 120.0
-"""For which somebody waits at most: what is older was left by the dead."""
+"""The longest wait of a writer. Older slots were left by dead processes."""
 
 
-class Wanted(NamedTuple):
-    """One write that somebody waits for.
+class PendingWrite(NamedTuple):
+    """A serialized write that is waiting for the database's write lock.
 
-    :ivar slot: a number that no other slot has, nor one of another file: it
-        may have been removed while some wait who have it open
+    :ivar slot: identifies the queue slot. It includes the file's inode,
+        because the file can be replaced while writers still have the old one
+        open.
+    :ivar id: random ID of the write
+    :ivar text: the serialized write
     """
 
     slot: int
@@ -45,24 +48,24 @@ def _boot() -> bytes:
         return bytes.fromhex(file.read().strip().replace('-', ''))
 
 
-def _number(file: IO[bytes], place: int) -> int:
-    return (os.fstat(file.fileno()).st_ino * SLOTS + place) % (1 << 63)
+def _number(file: IO[bytes], slot_index: int) -> int:
+    return (os.fstat(file.fileno()).st_ino * SLOTS + slot_index) % (1 << 63)
 
 
-def _take(file: IO[bytes], first: int) -> int:
-    """Lock a place in the file for as long as that is open.
+def _lock_slot(file: IO[bytes], first: int) -> int:
+    """Lock a free slot until the file is closed, and return its index.
 
-    :param first: where to look first
-    :raises BlockingIOError: all are taken
+    :param first: the slot to try first
+    :raises BlockingIOError: all slots are locked
     """
-    for place in (*range(first, SLOTS), *range(first)):
+    for slot_index in (*range(first, SLOTS), *range(first)):
         with contextlib.suppress(BlockingIOError):
             fcntl.fcntl(
                 file,
                 fcntl.F_OFD_SETLK,
-                _LOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, place, 1, 0),
+                _LOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, slot_index, 1, 0),
             )
-            return place
+            return slot_index
     raise BlockingIOError
 
 
@@ -72,27 +75,27 @@ def _checksum(id: bytes, since: float, text: bytes) -> int:
     )
 
 
-def _fill(file: IO[bytes], place: int, id: bytes, text: bytes) -> None:
+def _fill(file: IO[bytes], slot_index: int, id: bytes, text: bytes) -> None:
     since = time.clock_gettime(time.CLOCK_BOOTTIME)
-    os.pwrite(file.fileno(), text, _FIRST + place * SLOT_BYTES)
+    os.pwrite(file.fileno(), text, _FIRST + slot_index * SLOT_BYTES)
     os.pwrite(
         file.fileno(),
         _HEAD.pack(_checksum(id, since, text), _boot(), id, since, len(text)),
-        place * _HEAD.size,
+        slot_index * _HEAD.size,
     )
 
 
-def _empty(file: IO[bytes], place: int) -> None:
+def _empty(file: IO[bytes], slot_index: int) -> None:
     with contextlib.suppress(OSError):
-        os.pwrite(file.fileno(), bytes(_HEAD.size), place * _HEAD.size)
+        os.pwrite(file.fileno(), bytes(_HEAD.size), slot_index * _HEAD.size)
 
 
-def _read(file: IO[bytes]) -> Iterator[Wanted]:
+def _read(file: IO[bytes]) -> Iterator[PendingWrite]:
     heads = os.pread(file.fileno(), _FIRST, 0)
-    if len(heads) < _FIRST:  # nobody has shown anything
+    if len(heads) < _FIRST:  # no write has been published yet
         return
     now = time.clock_gettime(time.CLOCK_BOOTTIME)
-    for place, (checksum, boot, id, since, length) in enumerate(
+    for slot_index, (checksum, boot, id, since, length) in enumerate(
         _HEAD.iter_unpack(heads)
     ):
         if (
@@ -100,39 +103,51 @@ def _read(file: IO[bytes]) -> Iterator[Wanted]:
             and boot == _boot()
             and 0 <= now - since < _SECONDS
         ):
-            text = os.pread(file.fileno(), length, _FIRST + place * SLOT_BYTES)
+            text = os.pread(
+                file.fileno(), length, _FIRST + slot_index * SLOT_BYTES
+            )
             if checksum == _checksum(id, since, text):
-                yield Wanted(_number(file, place), id, text)
+                yield PendingWrite(_number(file, slot_index), id, text)
 
 
-class WantedWrites:
-    """The slots of one file.
+class PendingWriteQueue:
+    """A file-backed queue of writes that are waiting for the SQLite write
+    lock.
 
-    :param path: of the file; where it is missing, nobody shows anything
+    The holder of the lock reads the queue and commits these writes together
+    with its own.
+
+    :param path: the queue file; if it is missing, no writes are published
     """
 
     def __init__(self, path: str):
         self._path = path
 
     @contextlib.contextmanager
-    def show(self, text: bytes) -> Iterator[Wanted | None]:
-        """Show others a write meanwhile; None: there is no room for it, and
-        it waits for its own turn."""
-        with contextlib.ExitStack() as held:
-            wanted = None
-            # All slots are taken, a full disk, a file system without locks.
+    def publish(self, text: bytes) -> Iterator[PendingWrite | None]:
+        """Publish a serialized write for the duration of the ``with`` block.
+
+        Yields None if the write is too large or no slot is available. The
+        caller must then commit the write itself.
+        """
+        with contextlib.ExitStack() as stack:
+            pending = None
+            # Tolerate a full queue, a full disk, or a file system without
+            # locks.
             with contextlib.suppress(OSError):
                 if len(text) <= SLOT_BYTES:
-                    file = held.enter_context(open(self._path, 'r+b', 0))
+                    file = stack.enter_context(open(self._path, 'r+b', 0))
                     id = secrets.token_bytes(16)
-                    place = _take(file, id[0] % SLOTS)
-                    held.callback(_empty, file, place)
-                    wanted = Wanted(_number(file, place), id, text)
-                    _fill(file, place, id, text)
-            yield wanted
+                    slot_index = _lock_slot(file, id[0] % SLOTS)
+                    stack.callback(_empty, file, slot_index)
+                    pending = PendingWrite(_number(file, slot_index), id, text)
+                    _fill(file, slot_index, id, text)
+            yield pending
 
-    def read(self) -> list[Wanted]:
-        """Return what is wanted; what is being posted may be missing."""
+    def read(self) -> list[PendingWrite]:
+        """Return the published writes, possibly without those still being
+        published.
+        """
         try:
             with open(self._path, 'rb', 0) as file:
                 return list(_read(file))

@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Puts into the tables of the SQLite engine, several in one transaction.
+"""Group commit for the SQLite backend: several puts in one transaction.
 
-A commit waits for the disk, and writes each page that it touched. So who has
-the turn to write takes along what those want who wait for theirs ("flat
-combining": Hendler, Incze, Shavit, Tzafrir, 2010): one flush for all, and the
-pages of the index that all of them touch are written once.
+A commit waits for the disk and writes every page that it touched. Therefore
+the holder of the write lock also applies the puts of all waiting writers
+("flat combining": Hendler, Incze, Shavit, Tzafrir, 2010). They share one
+flush, and common index pages are written once.
 
-Each notes in the same transaction what came of the others' puts, by their ids.
-Whoever's turn it is looks there first; so a put is made once, whoever dies
-when, and nobody hears of it before it is on stable storage.
+The same transaction records each put's outcome under its ID, and every writer
+checks for its own outcome first. So a put is applied at most once, even if a
+process dies, and is acknowledged only when it is on stable storage.
 """
 
 import contextlib
@@ -20,7 +20,10 @@ import msgpack
 
 from glance_geo.core.interfaces.backend import Term
 from glance_geo.db.backends.sqlite import rows
-from glance_geo.db.backends.sqlite.pending_writes import Wanted, WantedWrites
+from glance_geo.db.backends.sqlite.pending_writes import (
+    PendingWrite,
+    PendingWriteQueue,
+)
 from glance_geo.disk import sqlite
 
 STALE = -1
@@ -30,9 +33,10 @@ CREATE TABLE IF NOT EXISTS done (
 
 
 class Put(NamedTuple):
-    """One put, as ``MetadataEngine.put`` describes it.
+    """The arguments of one ``MetadataBackend.put`` call, in serializable form.
 
-    :ivar terms: (index, value, whether it ends with the put's number)
+    :ivar terms: index terms as (index, value, whether to append the put's
+        sequence number)
     """
 
     key: str
@@ -52,6 +56,7 @@ class Put(NamedTuple):
         numbered: bool,
         generation: str | None,
     ) -> 'Put':
+        """Build a ``Put`` from the arguments of ``MetadataBackend.put``."""
         return cls(
             key,
             value,
@@ -61,10 +66,12 @@ class Put(NamedTuple):
             generation,
         )
 
-    def make(self, connection: sqlite3.Connection) -> int:
-        """Make the put, within a transaction.
+    def apply(self, connection: sqlite3.Connection) -> int:
+        """Write the entry and its index terms in the caller's transaction.
 
-        :returns: its number, 0 without one; ``STALE``: nothing was changed
+        :returns: the put's sequence number (0 if it is not numbered), or
+            ``STALE`` if the token or generation does not match and nothing was
+            changed
         """
         row = connection.execute(
             'SELECT revision, terms FROM entries WHERE key = ?', (self.key,)
@@ -82,7 +89,7 @@ class Put(NamedTuple):
         ).fetchone()
         if not self.numbered:
             number = 0
-        wanted = {
+        new_terms = {
             (index, value + (b'%016x' % number if stamped else b''))
             for index, value, stamped in self.terms
         }
@@ -93,15 +100,15 @@ class Put(NamedTuple):
                 self.value,
                 number,
                 revision,
-                rows.listed(self.key, self.value, number, wanted),
+                rows.encode_terms(self.key, self.value, number, new_terms),
             ),
         )
         if row:
-            unindex(connection, self.key, row[1], wanted)
-        # Those that are there too: some may have been lost.
+            unindex(connection, self.key, row[1], new_terms)
+        # Insert unchanged terms too, which restores any that were lost.
         connection.executemany(
             'INSERT OR IGNORE INTO terms VALUES (?, ?, ?)',
-            [(i, t, self.key) for i, t in wanted],
+            [(i, t, self.key) for i, t in new_terms],
         )
         return number
 
@@ -110,113 +117,131 @@ def unindex(
     connection: sqlite3.Connection,
     key: str,
     packed: Any,
-    kept: set[tuple[str, bytes]],
+    retained: set[tuple[str, bytes]],
 ) -> None:
-    """Remove the terms that an entry listed, but for some."""
+    """Delete an entry's index rows, except for those in ``retained``.
+
+    :param packed: the entry's ``terms`` column, which lists its current terms
+    """
     try:
-        gone = rows.terms(packed) - kept
-    except ValueError:  # the list is damaged: look at every term
-        gone = {
+        obsolete = rows.terms(packed) - retained
+    except ValueError:  # the list is corrupt, so scan the index
+        obsolete = {
             (i, t)
             for i, t in connection.execute(
                 'SELECT idx, term FROM terms WHERE key = ?', (key,)
             )
-        } - kept
+        } - retained
     connection.executemany(
         'DELETE FROM terms WHERE idx = ? AND term = ? AND key = ?',
-        [(i, t, key) for i, t in gone],
+        [(i, t, key) for i, t in obsolete],
     )
 
 
-class Puts:
-    """Makes the puts of all threads and processes that share a file."""
+class GroupCommitter:
+    """Commits puts to one SQLite file, batching those of concurrent threads
+    and processes into shared transactions.
+    """
 
     def __init__(self, path: str, connections: sqlite.ConnectionPool):
         self._connections = connections
-        self._wanted = WantedWrites(f'{path}-queue')
+        self._wanted = PendingWriteQueue(f'{path}-queue')
 
     def make(self, put: Put) -> int:
-        """Make a put; wait until it is on stable storage.
+        """Commit a put, and wait until it is on stable storage.
 
-        :returns: its number; ``STALE``: nothing was changed
-        :raises sqlite3.Error: it could not be made
+        :returns: the put's sequence number (0 if it is not numbered), or
+            ``STALE`` if the token or generation does not match and nothing was
+            changed
+        :raises sqlite3.Error: the write failed
         """
-        mine: list[Wanted] = []
-        with contextlib.ExitStack() as shown:
+        published: list[PendingWrite] = []
+        with contextlib.ExitStack() as stack:
 
             def waits() -> None:
-                # Of a put without a generation a later one could not tell that
-                # it was left by the dead, from before a backup was put back.
+                # Publish only puts that have a generation. Otherwise a put
+                # left by a dead process could be applied after a restore from
+                # backup.
                 if put.generation is not None and (
-                    wanted := shown.enter_context(
-                        self._wanted.show(msgpack.packb(put))
+                    pending := stack.enter_context(
+                        self._wanted.publish(msgpack.packb(put))
                     )
                 ):
-                    mine.append(wanted)
+                    published.append(pending)
 
             with self._connections.turn(on_wait=waits) as connection:
-                return self._write(connection, put, mine)
+                return self._write(connection, put, published)
 
     def _write(
-        self, connection: sqlite3.Connection, put: Put, mine: list[Wanted]
+        self,
+        connection: sqlite3.Connection,
+        put: Put,
+        published: list[PendingWrite],
     ) -> int:
-        """Make a put, unless somebody took it along, and take others along.
+        """Commit a put and all pending puts, unless another writer already
+        did.
 
-        :param mine: what is shown of it, if anything
+        :param published: the queue entry of this put, if it has one
         """
-        # Before SQLite's lock: who has that may have been stopped.
+        # Check before taking SQLite's lock, whose holder may be suspended.
         with contextlib.suppress(sqlite3.Error):  # no such table
-            for each in mine:
-                if (outcome := _outcome(connection, each)) is not None:
+            for pending in published:
+                if (outcome := _outcome(connection, pending)) is not None:
                     return outcome
         try:
-            return self._commit(connection, put, mine, True)
+            return self._commit(connection, put, published, True)
         except Exception as error:
             if getattr(error, 'sqlite_errorcode', 0) == sqlite3.SQLITE_BUSY:
                 raise
-            # What is wrong with another's put is for that one to hear.
-            return self._commit(connection, put, mine, False)
+            # Another writer's put may have caused the error, so retry alone.
+            return self._commit(connection, put, published, False)
 
     def _commit(
         self,
         connection: sqlite3.Connection,
         put: Put,
-        mine: list[Wanted],
-        along: bool,
+        published: list[PendingWrite],
+        include_pending: bool,
     ) -> int:
         with sqlite.transaction(connection):
             # Created on first use; a restored backup may not have it yet.
             connection.execute(_DONE)
-            for each in mine:  # by one who had no turn
-                if (outcome := _outcome(connection, each)) is not None:
+            for (
+                pending
+            ) in published:  # committed by a writer that bypassed the queue
+                if (outcome := _outcome(connection, pending)) is not None:
                     return outcome
-            number = put.make(connection)
-            for each in mine:
-                _note(connection, each, number)
-            # Read by now: what was read before the transaction may have been
-            # made, and its slot and its note have gone to another put.
-            for each in self._wanted.read() if along else ():
-                if _outcome(connection, each) is None:
-                    _note(
+            number = put.apply(connection)
+            for pending in published:
+                _record_outcome(connection, pending, number)
+            # Read the queue inside the transaction. A put read earlier might
+            # already be applied, with its slot and outcome reused by another
+            # put.
+            for pending in self._wanted.read() if include_pending else ():
+                if _outcome(connection, pending) is None:
+                    _record_outcome(
                         connection,
-                        each,
-                        Put(*msgpack.unpackb(each.text)).make(connection),
+                        pending,
+                        Put(*msgpack.unpackb(pending.text)).apply(connection),
                     )
         return number
 
 
-def _outcome(connection: sqlite3.Connection, wanted: Wanted) -> int | None:
-    """Return what came of a put; None: it was not made."""
+def _outcome(
+    connection: sqlite3.Connection, pending: PendingWrite
+) -> int | None:
+    """Return the recorded result of a put, or None if it has not been applied."""
     row = connection.execute(
         'SELECT outcome FROM done WHERE slot = ? AND id = ?',
-        (wanted.slot, wanted.id),
+        (pending.slot, pending.id),
     ).fetchone()
     return row[0] if row else None
 
 
-def _note(
-    connection: sqlite3.Connection, wanted: Wanted, outcome: int
+def _record_outcome(
+    connection: sqlite3.Connection, pending: PendingWrite, outcome: int
 ) -> None:
     connection.execute(
-        'REPLACE INTO done VALUES (?, ?, ?)', (wanted.slot, wanted.id, outcome)
+        'REPLACE INTO done VALUES (?, ?, ?)',
+        (pending.slot, pending.id, outcome),
     )

@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Rows of entries in the SQLite engine, whole or damaged. Pure functions.
+"""Encodes and verifies the entry rows of the SQLite backend.
 
-An entry lists its own terms, so that no second index over the terms must be
-kept to find them again, and so that the index can be made anew. Before them
-lies a checksum of what the entry holds, since SQLite has none. Rows of earlier
-versions begin with the terms.
+Each entry lists its own index terms. This avoids a reverse index and allows
+the index to be rebuilt. The list is preceded by a checksum of the entry,
+because SQLite has none. Rows from earlier versions have no checksum.
 """
 
 import zlib
@@ -15,7 +14,7 @@ import msgpack
 
 from glance_geo.core.interfaces.backend import UNREADABLE, Entry
 
-_SUMMED = b'\xc1'  # no MessagePack begins so
+_SUMMED = b'\xc1'  # a byte that MessagePack never uses
 SUM_BYTES = 5
 
 
@@ -24,32 +23,38 @@ def _sum(key: str, value: bytes, stamp: int) -> bytes:
     return _SUMMED + summed.to_bytes(4, 'big')
 
 
-def listed(
+def encode_terms(
     key: str, value: bytes, stamp: int, terms: Iterable[tuple[str, bytes]]
 ) -> bytes:
-    """Return what is kept in an entry's column ``terms``."""
+    """Return the value of an entry's ``terms`` column: a checksum of the
+    entry, followed by its (index, term) pairs.
+    """
     return _sum(key, value, stamp) + msgpack.packb(sorted(terms))
 
 
 def terms(packed: Any) -> set[tuple[str, bytes]]:
-    """Return the terms that an entry lists.
+    """Decode an entry's ``terms`` column into a set of (index, term).
 
-    :raises ValueError: they can't be read
+    :raises ValueError: the column is corrupt
     """
     try:
         if packed.startswith(_SUMMED):
             packed = packed[SUM_BYTES:]
         return {(index, term) for index, term in msgpack.unpackb(packed)}
-    except Exception as error:  # whatever damaged bytes trip
-        raise ValueError(f'no terms: {error}') from error
+    except Exception as error:  # corrupt bytes can raise any exception
+        raise ValueError(
+            f"cannot decode the entry's index terms: {error}"
+        ) from error
 
 
 def entry(key: str, value: Any, stamp: Any, revision: Any, head: Any) -> Entry:
-    """Return the entry of a row; of a damaged one, with nothing to read.
+    """Build an entry from a database row, verifying its checksum.
 
-    :param head: the first ``SUM_BYTES`` of its column ``terms``
+    A corrupt row yields an entry with the value ``UNREADABLE``.
+
+    :param head: the first ``SUM_BYTES`` bytes of the row's ``terms`` column
     """
-    whole = (
+    intact = (
         isinstance(value, bytes)
         and isinstance(stamp, int)
         and (
@@ -59,5 +64,5 @@ def entry(key: str, value: Any, stamp: Any, revision: Any, head: Any) -> Entry:
         )
     )
     return Entry(
-        (value if whole else UNREADABLE,), stamp if whole else 0, revision
+        (value if intact else UNREADABLE,), stamp if intact else 0, revision
     )
