@@ -225,7 +225,7 @@ def upkeep(agent):
     agent.contacts.admission._read_at = float('-inf')
     agent.contacts.admission.is_trusted('nobody')
     agent.storage.stager.run_once()
-    calls = SimpleNamespace(call=agent.local_server._answer)
+    calls = SimpleNamespace(call=agent.local_server._dispatch)
     found, _ = prefetch_status.get_status(log, calls)
     as_json([commands._make_detail_row(each) for each in found])
     return as_json(agent.status())

@@ -139,7 +139,7 @@ def test_p5_an_image_that_was_on_its_way_is_fetched_no_more(sites, tmp_path):
     paris, rennes = sites
     for site in sites:
         site.run()
-    ask = rennes.agent.local_server._answer
+    ask = rennes.agent.local_server._dispatch
     ask('/pause', {'kind': 'site', 'name': '', 'names': []})
     manifest = paris.create(data_of(1_000_000), geo_policy='everywhere')
     wait(lambda: rennes.agent.chunks.puller.attempts.has_failed(IMAGE))

@@ -36,7 +36,7 @@ def wait(condition):
 
 
 def agent_of(site):
-    return SimpleNamespace(call=site.agent.local_server._answer)
+    return SimpleNamespace(call=site.agent.local_server._dispatch)
 
 
 def created(sites, **properties):

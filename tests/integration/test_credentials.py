@@ -226,7 +226,7 @@ def begins_with_an_ended_one(site):
 def test_p9_both_ends_say_whose_certificate_has_ended(pair, caplog):
     paris, rennes = pair
     begins_with_an_ended_one(rennes)
-    assert 'the certificate of rennes/rennes ended' in caplog.text
+    assert 'the certificate of rennes/rennes expired' in caplog.text
     assert 'keys renew rennes' in caplog.text
     (error,) = [
         each for each in caplog.records if each.levelno == logging.ERROR
@@ -275,7 +275,7 @@ def test_p7_a_connection_outlives_no_certificate(pair, monkeypatch):
     monkeypatch.setattr(time, 'time_ns', lambda: ends * 1000)
     with pytest.raises(
         errors.PeerRefused,
-        match='certificate of (paris/paris|rennes/rennes) ended.*keys renew',
+        match='certificate of (paris/paris|rennes/rennes) expired.*keys renew',
     ):
         peer(paris).hint()
 
@@ -315,7 +315,7 @@ def test_what_ends_is_told_by_days():
         for site, ends in (('a', 131), ('b', 130), ('c', 99), ('d', 100))
     ]
     assert expiry.describe_expiring(found, 100 * day) == [
-        'c/c has ended',
+        'c/c has expired',
         'd/d in 0 days',
         'b/b in 30 days',
     ]

@@ -58,7 +58,7 @@ class Node(Site):
         self.api = DataAPI(self.records, NoAgent())
 
     def call(self, path, **document):
-        return self.agent.local_server._answer(path, document)
+        return self.agent.local_server._dispatch(path, document)
 
     def bits(self, image):
         record = self.records.get('image', image)

@@ -176,7 +176,7 @@ def collect(site, monkeypatch):
     monkeypatch.setattr(
         commands.local,
         'local_agent',
-        lambda conf: SimpleNamespace(call=site.agent.local_server._answer),
+        lambda conf: SimpleNamespace(call=site.agent.local_server._dispatch),
     )
     app = App()
     command = commands.StoreGC(app, None)

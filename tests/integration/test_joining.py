@@ -269,7 +269,7 @@ def test_p7_a_token_ends(tmp_path, paris, monkeypatch):
     ends = tokens.decode(token).certificate.ends
     wait(lambda: time.time_ns() // 1000 > ends)
     monkeypatch.setattr(join.time, 'time_ns', lambda: 0)
-    with pytest.raises(errors.GeoError, match='ended'):
+    with pytest.raises(errors.GeoError, match='expired'):
         lyon.accept(token)
 
 

@@ -152,7 +152,7 @@ def test_p3_an_agent_that_was_started_again_answers(local):
         assert agent.call('/status', {}) == {'asked': number}
         proxy.forget()
     proxy.stop()
-    with pytest.raises(errors.Unreachable, match='does not answer'):
+    with pytest.raises(errors.Unreachable, match='does not respond'):
         agent.call('/status', {})
 
 

@@ -29,7 +29,7 @@ class Guest:
 
     def abort(self, reason):
         self.why = reason
-        self._rules.leave(self)
+        self._rules.remove(self)
 
 
 def test_the_oldest_silent_one_of_an_address_makes_room():
@@ -38,7 +38,7 @@ def test_the_oldest_silent_one_of_an_address_makes_room():
     )
     guests = [Guest(rules, address) for address in 'aabaa']
     for guest in guests:
-        rules.enter(guest)
+        rules.add_unauthenticated(guest)
     assert [guest.why for guest in guests] == [
         connection_limiter.TOO_MANY_UNAUTHENTICATED,
         connection_limiter.TOO_MANY_UNAUTHENTICATED,
@@ -55,7 +55,7 @@ def test_the_oldest_silent_one_of_all_makes_room():
     )
     guests = [Guest(rules, str(number)) for number in range(6)]
     for guest in guests:
-        rules.enter(guest)
+        rules.add_unauthenticated(guest)
     assert [guest.why for guest in guests] == [
         connection_limiter.TOO_MANY_UNAUTHENTICATED
     ] * 2 + [None] * 4

@@ -41,7 +41,7 @@ def stage(site, *names, **when):
 
 
 def look(site, **which):
-    agent = SimpleNamespace(call=site.agent.local_server._answer)
+    agent = SimpleNamespace(call=site.agent.local_server._dispatch)
     found, silent = prefetch_status.get_status(site.records, agent, **which)
     assert silent is None
     return {each.site: each for each in found}

@@ -342,7 +342,7 @@ def test_a_command_that_asks_the_agent_loads_little(site):
         text=True,
         check=True,
     )
-    assert 'does not answer' in done.stdout, done.stderr
+    assert 'does not respond' in done.stdout, done.stderr
     assert done.stdout.endswith('2 set()\n'), done.stdout
 
 

@@ -52,7 +52,7 @@ def opened(site, folder, *named):
 def take(site, folder, *named, tell=True):
     """Have a site take a bundle in, beside its agent."""
     found = opened(site, folder, *named)
-    agent = SimpleNamespace(call=site.agent.local_server._answer)
+    agent = SimpleNamespace(call=site.agent.local_server._dispatch)
     return bundle_import.import_bundle(
         found, node(site), agent if tell else None
     )

@@ -38,7 +38,7 @@ def at_site(kind, site, monkeypatch):
     monkeypatch.setattr(
         images.local,
         'local_agent',
-        lambda conf: SimpleNamespace(call=site.agent.local_server._answer),
+        lambda conf: SimpleNamespace(call=site.agent.local_server._dispatch),
     )
     app = App()
     monkeypatch.setattr(

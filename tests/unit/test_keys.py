@@ -114,7 +114,9 @@ def test_an_unknown_certificate_is_renewed_from_its_file(ca, tmp_path):
         run(keys.KeysRenew, 'lyon', *renew)
     with pytest.raises(errors.ConfigurationInvalid, match='--expiring-within'):
         run(keys.KeysRenew, *renew)
-    with pytest.raises(errors.ConfigurationInvalid, match='no certificate'):
+    with pytest.raises(
+        errors.ConfigurationInvalid, match='cannot read a node certificate'
+    ):
         run(keys.KeysRenew, *renew, '--certificate', str(ca / 'ca.key'))
     (row,) = told(
         keys.KeysRenew, *renew, '--certificate', tmp_path / 'lyon' / 'site.crt'

@@ -51,7 +51,7 @@ audit_interval = {audit}
 geo_store_datadir = {folder}/chunks
 """
 _LINE = re.compile(
-    r'(\S+ \S+) \d+ DEBUG \S+ .*?Site (\S+), (/\S+): \d+ bytes came in '
+    r'(\S+ \S+) \d+ DEBUG \S+ .*?Site (\S+), (/\S+): received \d+ bytes in '
     r'[\d.]+ s(?:; records or chunks: (\d+))?$'
 )
 _START_SECONDS = 120.0

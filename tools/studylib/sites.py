@@ -120,7 +120,7 @@ class Node:
             admitted.nodes_of,
             with_node_failover(admitted, self._client),
         )
-        self._beside.worker = pool.worker('same-site', self._beside._hint)
+        self._beside.worker = pool.worker('same-site', self._beside._notify)
         peers = [self._client(*each) for each in others.items()]
         for peer in peers:
             peer.others = functools.partial(admitted.reached, peer.site)

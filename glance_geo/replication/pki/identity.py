@@ -228,8 +228,9 @@ class _Authority:
         ca_expiry = self.certificate.not_valid_after_utc
         if ca_expiry <= now:
             raise errors.ConfigurationInvalid(
-                f'the authority in {self.directory} ended {ca_expiry:%Y-%m-%d}: make '
-                f'another one with "glance-geo ca init --replaces '
+                f'the certificate authority in {self.directory} expired on '
+                f'{ca_expiry:%Y-%m-%d}: create a new one '
+                f'with "glance-geo ca init --replaces '
                 f'{self.directory}"'
             )
         names: list[x509.GeneralName] = [

@@ -220,15 +220,15 @@ class ChunkHandlers:
                 else (bitmaps.first_positions(available.items(), limit), [])
             )
 
-        def told() -> bytes:
+        def trailer() -> bytes:
             with self._seeding_logs.open(request.manifest) as seeding_log:
-                news, told = seeding_log.entries_since(caller, seen)
+                new_entries, position = seeding_log.entries_since(caller, seen)
             return framing.pack(
                 {
-                    'seen': told,
+                    'seen': position,
                     'given': [
                         entry
-                        for entry in (*elsewhere, *news)
+                        for entry in (*elsewhere, *new_entries)
                         if entry.node not in without
                     ],
                 }
@@ -237,7 +237,7 @@ class ChunkHandlers:
         return request.response(
             self._send_allocated(caller, request, requested, allocated),
             bitmaps.count(allocated),
-            told,
+            trailer,
         )
 
     def _send_allocated(

@@ -29,7 +29,8 @@ class LimitedConnection(Protocol):
     client: str
     busy: bool
 
-    def abort(self, reason: str) -> None: ...
+    def abort(self, reason: str) -> None:
+        """Close the connection, and record the reason for rejecting it."""
 
 
 class ConnectionLimiter:

@@ -95,7 +95,7 @@ class ResponseThrottle:
         transfer.
         """
 
-        def answer(caller: str, message: dict[str, Any]) -> webob.Response:
+        def throttled(caller: str, message: dict[str, Any]) -> webob.Response:
             peer = site_of(caller)
             if peer == self._site:
                 return call(caller, message)
@@ -119,4 +119,4 @@ class ResponseThrottle:
             )
             return response
 
-        return answer
+        return throttled
