@@ -22,7 +22,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.cluster import admission, membership, retirement
 from glance_geo.replication.rpc import connection_limiter, framing
 from glance_geo.replication.rpc.limits import Limits
-from glance_geo.replication.rpc.peer_server import BITS, BODY_MAXIMA
+from glance_geo.replication.rpc.peer_server import BODY_MAXIMA, CHUNKS
 from glance_geo.replication.sync import bootstrap
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import speakers
@@ -42,7 +42,7 @@ DOCUMENTS = {
     '/v1/states': {'keys': [f'image/{IMAGE}']},
     '/v1/home': {'image': IMAGE},
     '/v1/keep': {'image': IMAGE, 'manifest': MANIFEST},
-    BITS: {'image': IMAGE, 'manifest': MANIFEST, 'names': [MANIFEST]},
+    CHUNKS: {'image': IMAGE, 'manifest': MANIFEST, 'names': [MANIFEST]},
 }
 
 

@@ -51,7 +51,7 @@ PEER_ENVIRON = 'glance_geo.peer_certificate'
 # a certificate may request its own record, which shows whether it must.
 _BOOTSTRAP_PATHS = ('/v1/records', '/v1/digest')
 _SITE_RECORD_PATH = '/v1/standing'
-BITS = framing.CHUNKS
+CHUNKS = framing.CHUNKS
 # Maximum request body size in bytes, by path.
 BODY_MAXIMA = {
     '/v1/hint': 1024,
@@ -66,7 +66,7 @@ BODY_MAXIMA = {
     remote_progress.CALL: 1024,
     '/v1/digest': 4096,
     '/v1/ranges': 16 * 1024,
-    BITS: 256 * 1024,
+    CHUNKS: 256 * 1024,
     framing.PARTS: 256 * 1024,
     '/v1/records': framing.REQUEST_MAXIMUM,
     '/v1/round': framing.REQUEST_MAXIMUM,
@@ -167,7 +167,7 @@ class PeerServer:
             site, records, store, seeding_logs or SeedingLogs(node_name(site))
         )
         self._sent_vectors = SentVectorCache()
-        paced = throttle.wrap if throttle else lambda call: call
+        throttled = throttle.wrap if throttle else lambda call: call
         self._grant_lease = grant_lease
         self._admission = admission
         self._joins = joins
@@ -176,8 +176,8 @@ class PeerServer:
         ] = {
             '/v1/hint': self._hint,
             '/v1/records': self._serve_records,
-            BITS: paced(self._chunk_handlers.serve_by_name),
-            framing.PARTS: paced(self._chunk_handlers.serve_by_position),
+            CHUNKS: throttled(self._chunk_handlers.serve_by_name),
+            framing.PARTS: throttled(self._chunk_handlers.serve_by_position),
             '/v1/home': self._home,
             '/v1/digest': self._digest,
             '/v1/ranges': self._ranges,
