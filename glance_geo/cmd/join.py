@@ -109,7 +109,7 @@ class SiteJoin(output.ShowOne):
         records = metadata.records(conf)
         record_count = sites.join(
             records,
-            agent.peer(conf, token.by, token.address),
+            agent.peer(conf, token.inviter, token.address),
             parsed_args.export,
             ProgressBars(),
         )
@@ -117,10 +117,10 @@ class SiteJoin(output.ShowOne):
             'Start glance-geo-agent and glance-api. Add this line to the '
             'section [glance_geo], so that this site can find the other sites '
             'if it loses its metadata:',
-            f'peers = {token.by}@{token.address}',
+            f'peers = {token.inviter}@{token.address}',
         )
         return ('Site', 'Invited By', 'Records'), (
             conf[options.GROUP].site_name,
-            token.by,
+            token.inviter,
             record_count,
         )

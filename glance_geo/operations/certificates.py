@@ -147,7 +147,7 @@ def _summarize(entry: IssuedCertificate) -> CertificateSummary:
         certificate.site,
         certificate.node,
         certificate.days_left(time.time_ns() // 1000),
-        certificates.date(certificate.ends),
+        certificates.date(certificate.expires_at),
         certificate.authority,
         list(entry.addresses),
     )

@@ -103,14 +103,14 @@ def invite(
         {
             'site': site,
             'issued': token.certificate.issued,
-            'ends': token.certificate.ends,
+            'ends': token.certificate.expires_at,
             'sealed': tokens.seal(token_keys, site_keys),
         },
     )
     return Invitation(
         site,
         str(address),
-        certificates.date(token.certificate.ends),
+        certificates.date(token.certificate.expires_at),
         tokens.encode(token),
     )
 
@@ -139,12 +139,12 @@ def accept(text: str, site: str, paths: Sequence[str]) -> Token:
         )
     if _has_keys(site, paths, token_certificate):
         return token
-    if token_certificate.ends <= time.time_ns() // 1000:
+    if token_certificate.expires_at <= time.time_ns() // 1000:
         raise errors.ConfigurationInvalid(
-            f'the token expired {certificates.date(token_certificate.ends)}, and the local '
+            f'the token expired {certificates.date(token_certificate.expires_at)}, and the local '
             f'time is {certificates.date(time.time_ns() // 1000)}; if the '
             f'clock is correct, run "glance-geo site invite {site}" at site '
-            f'{token.by} to get a new token'
+            f'{token.inviter} to get a new token'
         )
     identity.write_keys(_fetch(token, site), *paths)
     return token
@@ -170,7 +170,7 @@ def _fetch(token: Token, site: str) -> NodeKeys:
         paths = [f'{directory}/{name}' for name in NodeKeys._fields]
         identity.write_keys(token.keys, *paths)
         peer = PeerClient(
-            token.by,
+            token.inviter,
             *token.address,
             Credentials(site, *paths[:3]).client,
             _TIMEOUT,

@@ -271,7 +271,7 @@ def test_p7_a_connection_outlives_no_certificate(pair, monkeypatch):
     """It was fine when the connection was made."""
     paris, rennes = pair
     peer(paris).hint()
-    ends = rennes.credentials.certificate.ends
+    ends = rennes.credentials.certificate.expires_at
     monkeypatch.setattr(time, 'time_ns', lambda: ends * 1000)
     with pytest.raises(
         errors.PeerRefused,

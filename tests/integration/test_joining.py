@@ -84,7 +84,7 @@ class New(Member):
         self.credentials = Credentials(self.name, *self.files)
         self.finds, self.serving = False, None
         self.store = agents.ChunkStore(self.folder / 'chunks')
-        peer = self.client(by.by, by.address.port)
+        peer = self.client(by.inviter, by.address.port)
         try:
             sites.join(
                 self.records,
@@ -183,8 +183,10 @@ def test_p7_a_token_is_used_once(tmp_path, paris):
     token = paris.invite('lyon')
     lyon = New('lyon', tmp_path)
     lyon.accept(token)
-    assert lyon.accept(token).by == 'paris'  # its keys are there: it goes on
-    with pytest.raises(errors.PeerRefused, match='used already'):
+    assert (
+        lyon.accept(token).inviter == 'paris'
+    )  # its keys are there: it goes on
+    with pytest.raises(errors.PeerRefused, match='already used'):
         New('lyon', tmp_path / 'thief').accept(token)
     # Nor does its key open anything else, there or elsewhere.
     stolen = tokens.decode(token)
@@ -209,13 +211,13 @@ def test_p7_a_token_outlives_the_agent_and_is_used_once(tmp_path, paris):
     assert 'lyon' in waits and 'PRIVATE KEY' not in waits
     New('lyon', tmp_path).accept(token)
     assert not paris.records.local_state.get(invitations.STATE_KEY)
-    with pytest.raises(errors.PeerRefused, match='used already'):
+    with pytest.raises(errors.PeerRefused, match='already used'):
         New('lyon', tmp_path / 'thief').accept(token)
     paris.begin_again()
     token = tokens.encode(
         good._replace(address=good.address._replace(port=paris.port))
     )
-    with pytest.raises(errors.PeerRefused, match='used already'):
+    with pytest.raises(errors.PeerRefused, match='already used'):
         New('lyon', tmp_path / 'another').accept(token)
 
 
@@ -246,7 +248,7 @@ def test_p7_of_two_that_come_with_one_token_one_is_let_in(paris):
     with ThreadPoolExecutor() as pool:
         came = [*pool.map(take, nodes)]
     assert sorted(isinstance(each, dict) for each in came) == [False, True]
-    assert 'used already' in str(came)
+    assert 'already used' in str(came)
 
 
 def test_p7_a_token_opens_nothing_before_it_is_used(tmp_path, paris):
@@ -266,7 +268,7 @@ def test_p7_a_token_ends(tmp_path, paris, monkeypatch):
         lyon.accept(paris.invite('lyon', hours=0))
     # Whoever has a clock that is behind is refused there.
     token = paris.invite('lyon', hours=1 / 3600)
-    ends = tokens.decode(token).certificate.ends
+    ends = tokens.decode(token).certificate.expires_at
     wait(lambda: time.time_ns() // 1000 > ends)
     monkeypatch.setattr(join.time, 'time_ns', lambda: 0)
     with pytest.raises(errors.GeoError, match='expired'):
@@ -313,12 +315,12 @@ def test_p7_a_token_of_somebody_else_is_refused(tmp_path, paris, rennes):
             lyon.accept(tokens.encode(good._replace(keys=keys)))
     # One that another site gave, and one that a newer one replaced.
     at_rennes = good._replace(
-        by='rennes', address=good.address._replace(port=rennes.port)
+        inviter='rennes', address=good.address._replace(port=rennes.port)
     )
-    with pytest.raises(errors.PeerRefused, match='rennes does not expect'):
+    with pytest.raises(errors.PeerRefused, match='rennes has no invitation'):
         lyon.accept(tokens.encode(at_rennes))
     paris.invite('lyon')
-    with pytest.raises(errors.PeerRefused, match='a newer one'):
+    with pytest.raises(errors.PeerRefused, match='a newer token'):
         lyon.accept(tokens.encode(good))
     with pytest.raises(errors.ConfigurationInvalid, match='invites site lyon'):
         New('nice', tmp_path).accept(tokens.encode(good))

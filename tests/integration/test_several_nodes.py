@@ -226,7 +226,7 @@ def test_p3_a_node_that_did_not_answer_once_is_asked_again(make, monkeypatch):
     manifest = a.create(data_of(1000), geo_policy='local')
     wait(lambda: rennes.records.get('image', IMAGE), 60)
     bits = read_image_info(rennes.records.get('image', IMAGE))
-    for peer in rennes.agent.contacts.nodes.of(
+    for peer in rennes.agent.contacts.nodes.for_site(
         rennes.agent.peers['paris']
     ).values():
         peer.last_error, peer._failed_at = 'timed out', time.monotonic()

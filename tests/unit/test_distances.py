@@ -90,7 +90,7 @@ def test_p9_the_nearest_holder_is_asked_first(log, syncs):
     syncs['s1'].estimate, syncs['s2'].peer.rtt = None, 0.035
     nodes = mock.Mock()
     nodes.same_site.return_value = {}
-    nodes.of = lambda peer: {f'{peer.site}/{peer.site}': peer}
+    nodes.for_site = lambda peer: {f'{peer.site}/{peer.site}': peer}
     holders = Holders('paris/paris', log, syncs, nodes)
     bits = mock.Mock(image='x', home='s4')
     holders._held = lambda *_: {}

@@ -214,7 +214,7 @@ def check_certificate(record: Record | None, certificate: Certificate) -> None:
             'when the site was retired: create new keys with "glance-geo '
             f'site init {certificate.site} --overwrite"'
         )
-    if certificate.ends <= time.time_ns() // 1000:
+    if certificate.expires_at <= time.time_ns() // 1000:
         raise errors.PeerRefused(certificates.expired_message(certificate))
 
 

@@ -32,7 +32,7 @@ class Certificate(NamedTuple):
     """The identity and validity period of a node's certificate.
 
     :ivar issued: time of issue, in microseconds since 1970
-    :ivar ends: expiry time, in microseconds since 1970
+    :ivar expires_at: expiry time, in microseconds since 1970
     :ivar authority: common name of the certificate authority (CA) that signed
         it
     :ivar is_invitation: the certificate is part of an invitation token, and is
@@ -42,7 +42,7 @@ class Certificate(NamedTuple):
     site: str
     node: str
     issued: int
-    ends: int
+    expires_at: int
     authority: str = ''
     is_invitation: bool = False
 
@@ -51,7 +51,7 @@ class Certificate(NamedTuple):
 
         :param now_us: current time in microseconds since 1970
         """
-        return (self.ends - now_us) // DAY_US
+        return (self.expires_at - now_us) // DAY_US
 
 
 def uri(site: str, node: str, issued: int, is_invitation: bool = False) -> str:
@@ -182,7 +182,7 @@ def expired_message(certificate: Certificate) -> str:
     """Return an error message for an expired certificate, with renewal advice."""
     return (
         f'the certificate of {certificate.site}/{certificate.node} expired on '
-        f'{date(certificate.ends)}; {renewal_advice(certificate.site)}'
+        f'{date(certificate.expires_at)}; {renewal_advice(certificate.site)}'
     )
 
 

@@ -123,8 +123,9 @@ class Credentials:
         certificate = self.certificate
         return {
             'days_left': certificate.days_left(time.time_ns() // 1000),
-            'expires_at': certificates.date(certificate.ends),
-            'expiry_timestamp': certificate.ends // certificates.SECOND_US,
+            'expires_at': certificates.date(certificate.expires_at),
+            'expiry_timestamp': certificate.expires_at
+            // certificates.SECOND_US,
             'signed_by': certificate.authority,
             'trusted_cas': self._state.trusted,
         }
@@ -180,7 +181,7 @@ class Credentials:
             'Loaded new certificates: the certificate of %s/%s expires on '
             '%s; trusted CAs: %s',
             *self.certificate[:2],
-            certificates.date(self.certificate.ends),
+            certificates.date(self.certificate.expires_at),
             ', '.join(state.trusted),
         )
         return True
@@ -211,7 +212,7 @@ class Credentials:
                 f'{self._site}'
             )
         fault = None
-        if certificate.ends <= time.time_ns() // 1000:
+        if certificate.expires_at <= time.time_ns() // 1000:
             fault = certificates.expired_message(certificate)
         elif signing.issuer(chain[0], [*chain[1:], *authorities]) is None:
             fault = (

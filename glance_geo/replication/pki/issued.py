@@ -84,7 +84,7 @@ def list_issued(authority: Path) -> list[IssuedCertificate]:
         )
     return sorted(
         map(read, (authority / _DIRECTORY).glob('*.crt')),
-        key=lambda entry: (entry.certificate.ends, entry.label),
+        key=lambda entry: (entry.certificate.expires_at, entry.label),
     )
 
 

@@ -38,13 +38,13 @@ class Signed(NamedTuple):
 class _TrustedCertificate(NamedTuple):
     """A certificate that was issued by a trusted CA.
 
-    :ivar ends: the earlier of the expiry times of the certificate and the CA,
+    :ivar expires_at: the earlier of the expiry times of the certificate and the CA,
         in microseconds since 1970
     """
 
     certificate: Certificate
     key: ec.EllipticCurvePublicKey
-    ends: int
+    expires_at: int
 
 
 class Signer:
@@ -86,7 +86,7 @@ class Signer:
             expired or not from a trusted CA
         """
         trusted = _load_trusted(signed.certificate, self._authorities)
-        if trusted is None or trusted.ends <= time.time_ns() // 1000:
+        if trusted is None or trusted.expires_at <= time.time_ns() // 1000:
             raise errors.PeerRefused(
                 'the signing certificate has expired or was not issued by a '
                 'trusted CA'
@@ -136,7 +136,7 @@ def _load_trusted(
     if ca is None:
         return None
     ends = int(ca.not_valid_after_utc.timestamp() * 1e6)
-    return _TrustedCertificate(identity, key, min(identity.ends, ends))
+    return _TrustedCertificate(identity, key, min(identity.expires_at, ends))
 
 
 def issuer(

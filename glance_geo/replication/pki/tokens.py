@@ -30,13 +30,13 @@ _MAX_BYTES = 64 * 1024
 class Token(NamedTuple):
     """A decoded invitation token, with which a new site joins the cluster.
 
-    :ivar by: name of the inviting site
+    :ivar inviter: name of the inviting site
     :ivar address: network address of the inviting site
     :ivar keys: temporary credentials with which the new site authenticates
         there
     """
 
-    by: str
+    inviter: str
     address: Address
     keys: NodeKeys
 
@@ -102,7 +102,7 @@ def encode(token: Token) -> str:
     trusted, certificate, key, _ = token.keys
     packed = msgpack.packb(
         [
-            token.by,
+            token.inviter,
             str(token.address),
             [
                 ca.public_bytes(serialization.Encoding.DER)

@@ -412,7 +412,7 @@ class DrainController:
         return {
             node: peer
             for sync in self._handoff.nearest_targets()
-            for node, peer in self._nodes.of(sync.peer).items()
+            for node, peer in self._nodes.for_site(sync.peer).items()
         }
 
     def _held(

@@ -90,7 +90,7 @@ class Holders:
                 peer.is_unresponsive,
             )
         for sync in list(self._syncs.values()):
-            for name, peer in self._nodes.of(sync.peer).items():
+            for name, peer in self._nodes.for_site(sync.peer).items():
                 if peer is sync.peer:
                     is_silent = sync.is_silent
                     is_down = sync.reachable is False

@@ -146,7 +146,7 @@ class PeerHTTPClient:
         """
         if self.certificate is None:
             return 0 if self.certificate_expired else None
-        return self.certificate.ends // 1_000_000
+        return self.certificate.expires_at // 1_000_000
 
     @property
     def is_unresponsive(self) -> bool:

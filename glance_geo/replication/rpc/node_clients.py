@@ -81,7 +81,7 @@ class NodeClients:
             },
         )
 
-    def of(self, peer: PeerClient) -> dict[NodeName, PeerClient]:
+    def for_site(self, peer: PeerClient) -> dict[NodeName, PeerClient]:
         """Return a client for each node of another site, by node name.
 
         :param peer: the client for the site as a whole, which is reused if the
