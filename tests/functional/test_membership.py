@@ -78,7 +78,7 @@ def test_a_site_joins_and_leaves_by_commands(quiet):
         *('--ca-dir', str(quiet.folder / 'ca')),
     ]
     refused = command(quiet, 'rennes', *again, check=False)
-    assert refused.returncode and 'there is a site lyon' in refused.stderr
+    assert refused.returncode and 'site lyon already exists' in refused.stderr
     again[3] = 'metz'
     token = command(quiet, 'rennes', *again, '-f', 'value', '-c', 'token')
     quiet.kill('lyon', 'agent')
@@ -134,15 +134,15 @@ def test_who_may_not_join_reads_what_to_do(quiet):
     )
     quiet.join('lyon', by='paris')
     wait(lambda: states(quiet, 'rennes').get('lyon') == 'alive', 60)
-    assert invite('lyon') == 'there is a site lyon already: use another name'
+    assert invite('lyon') == 'site lyon already exists: use another name'
     # Somebody else has its token, too.
     quiet.kill('lyon', 'agent')
     keys = quiet.folder / 'lyon' / 'etc' / 'keys'
     keys.rename(keys.with_name('own'))
     assert refused('lyon', 'join', quiet.said['invite']) == (
-        'site paris: this token of site lyon was used already, or another one '
-        'was. If you did not use it, somebody else has: retire site lyon. '
-        '"glance-geo site invite" makes another token'
+        'site paris: this invitation token for site lyon, or a newer one, was '
+        'already used. If you did not use it, it may have been stolen: retire '
+        'site lyon. Run "glance-geo site invite" to create a new token'
     )
     keys.with_name('own').rename(keys)
     quiet.start('lyon', 'agent')
@@ -151,17 +151,17 @@ def test_who_may_not_join_reads_what_to_do(quiet):
     quiet.kill('lyon', 'agent')
     quiet.start('lyon', 'agent')
     assert refused('lyon', 'drain') == (
-        f'site lyon was retired at site {by}. To take it back, run '
-        f'"glance-geo site admit lyon" at site {by} or another one that takes '
-        f'part, make new keys for it where the authority is ("glance-geo site '
+        f'site lyon was retired at site {by}. To rejoin, run '
+        f'"glance-geo site admit lyon" at site {by} or another active '
+        f'site, create new keys for it on the host with the CA ("glance-geo site '
         f'init lyon --overwrite"), and at lyon stop glance-api and '
         f'glance-geo-agent, run "glance-geo site bootstrap --from {by}", and '
         f'start them again'
     )
     wait(lambda: states(quiet, 'rennes')['lyon'] == 'retired', 60)
     assert invite('lyon') == (
-        'there was a site lyon, which was retired: use another name, or take '
-        'that one back with "glance-geo site admit lyon"'
+        'the name lyon belongs to a retired site: use another name, or '
+        'readmit that site with "glance-geo site admit lyon"'
     )
 
 

@@ -45,7 +45,9 @@ def test_p7_a_strangers_bundle_is_refused(sites, tmp_path):
         opened(rennes, tmp_path / 'usb', 'paris')
     other.store.close()
     make(paris, rennes, tmp_path / 'mine')
-    with pytest.raises(errors.PeerRefused, match='no site lets site paris'):
+    with pytest.raises(
+        errors.PeerRefused, match='site paris is not a trusted member'
+    ):
         opened(rennes, tmp_path / 'mine')
     opened(rennes, tmp_path / 'mine', 'paris')
     # Its keys were stolen, and replaced.

@@ -256,7 +256,7 @@ def test_p4_what_many_sites_wrote_at_once_is_made_smaller_and_kept(scaled):
         # Its home made it smaller, and has the others.
         kept = list(world.sites['paris'].records.list_quarantine())
         assert [one.kind for one in kept] == [TAKEN_OUT]
-        assert 'made way' in kept[0].reason
+        assert 'were pruned' in kept[0].reason
         settled = quarantine.record_of(kept[0])
         assert all(len(settled.fields[name]) == 5 for name in settled.fields)
         assert settled.fields

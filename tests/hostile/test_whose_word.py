@@ -45,7 +45,7 @@ def test_p4_nobody_hides_what_another_site_writes_next(met, ahead):
     # Its own site did not have to begin anew for it.
     assert rennes.records.incarnation == name
     (why,) = named(paris, f'vector/{name}')
-    assert 'says that' in why and 'is its last' in why
+    assert 'reports that' in why and 'is its last' in why
 
 
 def test_p4_no_record_hides_what_another_site_writes_next(met):

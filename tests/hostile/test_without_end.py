@@ -36,7 +36,7 @@ def test_p7_pages_end(met, count):
     frame = codec.encode(nantes.records.get('image', ordinary.IMAGE))
     goes_on(nantes, *[frame] * count)
     sync = paris.agent.syncs['nantes']
-    assert not exchange(sync) and 'next to nothing' in sync.error
+    assert not exchange(sync) and 'almost empty pages' in sync.error
     is_well(paris, rennes, 1)
 
 
@@ -62,7 +62,7 @@ def test_p7_an_audit_ends(met, monkeypatch):
         )
 
     nantes.lies['/v1/digest'] = lie
-    with pytest.raises(errors.PeerMisbehaved, match='without end'):
+    with pytest.raises(errors.PeerMisbehaved, match='keeps listing records'):
         anti_entropy.audit(paris.records, paris.agent.syncs['nantes'].peer)
     is_well(paris, rennes, 1)
 

@@ -139,7 +139,7 @@ def test_p1_a_link_that_is_cut_after_that_leaves_all_of_it(sites):
         client(sites, 'nantes', 'paris'),
         lambda seen: quarantine.reset_metadata(nantes),
     )
-    with pytest.raises(errors.Unreachable, match='Repeat'):
+    with pytest.raises(errors.Unreachable, match='Run the command again'):
         bootstrap.run(*run)
     assert resolved_values(nantes.get('image', 'i'))['name'] == 'x'
     mend()

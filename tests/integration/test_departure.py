@@ -163,7 +163,7 @@ def test_what_placement_keeps_here_is_an_operators_to_decide(sites):
 
     # No other site ever agrees to retire paris. Until its last writes have
     # been replicated, those writes are the stated reason.
-    wait(lambda: 'has what no other site has' in refusal())
+    wait(lambda: 'would lose image data' in refusal())
     paris.records.update(
         'image',
         IMAGE,

@@ -135,7 +135,7 @@ def test_who_says_that_an_image_does_not_fit_is_not_given_up():
         log.update('site', site, lambda _, site=site: {'site': {'name': site}})
     given_up = []
     absent = SimpleNamespace(
-        look=lambda sites: {}, known=lambda: {}, patience=1e-9
+        look=lambda sites: {}, known=lambda: {}, dead_after=1e-9
     )
     keeper = ReplicaHealthMonitor(
         coordinator('paris', log),

@@ -437,5 +437,5 @@ def test_p4_an_audit_takes_in_only_what_it_asked_for(origin):
     assert here.get('image', 'bad') is None
     assert resolved_values(here.get('image', 'last')) == {'name': 'x'}
     assert {aside.reason for aside in here.list_quarantine()} == {
-        'it was not asked for'
+        'the peer sent a record that was not requested'
     }

@@ -244,7 +244,7 @@ def test_p7_ranges_without_end_end(how, rng, monkeypatch):
     link.ranges = answer
     own = DigestCache(rennes)
     whole = merkle_ranges.RangeAudit(rennes, link, own)
-    with pytest.raises(errors.PeerMisbehaved, match='without end'):
+    with pytest.raises(errors.PeerMisbehaved, match='keeps listing records'):
         while whole.step():
             assert len(whole._differing) < 120_000, 'it takes memory'
     assert asked <= 21 + len(own)

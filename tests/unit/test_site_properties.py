@@ -124,7 +124,7 @@ def test_an_image_that_an_import_has_locked_is_not_handed_over(sites):
     paris, _ = sites
     create(paris, status='queued')
     paris.image_set_property_atomic(ID, LOCK, 't')
-    with pytest.raises(errors.PeerRefused, match='has begun'):
+    with pytest.raises(errors.PeerRefused, match='has already started'):
         home.hand_over(paris.records, 'paris', ID, 'rennes')
     paris.image_delete_property_atomic(ID, LOCK, 't')
     home.hand_over(paris.records, 'paris', ID, 'rennes')

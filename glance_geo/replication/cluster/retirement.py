@@ -163,7 +163,7 @@ def retire(
             + (
                 f' ({", ".join(missing)})'
                 if missing
-                else ' (nothing is known of what it has)'
+                else ' (its replication state is unknown)'
             )
             + '; reconnect the site and try again, or use --force to '
             'accept the loss of data that exists only there'

@@ -228,7 +228,7 @@ class ReplicaHealthMonitor(Holder):
         self._idle = {
             site: self._idle.get(site, (now, now)) for site in missing_by_site
         }
-        timeout = self._absent.patience
+        timeout = self._absent.dead_after
         for site, images in missing_by_site.items():
             idle, unfinished = (now - since for since in self._idle[site])
             if not timeout or (
