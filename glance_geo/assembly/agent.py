@@ -234,7 +234,7 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
     agent.contacts.status.zone = group.zone
     agent.chunks.filler.default_mode = group.geo_fill
     agent.storage.allower.quotas = placement_options.replica_quotas(conf)
-    agent.exchange.absent.dead_after = group.site_dead_after_hours * 3600
+    agent.exchange.dead_sites.dead_after = group.site_dead_after_hours * 3600
     agent.storage.passer.stall_timeout = group.read_stall_timeout
     materializer = agent.storage.materializer
     materializer.stores = site_local_stores.names(conf)

@@ -161,8 +161,8 @@ class Agent:
             exchange.asked,
             exchange.joins,
             {
-                liveness.CALL: lambda caller, request: exchange.reach.answer(
-                    request
+                liveness.CALL: lambda caller, request: (
+                    exchange.liveness.answer(request)
                 ),
                 drain.CALL: exchange.leaves,
                 leases.CALL: functools.partial(
@@ -190,7 +190,7 @@ class Agent:
             storage.evictor,
             storage.swarm,
             storage.departure,
-            exchange.reach,
+            exchange.liveness,
         )
 
     def _local_server(self) -> LocalServer:
@@ -259,7 +259,7 @@ class Agent:
         )
         self.contacts.join(credentials.certificate)
         self.exchange.attested.signer = lambda: credentials.signer
-        self.exchange.site_work.announce()
+        self.exchange.leader_tasks.announce()
         self.transfers.traffic.reload_pauses()
         self.storage.departure.start()
         self._servers['peers'] = serve_peers(
@@ -286,8 +286,8 @@ class Agent:
                 or self.monitor.count_sql_event(datagram)
             ),
         )
-        self.contacts.standing.marker = Path(retired_path(agent_socket))
-        self.contacts.standing.mark()
+        self.contacts.publisher.marker = Path(retired_path(agent_socket))
+        self.contacts.publisher.mark()
         self._credentials = credentials
         self._expiry = CertificateMonitor(
             credentials, lambda: self.peers.values()
@@ -346,12 +346,12 @@ class Agent:
         return self._intervals.tombstones
 
     def _run_maintenance_tasks(self) -> None:
-        self.contacts.standing.mark()
+        self.contacts.publisher.mark()
         self.transfers.traffic.reload_pauses()
         self.peer_server.rejections.log_ended()
         self.monitor.catalogue.recheck_conflicts()
         self.storage.own_stores.tidy()
-        self.exchange.site_work.once()
+        self.exchange.leader_tasks.once()
         if self.storage.departure.progress is None:
             # Another node of this site may have started a drain.
             self.storage.departure.worker.wake()

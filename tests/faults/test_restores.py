@@ -485,7 +485,7 @@ def test_p4_a_write_that_came_in_between_revives_nothing(tmp_path):
     write(made['paris'], 'i', name='patched')
     meet(made)
     assert made['rennes'].get('image', 'i') is None
-    peer_sync(made, 'paris', 'rennes').upkeep.audit()
+    peer_sync(made, 'paris', 'rennes').maintenance.audit()
     assert made['paris'].get('image', 'i') is None
     assert [kept.key for kept in made['paris'].list_quarantine()] == [
         'image/i'

@@ -89,8 +89,8 @@ def exchange(sync):
     """Do with a peer all that is ever due; return whether it went well."""
     sync.pull_soon()
     sync.hint_soon()
-    sync.upkeep._gossip_due = 0
-    sync.upkeep._audit_due = 0
+    sync.maintenance._gossip_due = 0
+    sync.maintenance._audit_due = 0
     return sync.attempt()
 
 
@@ -123,7 +123,7 @@ def met(tmp_path, authority):
         site.serve()
     for site in made:
         site.connect([peer for peer in made if peer is not site])
-        site.agent.contacts.standing.announce()
+        site.agent.contacts.publisher.announce()
     ordinary.day(made[2].data_api, 'nantes')
     made[0].data_api.image_create(
         ordinary.ADMIN,

@@ -221,7 +221,7 @@ def upkeep(agent):
     record_compaction.prune_siblings(log, agent.site, agent.syncs.members())
     retirement.find_sole_replicas(log, 'nantes')
     agent.storage.own_stores.tidy()
-    agent.contacts.standing.announce()
+    agent.contacts.publisher.announce()
     agent.contacts.admission._read_at = float('-inf')
     agent.contacts.admission.is_trusted('nobody')
     agent.storage.stager.run_once()

@@ -298,8 +298,8 @@ def test_p7_nobody_revokes_what_is_yet_to_be_issued(sites):
 def announces(site, *peers):
     """Let a site's agent begin with other ``peers``."""
     site.agent.contacts.admission.named = {site.name, *peers}
-    site.agent.contacts.standing.peers = peers
-    site.agent.contacts.standing.announce()
+    site.agent.contacts.publisher.peers = peers
+    site.agent.contacts.publisher.announce()
 
 
 def test_p7_who_is_taken_out_of_peers_everywhere_is_shut_out(sites):

@@ -48,7 +48,7 @@ def begin(tmp_path, authority, monkeypatch):
 
 def keep_record(site):
     """Let a site see its own record as it is now, whatever comes."""
-    site.agent.contacts.standing.announce()
+    site.agent.contacts.publisher.announce()
     get = site.records.get
     kept = get('site', site.name)
     site.records.get = lambda *key: (
@@ -61,8 +61,8 @@ def others(begin):
     paris = begin('paris', 'a')
     rennes = begin('rennes', 'b', paris)
     paris.agent.contacts.admission.named |= {'rennes', 'lyon'}
-    paris.agent.contacts.standing.peers = ['lyon', 'rennes']
-    paris.agent.contacts.standing.announce()
+    paris.agent.contacts.publisher.peers = ['lyon', 'rennes']
+    paris.agent.contacts.publisher.announce()
     return paris, rennes
 
 

@@ -136,7 +136,7 @@ def test_p7_no_answer_of_a_member_does_harm(met, share, rng):
                 ReplicaSet(('nantes',), 'so it is', 1, 0, 1),
             ),
             lambda: membership.learn(paris.records, sync.peer.standing()),
-            lambda: paris.agent.exchange.reach._confirm(['metz']),
+            lambda: paris.agent.exchange.liveness._confirm(['metz']),
             lambda: watch(paris, sync.peer),
         ):
             with contextlib.suppress(errors.GeoError):
@@ -148,7 +148,7 @@ def test_p7_no_answer_of_a_member_does_harm(met, share, rng):
         nantes.records.update(
             'image', IMAGE, lambda present, name=name: {'name': name}
         )
-        sync.upkeep.audit()
+        sync.maintenance.audit()
         nantes.agent.exchange.digests.prepare()
     ask()
     cases = [

@@ -21,7 +21,7 @@ def pair(tmp_path, authority):
     paris.connect([rennes])
     rennes.connect([paris])
     for site in made:
-        site.agent.contacts.standing.announce()
+        site.agent.contacts.publisher.announce()
     for number in range(40):
         paris.records.create('image', f'{number}', lambda _: {'name': 'x'})
     for _ in range(2):
@@ -57,7 +57,7 @@ def test_p4_agents_compare_ranges(pair, monkeypatch):
     paris, rennes = pair
     paris.agent.exchange.digests.prepare()
     paths = asked(paris, monkeypatch)
-    upkeep = rennes.agent.syncs['paris'].upkeep
+    upkeep = rennes.agent.syncs['paris'].maintenance
     assert not upkeep.audit() and paths == ['/v1/ranges']
     lose_and_heal(rennes, upkeep)
     assert set(paths) == {'/v1/ranges', '/v1/states'}
@@ -67,7 +67,7 @@ def test_p4_a_site_that_has_just_started_is_audited(pair, monkeypatch):
     """It has no range digests yet, so its records are compared one by one."""
     paris, rennes = pair
     paths = asked(paris, monkeypatch)
-    lose_and_heal(rennes, rennes.agent.syncs['paris'].upkeep)
+    lose_and_heal(rennes, rennes.agent.syncs['paris'].maintenance)
     assert set(paths) == {'/v1/ranges', '/v1/digest', '/v1/states'}
     assert rennes.agent.syncs['paris'].attempt()
     assert not paris.agent.peer_server.rejections.state()

@@ -24,7 +24,7 @@ def start(tmp_path, authority, monkeypatch):
 
     def prepare(site, room):
         free = room.get(site.name, 1 << 40)
-        site.agent.contacts.standing.free = lambda: free
+        site.agent.contacts.publisher.free = lambda: free
 
     with starting(tmp_path, authority, monkeypatch, prepare) as start:
         yield start
@@ -151,7 +151,7 @@ def test_p9_another_site_decides_while_the_home_is_silent(start):
 
 def test_sites_tell_their_room_in_steps(start):
     paris = start()[0]
-    standing = paris.agent.contacts.standing
+    standing = paris.agent.contacts.publisher
 
     def told(free):
         standing.free = lambda: free

@@ -53,10 +53,10 @@ def knows(site, *names):
 def lets_in(member, *names):
     """As if a site had these in its ``peers`` too."""
     member.agent.contacts.admission.named |= {*names}
-    member.agent.contacts.standing.peers = sorted(
+    member.agent.contacts.publisher.peers = sorted(
         member.agent.contacts.admission.named - {member.name}
     )
-    member.agent.contacts.standing.announce()
+    member.agent.contacts.publisher.announce()
     member.agent.exchange.written()
 
 
@@ -83,7 +83,7 @@ def test_p3_a_retired_site_is_dropped_and_one_that_moves_is_followed(make):
     before = rennes.agent.peers['lyon']
     lyon.serving.stop()
     lyon.serve()
-    lyon.agent.contacts.standing.announce()
+    lyon.agent.contacts.publisher.announce()
     lyon.agent.exchange.written()
     wait(
         lambda: (
@@ -144,7 +144,7 @@ def test_p7_a_wrong_address_reaches_nobody_in_the_name_of_a_site(make):
     rennes, lyon = make('rennes', paris), make('lyon', paris)
     # It says so when it calls, too: that would count for more than its record.
     lyon.port = paris.port
-    lyon.agent.contacts.standing.announce()
+    lyon.agent.contacts.publisher.announce()
     lets_in(paris, 'rennes', 'lyon')
 
     def is_refused():
@@ -232,7 +232,7 @@ def test_p6_who_makes_up_sites_displaces_its_own_only():
 )
 def test_p7_what_is_no_address_is_none(text, make):
     paris = make('paris')
-    paris.agent.contacts.standing._address = lambda: text
+    paris.agent.contacts.publisher._address = lambda: text
     with forgery.without_validation():
-        paris.agent.contacts.standing.announce()
+        paris.agent.contacts.publisher.announce()
     assert admission.address_of(paris.records.get('site', 'paris')) is None

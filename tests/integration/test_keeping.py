@@ -36,11 +36,11 @@ def start(tmp_path, authority, monkeypatch):
     monkeypatch.setattr(placement_health, '_CHECK_SECONDS', 0.2)
 
     def prepare(site, zones):
-        standing = site.agent.contacts.standing
+        standing = site.agent.contacts.publisher
         standing.zone = zones.get(site.name, 'eu')
         free = 1 << 60 if site.name in zones else 1 << 40
         standing.free = lambda: free
-        site.agent.exchange.absent.dead_after = 0
+        site.agent.exchange.dead_sites.dead_after = 0
 
     with starting(tmp_path, authority, monkeypatch, prepare) as start:
         yield start
@@ -59,7 +59,7 @@ def test_p8_copies_of_a_site_that_stays_silent_are_made_elsewhere(start):
     sites = start()
     paris = sites[0]
     for site in sites:
-        site.agent.exchange.absent.dead_after = PATIENCE
+        site.agent.exchange.dead_sites.dead_after = PATIENCE
         # On a busy machine a copy takes longer than that.
         site.agent.storage.copies._release_entry = lambda image, site: None
     manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
@@ -97,7 +97,7 @@ def test_p8_who_takes_all_and_brings_nothing_is_given_up(start):
     wait(lambda: 'lyon: waiting' in why(paris))
     found = missing(paris)['oldest'][IMAGE]
     assert (found['healthy_replicas'], found['required_replicas']) == (1, 2)
-    paris.agent.exchange.absent.dead_after = PATIENCE
+    paris.agent.exchange.dead_sites.dead_after = PATIENCE
     wait(lambda: len(holders(sites, manifest)) == 2)
     assert 'lyon' not in chosen(paris).sites
     wait(lambda: not missing(paris)['images'])

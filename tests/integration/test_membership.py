@@ -342,7 +342,7 @@ def test_p4_a_site_whose_record_is_damaged_is_the_one_that_has_it(sites):
     damage(paris.records, 'site/rennes', 'cut short')
     sync = paris.agent.syncs['rennes']
     sync.once()
-    assert sync.upkeep.audit()
+    assert sync.maintenance.audit()
     assert resolved_values(paris.records.get('site', 'rennes'))['site'][
         'name'
     ] == ('rennes')

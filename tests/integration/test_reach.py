@@ -49,7 +49,7 @@ def cut(tmp_path, authority):
 def states(site):
     return {
         name: (found.state, found.reached_by)
-        for name, found in site.agent.exchange.reach.look().items()
+        for name, found in site.agent.exchange.liveness.look().items()
     }
 
 
@@ -140,7 +140,7 @@ def test_p9_all_that_tell_of_a_site_tell_the_same(make, monkeypatch):
     )
 
     def told():
-        paris.agent.exchange.reach._run()
+        paris.agent.exchange.liveness._run()
         return {
             peer['site']: (peer['reachable'], peer['state'])
             for peer in paris.agent.status()['peers']

@@ -177,7 +177,7 @@ def test_p8_no_promise_of_a_retired_site_counts(sites):
 def at_site(site, tmp_path):
     """Return the data API of a site, beside its agent."""
     path = str(tmp_path / f'{site.name}.sock')
-    site.agent.contacts.standing.marker = tmp_path / retired_path(path)
+    site.agent.contacts.publisher.marker = tmp_path / retired_path(path)
     node_agent = LocalAgent(path)
     made = api.load('memory://', site=site.name, node_agent=node_agent)
     made.records.backend = site.records.backend
@@ -232,14 +232,14 @@ def test_p4_a_retired_site_learns_it_and_takes_no_more_writes(sites, tmp_path):
         assert 'bootstrap --from paris' in str(refused.value.__cause__), name
     assert data_api.image_get(ADMIN, ID)['name'] == 'still'
     # Its agent may write of itself, and the rest is as it was.
-    sites['nantes'].agent.contacts.standing.announce()
+    sites['nantes'].agent.contacts.publisher.announce()
     # It is taken back.
     taken_back(sites)
     nantes = sites['nantes'].records
     nantes.backend.reset()
     nantes.renew_incarnation()
     bootstrap.run(nantes, client(sites, 'nantes', 'paris'))
-    sites['nantes'].agent.contacts.standing.mark()
+    sites['nantes'].agent.contacts.publisher.mark()
     for write in WRITES.values():
         write(data_api)
 
@@ -294,7 +294,7 @@ def test_an_agent_marks_what_its_record_says(sites, tmp_path):
             'nantes',
             lambda present, by=by: {'retired': by and {'by': by, 'at': 1}},
         )
-        agent.contacts.standing.mark()
+        agent.contacts.publisher.mark()
         if by:
             with pytest.raises(webob.exc.HTTPConflict, match='retired'):
                 data_api.image_create(ADMIN, {'status': 'queued'})

@@ -213,7 +213,7 @@ def test_p3_another_site_reaches_whichever_node_is_left(make):
 
     wait(came, 60)
     assert fares == {True}, 'one node is not the site'
-    wait(lambda: b.agent.contacts.presence.is_leader(), 60)
+    wait(lambda: b.agent.contacts.heartbeat.is_leader(), 60)
     rennes.records.update('task', 'y', lambda present: {'message': 'new'})
     rennes.agent.exchange.written()
     wait(lambda: b.records.get('task', 'y'), 60)
@@ -254,10 +254,10 @@ def test_a_second_node_is_refused_where_the_metadata_is_a_file(make):
     # It hears of the first one by another site.
     b.records.merge(a.records.get('site', 'paris'))
     with pytest.raises(errors.ConfigurationInvalid, match='share'):
-        b.agent.contacts.presence.join()
+        b.agent.contacts.heartbeat.join()
     # A node that was renamed is none.
     a.serving.stop()
-    b.agent.contacts.presence.join()
+    b.agent.contacts.heartbeat.join()
     b.serving.stop()
 
 
@@ -282,7 +282,8 @@ def test_a_node_that_will_not_return_is_removed(make):
     assert nodes.remove(a.records, agent, 'paris/b', False) == []
     assert not _told(a, 'paris/b')
     wait(
-        lambda: list(a.agent.contacts.presence.list_nodes()) == ['paris/a'], 60
+        lambda: list(a.agent.contacts.heartbeat.list_nodes()) == ['paris/a'],
+        60,
     )
 
 

@@ -18,8 +18,8 @@ ZONES = {'paris': 'eu-west', 'rennes': 'eu-north', 'nantes': 'us'}
 def zoned(sites):
     """The sites, which know of each other in which zone they are."""
     for site in sites:
-        site.agent.contacts.standing.zone = ZONES[site.name]
-        site.agent.exchange.site_work.announce()
+        site.agent.contacts.publisher.zone = ZONES[site.name]
+        site.agent.exchange.leader_tasks.announce()
         site.agent.exchange.written()
     for site in sites:
         wait(

@@ -153,9 +153,9 @@ class Site:
         self.port = self.serving.address[1]
 
     def run(self):
-        self.agent.contacts.presence.join()
-        self.agent.exchange.site_work.announce()
-        self.agent.contacts.presence.start()
+        self.agent.contacts.heartbeat.join()
+        self.agent.exchange.leader_tasks.announce()
+        self.agent.contacts.heartbeat.start()
         self.agent.contacts.nodes.worker.start()
         self.agent.storage.follower.start()
         if self.agent.exchange.discovery is None:

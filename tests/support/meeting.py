@@ -22,7 +22,7 @@ def sites(tmp_path):
         site.serve()
     for site in made:
         site.connect([peer for peer in made if peer is not site])
-        site.agent.contacts.standing.announce()
+        site.agent.contacts.publisher.announce()
     yield {site.name: site for site in made}
     for site in made:
         site.stop()

@@ -107,9 +107,9 @@ def test_p7_nobody_has_another_check_signatures_without_end(make):
     )
     frame = MARK + framing.pack([FIRST, 5, b'', b''])
     for _ in range(fields.SITES_MAXIMUM):
-        assert testimony.shows(frame)
+        assert testimony.consume_attestation(frame)
     with pytest.raises(errors.PeerMisbehaved):
-        testimony.shows(frame)
+        testimony.consume_attestation(frame)
 
 
 @pytest.mark.parametrize(
@@ -128,5 +128,5 @@ def test_p4_what_was_signed_needs_no_question(make, claim, is_believed):
     paris, asked = make('paris'), []
     paris.take(make('rennes').own(LatestWrite(SECOND, 6)))
     testimony = ClaimVerifier('nantes', 'paris', {}, asked.append, paris)
-    testimony.believed(claim)
+    testimony.verified_vector(claim)
     assert asked == ([] if is_believed else ['rennes'])

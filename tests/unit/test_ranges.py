@@ -109,7 +109,7 @@ def test_p4_an_audit_by_ranges_that_is_cut_off_goes_on_where_it_was(rng):
     upkeep = PeerMaintenance(rennes, link, 60.0, 3600.0, digests=own)
     audits.in_spite_of_cuts(upkeep, link, rng, 3)
     assert {record.key for record in rennes.everything()} == every
-    assert upkeep.last.merged == upkeep.healed == 30
+    assert upkeep.last.merged == upkeep.repaired == 30
     link.left = None
     assert not upkeep.audit() and upkeep.last.compared == len(every)
 
@@ -145,7 +145,7 @@ def test_a_peer_that_has_no_sums_is_audited_by_record(rng):
     upkeep = PeerMaintenance(
         rennes, Starting(paris), 60, 3600, digests=DigestCache(rennes)
     )
-    assert upkeep.audit() and upkeep.last.merged == upkeep.healed == 1
+    assert upkeep.audit() and upkeep.last.merged == upkeep.repaired == 1
     assert rennes.get('image', 'new')
 
 
@@ -367,7 +367,7 @@ def test_digests_are_read_again_when_the_data_was_put_back(rng):
 def test_what_is_written_while_all_is_read_is_known(rng):
     _, rennes = sites(rng, 2)
     own = DigestCache(rennes)
-    while own._read_on():
+    while own._scan_batch():
         rennes.create(
             'image',
             f'{rng.getrandbits(64):016x}',

@@ -80,7 +80,7 @@ def test_p4_an_audit_that_is_cut_off_goes_on_where_it_was(rng):
     upkeep = PeerMaintenance(rennes, link, 60.0, 3600.0)
     cuts = audits.in_spite_of_cuts(upkeep, link, rng, 4)
     assert alike([paris, rennes])
-    assert upkeep.last.merged == upkeep.healed > 0
+    assert upkeep.last.merged == upkeep.repaired > 0
     # Each stretch takes three calls at most, and is begun anew when cut.
     assert link.calls <= 3 * whole.calls + 3 * cuts
     # One that was not cut off compares all there is.

@@ -139,9 +139,9 @@ def audits(cloud: Cloud) -> dict[str, int]:
         if name == 'one_differs':
             site.records.backend.delete(key)
         cloud.network.forget()
-        healed = sync.upkeep.healed
-        sync.upkeep.audit()
-        if sync.upkeep.healed - healed != (name == 'one_differs'):
+        healed = sync.maintenance.repaired
+        sync.maintenance.audit()
+        if sync.maintenance.repaired - healed != (name == 'one_differs'):
             raise RuntimeError('an audit did not heal what differs')
         found[name] = sum(
             number

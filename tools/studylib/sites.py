@@ -188,7 +188,7 @@ class Node:
         for site, sync in self.syncs.items():
             if sync.is_partner and site in agreed.informed:
                 sync.peer._peer_vector.vector = vector
-                sync.upkeep._agreed = agreed
+                sync.maintenance._agreed = agreed
 
     def read_records(self) -> None:
         """Have the digests of all records at hand for audits, as agents have
@@ -197,7 +197,7 @@ class Node:
         digests.prepare()
         self._server._digests = digests
         for sync in self.syncs.values():
-            sync.upkeep._digests = digests
+            sync.maintenance._digests = digests
 
     def serve(self) -> None:
         self._network.servers[self._host] = self._server

@@ -111,11 +111,11 @@ class NodeHeartbeat:
         before = self._nodes.list_nodes()
         pause: float | None = None
 
-        def tell() -> None:
+        def heartbeat() -> None:
             nonlocal pause
             pause = self._nodes.send_heartbeat(self._address())
 
-        if not self.worker.attempt('Sending the node heartbeat', tell):
+        if not self.worker.attempt('Sending the node heartbeat', heartbeat):
             return _RETRY_SECONDS
         if self._nodes.list_nodes() != before:
             self.worker.attempt(

@@ -43,11 +43,11 @@ class PeerDirectory:
     :param changed: called when the leader changes, or a node joins or leaves
     :ivar admission: decides which sites are trusted
     :ivar connect: creates clients that fail over between a site's nodes
-    :ivar twins: detects another agent with this site's name; None if disabled
-    :ivar presence: sends this node's heartbeats and knows the leader
+    :ivar duplicate_detector: detects another agent with this site's name; None if disabled
+    :ivar heartbeat: sends this node's heartbeats and knows the leader
     :ivar nodes: clients for individual nodes
-    :ivar led: record store that writes only while this node is the leader
-    :ivar standing: publishes this site's record
+    :ivar leader_records: record store that writes only while this node is the leader
+    :ivar publisher: publishes this site's record
     """
 
     def __init__(
@@ -67,13 +67,17 @@ class PeerDirectory:
         self.admission.expect((peer.site, peer.host) for peer in peers)
         for peer in peers:
             peer.others = functools.partial(self.admission.reached, peer.site)
-        self.twins = (
+        self.duplicate_detector = (
             DuplicateSiteDetector(records, site, self.node, connect)
             if shared is None and connect is not None
             else None
         )
-        check = self.twins.check if self.twins else lambda address: None
-        self.presence = NodeHeartbeat(
+        check = (
+            self.duplicate_detector.check
+            if self.duplicate_detector
+            else lambda address: None
+        )
+        self.heartbeat = NodeHeartbeat(
             shared or SingleNodeRegistry(self.node, check), address, changed
         )
         self.connect = (
@@ -88,19 +92,21 @@ class PeerDirectory:
             self.admission.nodes_of,
             self.connect,
         )
-        self.led = leader_tasks.leader_only(records, self.presence.is_leader)
-        self.standing = SiteRecordPublisher(
+        self.leader_records = leader_tasks.leader_only(
+            records, self.heartbeat.is_leader
+        )
+        self.publisher = SiteRecordPublisher(
             site,
             node,
-            self.led,
+            self.leader_records,
             named,
             address,
-            self.presence.list_nodes,
+            self.heartbeat.list_nodes,
             check,
         )
 
     def _own_nodes(self) -> Mapping[NodeName, Node]:
-        return own_nodes(self.site, self.admission, self.presence)
+        return own_nodes(self.site, self.admission, self.heartbeat)
 
     def join(self, own: Certificate) -> None:
         """Register this node with its site, and verify its certificate.
@@ -109,11 +115,11 @@ class PeerDirectory:
         :raises ConfigurationInvalid: the certificate belongs to another node,
             or another agent runs under the same name
         """
-        self.presence.join()
-        check_certificate(own, self.presence.list_nodes(), self.node)
+        self.heartbeat.join()
+        check_certificate(own, self.heartbeat.list_nodes(), self.node)
 
     def start(self) -> None:
-        self.presence.start()
+        self.heartbeat.start()
         self.nodes.worker.start()
 
     def stop(self) -> None:
@@ -121,11 +127,11 @@ class PeerDirectory:
         can become the leader.
         """
         self.nodes.close()
-        self.presence.stop()
+        self.heartbeat.stop()
 
     @property
     def workers(self) -> Sequence[Worker]:
-        return [self.presence.worker, self.nodes.worker]
+        return [self.heartbeat.worker, self.nodes.worker]
 
     def status(self) -> dict[str, Any]:
         """Return the nodes, software release and trusted sites for
@@ -133,6 +139,6 @@ class PeerDirectory:
         """
         return {
             'nodes': status.nodes_status(self._own_nodes()),
-            'release': self.standing.release,
+            'release': self.publisher.release,
             'trusted_sites': dict(self.admission.sites()),
         }

@@ -68,7 +68,7 @@ class SiteRecordPublisher:
         self._records = records
         self._address = address
         self.release = release()
-        self._told: Address | None = None
+        self._published_address: Address | None = None
         self.peers = peers
         self.zone = ''
         self.free: Callable[[], int] = lambda: 0
@@ -114,10 +114,14 @@ class SiteRecordPublisher:
             recorded_addresses = {
                 *membership.nodes_of(stated, self._site).values()
             }
-            if self._told and recorded_addresses - {None, address, self._told}:
+            if self._published_address and recorded_addresses - {
+                None,
+                address,
+                self._published_address,
+            }:
                 self._check(address)
             self._records.update('site', self._site, change)
-        self._told = address
+        self._published_address = address
 
     def _reached(self) -> dict[str, str]:
         """Return the address of each node of this site."""

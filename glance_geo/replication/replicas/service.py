@@ -105,23 +105,23 @@ class Storage:
         )
         coordinator = Coordinator(
             site,
-            contacts.led,
+            contacts.leader_records,
             exchange.syncs,
-            contacts.presence.is_leader,
+            contacts.heartbeat.is_leader,
             exchange.written,
         )
         self.decider = PlacementController(coordinator)
         exchange.distances.is_planned = self.decider.is_needed
         self.copies = ReplicaHealthMonitor(
             coordinator,
-            exchange.absent,
+            exchange.dead_sites,
             self.decider.set_dead_sites,
             self.decider.exclude_site,
         )
         self.allower = QuotaController(coordinator)
         self.stager = PrefetchScheduler(coordinator)
         self.materializer = Materializer(coordinator, self.chunks.puller.wants)
-        contacts.standing.free = lambda: store.capacity().free_for_replicas
+        contacts.publisher.free = lambda: store.capacity().free_for_replicas
         self.chunks.puller.queue.priority_keys = self.stager.deadlines
         self.chunks.puller.is_staged = self.stager.has_request
         self.events = Events(exchange.syncs, lambda: self.follower.has_begun)
@@ -159,7 +159,7 @@ class Storage:
             contacts.nodes,
             self.evictor,
             exchange.written,
-            contacts.standing.mark,
+            contacts.publisher.mark,
         )
 
     def start(self) -> None:

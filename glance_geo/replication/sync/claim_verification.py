@@ -99,7 +99,7 @@ class ClaimVerifier:
         self._reported: dict[str, LatestWrite | None] = {}
         self.refuted: dict[str, str] = {}
 
-    def shows(self, frame: bytes) -> bool:
+    def consume_attestation(self, frame: bytes) -> bool:
         """Consume a frame if it is an attestation (a site's signed write
         number). Return False for any other frame.
 
@@ -191,7 +191,7 @@ class ClaimVerifier:
             if self._exceeds(name, number):
                 raise errors.RecordInvalid(self.refuted[name])
 
-    def believed(self, vector: Context) -> Context:
+    def verified_vector(self, vector: Context) -> Context:
         """Return a version vector with each refuted entry lowered to the
         latest verified write.
         """

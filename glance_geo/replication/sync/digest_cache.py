@@ -71,7 +71,7 @@ class DigestCache:
         self._tree = DigestTree()
         self._touched: set[str] = set()
         self._cursor: Context = {}
-        self._now: _FullScan | None = None
+        self._scan: _FullScan | None = None
         # Start time and incarnation of the last complete scan.
         self._began = 0.0
         self._incarnation: str | None = None
@@ -160,9 +160,9 @@ class DigestCache:
             self.follow()
             if self.is_ready and self._began >= since:
                 return
-            if self._now is not None and self._now.began < since:
-                self._now = None
-            while self._read_on():
+            if self._scan is not None and self._scan.began < since:
+                self._scan = None
+            while self._scan_batch():
                 pass
 
     def follow(self, waits: bool = True) -> None:
@@ -176,7 +176,7 @@ class DigestCache:
         if not self._reads.acquire(blocking=waits):
             return
         try:
-            if self._incarnation is None and self._now is None:
+            if self._incarnation is None and self._scan is None:
                 return  # the first scan has not started
             with self._lock:
                 touched, self._touched = self._touched, set()
@@ -205,8 +205,8 @@ class DigestCache:
     def _trees(self) -> Iterable[DigestTree]:
         return (
             (self._tree,)
-            if self._now is None
-            else (self._tree, self._now.tree)
+            if self._scan is None
+            else (self._tree, self._scan.tree)
         )
 
     def _store_digest(self, state: Record | Unreadable) -> None:
@@ -226,15 +226,15 @@ class DigestCache:
                     tree.remove(key)
 
     # -- full scan ----------------------------------------------------------
-    def _read_on(self) -> bool:
+    def _scan_batch(self) -> bool:
         """Scan one batch of records. Return True if more remain."""
         with self._reads:
             if (
-                self._now is None
-                or self._now.incarnation != self._records.incarnation
+                self._scan is None
+                or self._scan.incarnation != self._records.incarnation
             ):
                 self._begin()
-            scan = self._now
+            scan = self._scan
             assert scan is not None
             if scan.indexes:
                 entries, last = self._records.list_digests(
@@ -248,7 +248,7 @@ class DigestCache:
                     scan.indexes.pop(0)
             if not scan.indexes:
                 self._end(scan)
-            return self._now is not None
+            return self._scan is not None
 
     def _begin(self) -> None:
         began = time.monotonic()
@@ -256,7 +256,7 @@ class DigestCache:
         incarnation = self._records.incarnation
         if self._incarnation != incarnation:
             self._cursor = vector
-        self._now = _FullScan(
+        self._scan = _FullScan(
             began, incarnation, [*self._records.kind_indexes()]
         )
 
@@ -264,7 +264,7 @@ class DigestCache:
         self.follow()
         with self._lock:
             differs = self.is_ready and self._tree.total != scan.tree.total
-            self._tree, self._now = scan.tree, None
+            self._tree, self._scan = scan.tree, None
         self._began, self._incarnation = scan.began, scan.incarnation
         self._next = time.monotonic() + self._interval
         if differs:
@@ -274,15 +274,15 @@ class DigestCache:
         self.worker.attempt(
             'Updating the digests of changed records', self.follow
         )
-        if self.is_ready and self._now is None and not self._interval:
+        if self.is_ready and self._scan is None and not self._interval:
             return _FOLLOW_SECONDS
         if time.monotonic() < self._next:
             return min(_FOLLOW_SECONDS, self._next - time.monotonic())
         began = time.monotonic()
         first = not self.is_ready
         if self.worker.attempt(
-            'Scanning all records for anti-entropy', self._read_on
-        ) and (self._now is not None):
+            'Scanning all records for anti-entropy', self._scan_batch
+        ) and (self._scan is not None):
             took = time.monotonic() - began
             pause = took * (_FIRST_PAUSE if first else _LATER_PAUSE)
             self._next = time.monotonic() + pause

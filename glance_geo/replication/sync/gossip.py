@@ -100,14 +100,14 @@ class PeerSyncs(Mapping[str, PeerSync]):
         self._reached = reached
         self._intervals = intervals
         self._interval = intervals.sync
-        self._asked: dict[str, float] = {}
+        self._pulled_at: dict[str, float] = {}
         self._drawn = 0
         self._distances: dict[str, float | None] = {}
         # The inputs and the result of the last gossip peer selection.
         self._chosen: tuple[Any, Collection[str]] = (None, ())
         self._pool = WorkerPool('sync')
         self._exchanging = worker or self._pool.worker
-        self._wanted = notifications.PendingPulls()
+        self._pending_pulls = notifications.PendingPulls()
         self._sources: set[PeerSync] = set()
         self._passes_on_at = math.inf
         self._passing = self._exchanging('news', self._pass_on)
@@ -133,7 +133,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
             self._news,
             self._reached,
             self._exchanging,
-            self._wanted,
+            self._pending_pulls,
             self._is_leader,
             self._attested,
             self._intervals.silence,
@@ -262,7 +262,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
         three sync intervals.
         """
         return (
-            time.monotonic() - self._asked.get(site, -math.inf)
+            time.monotonic() - self._pulled_at.get(site, -math.inf)
             < _ASKED_INTERVALS * self._interval
         )
 
@@ -271,7 +271,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
 
         :param vector: the version vector that the site sent
         """
-        self._asked[site] = time.monotonic()
+        self._pulled_at[site] = time.monotonic()
         if site in self:
             self[site].shown = vector
 
@@ -336,7 +336,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
     def audit_soon(self) -> None:
         """Schedule an anti-entropy comparison with every peer."""
         for sync in self.values():
-            sync.upkeep.audit_soon()
+            sync.maintenance.audit_soon()
 
     def audit(self) -> dict[str, Any]:
         """Compare all local records with each peer's now, and repair the local
@@ -349,10 +349,10 @@ class PeerSyncs(Mapping[str, PeerSync]):
         began = time.monotonic()
         for site, sync in progress_context.track('sites', self.items()):
             try:
-                if sync.upkeep.audit(began):
+                if sync.maintenance.audit(began):
                     self._news(sync)
-                assert sync.upkeep.last is not None
-                results[site] = dataclasses.asdict(sync.upkeep.last)
+                assert sync.maintenance.last is not None
+                results[site] = dataclasses.asdict(sync.maintenance.last)
             except errors.GeoError as error:
                 results[site] = {'error': str(error)}
         return results

@@ -215,7 +215,7 @@ class RangeAudit:
         # digests the peer has listed.
         self._differing = ['']
         self._listed: list[tuple[str, Mapping[str, bytes]]] = []
-        self._asked = 0
+        self._requests = 0
 
     def step(self) -> bool:
         """Send one comparison request, or repair one batch of differences.
@@ -268,9 +268,9 @@ class RangeAudit:
 
     def _check_end(self) -> None:
         """Abort if the peer reports more differing ranges than is plausible."""
-        self._asked += 1
+        self._requests += 1
         records = len(self._own) + self.done.merged
-        if self._asked > _BASE_REQUEST_LIMIT + records // _RECORDS_ASKED:
+        if self._requests > _BASE_REQUEST_LIMIT + records // _RECORDS_ASKED:
             raise errors.PeerMisbehaved(
                 f'anti-entropy with site {self._peer.site} was aborted: the '
                 'site keeps listing records that it does not send'

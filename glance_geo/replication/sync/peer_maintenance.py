@@ -46,7 +46,7 @@ class PeerMaintenance:
         self._lock = threading.Lock()
         self._running: FullScanAudit | RangeAudit | None = None
         self._interrupted = False
-        self.audits = self.healed = 0
+        self.audits = self.repaired = 0
         self._records = records
         self._peer = peer
         self._agreed: Round | None = None
@@ -130,7 +130,7 @@ class PeerMaintenance:
             raise
         finally:
             repaired = running.done.merged + running.done.dropped - before
-            self.healed += repaired
+            self.repaired += repaired
         self._interrupted = False
         if not more:
             self._running = None

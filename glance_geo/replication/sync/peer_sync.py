@@ -73,7 +73,7 @@ class PeerSync:
         self.is_partner = True
         self.estimate: float | None = None
         self.peer = peer
-        self.upkeep = maintenance
+        self.maintenance = maintenance
         self.retired = False
         self.reachable: bool | None = None
         self.error: str | None = None
@@ -89,7 +89,7 @@ class PeerSync:
         self._incidents = logs.Incidents(LOG)
         self._pull_due = self._hint_due = True
         self._answer_due = False
-        self._asked = pending_pulls or notifications.PendingPulls()
+        self._pending_pulls = pending_pulls or notifications.PendingPulls()
         # The writes that the peer last announced, or None if unspecified.
         self._news: Context | None = None
         self._due = 0.0
@@ -201,11 +201,11 @@ class PeerSync:
                 if self._records.stale_reason:
                     # Only an audit finds deletions whose tombstones the other
                     # sites have collected.
-                    self.upkeep.audit(since=0.0)
+                    self.maintenance.audit(since=0.0)
                 changed = pull(
                     self._records,
                     self.peer,
-                    ask=self.upkeep.ask,
+                    ask=self.maintenance.ask,
                     attested=self._attested,
                 )
             except errors.GeoError:
@@ -222,9 +222,9 @@ class PeerSync:
         # gossip peers.
         if not (self.is_partner and self._is_leader()):
             return
-        if self.upkeep.once():
+        if self.maintenance.once():
             self._changed(self)
-        if self.upkeep.unfinished:
+        if self.maintenance.unfinished:
             self.worker.wake()  # continue after other pending work
 
     def attempt(self) -> bool:
@@ -286,7 +286,7 @@ class PeerSync:
         if includes(local_vector, news):
             self._pull_due = self._news is not news
             return 0.0
-        return 0.0 if self._hint_due else self._asked.pause(news)
+        return 0.0 if self._hint_due else self._pending_pulls.pause(news)
 
     def _run(self) -> float | None:
         if self.is_partner and time.monotonic() >= self._due:
@@ -384,8 +384,8 @@ class PeerSync:
             'records_received': self.records_received,
             'bytes_received': peer.bytes_received,
             'retired': self.retired,
-            'audits': self.upkeep.audits,
-            'audit_repaired': self.upkeep.healed,
+            'audits': self.maintenance.audits,
+            'audit_repaired': self.maintenance.repaired,
         }
 
 

@@ -81,7 +81,7 @@ def pull(
     def take() -> None:
         nonlocal received
         for frame in paging.page():
-            if verifier.shows(frame):
+            if verifier.consume_attestation(frame):
                 continue
             received = True
             progress()
@@ -105,7 +105,7 @@ def pull(
 
     def advance() -> None:
         records.advance(
-            ingester.seen(verifier.believed(paging.covered()), site)
+            ingester.seen(verifier.verified_vector(paging.covered()), site)
         )
 
     # After a rollback, more writes are missing than this pull requested.

@@ -43,7 +43,7 @@ class MetadataSyncService:
     :param changed: called after any local or replicated change of records
     :param reached: called when a site becomes reachable
     :ivar syncs: the synchronizer for each peer site
-    :ivar absent: detects sites that have been unreachable for a long time
+    :ivar dead_sites: detects sites that have been unreachable for a long time
     :ivar discovery: discovers further sites; None if disabled
     """
 
@@ -62,7 +62,7 @@ class MetadataSyncService:
         self._records = records
         self._contacts = contacts
         self._changed = changed
-        is_leader = contacts.presence.is_leader
+        is_leader = contacts.heartbeat.is_leader
         self.digests = DigestCache(
             records, intervals.audit, lambda: self.syncs.audit_soon()
         )
@@ -80,8 +80,8 @@ class MetadataSyncService:
             digests=self.digests,
             attested=self.attested,
         )
-        if contacts.twins is not None:
-            contacts.twins.answering = self.syncs.answering
+        if contacts.duplicate_detector is not None:
+            contacts.duplicate_detector.answering = self.syncs.answering
         self.discovery = (
             None
             if contacts.connect is None
@@ -93,20 +93,20 @@ class MetadataSyncService:
                 intervals.sync,
             )
         )
-        self.reach = LivenessMonitor(self.syncs)
-        self.absent = DeadSiteDetector(
-            records.local_state, self.syncs, self.reach.reached_by
+        self.liveness = LivenessMonitor(self.syncs)
+        self.dead_sites = DeadSiteDetector(
+            records.local_state, self.syncs, self.liveness.reached_by
         )
-        self.distances = Distances(site, contacts.led, self.syncs)
+        self.distances = Distances(site, contacts.leader_records, self.syncs)
         self.invitations = Invitations(site, records, contacts.admission)
         self.location_keys = site_keys.SiteKeys(site, records, location_keys)
         self.index = PeriodicIndexCheck(records, intervals.audit, is_leader)
         self.tombstones = TombstoneStats()
-        self.site_work = leader_tasks.LeaderTasks(
+        self.leader_tasks = leader_tasks.LeaderTasks(
             site,
-            contacts.led,
+            contacts.leader_records,
             self.syncs,
-            contacts.standing,
+            contacts.publisher,
             self.location_keys,
             trash_days,
             self.tombstones,
@@ -118,14 +118,14 @@ class MetadataSyncService:
         self.index.start()
         self.digests.start()
         self.syncs.start()
-        self.reach.worker.start()
+        self.liveness.worker.start()
         if self.discovery is not None:
             self.discovery.start()
         self._feed.start()
 
     def stop(self) -> None:
         self._feed.stop()
-        self.reach.worker.stop(0)
+        self.liveness.worker.stop(0)
         if self.discovery is not None:
             self.discovery.stop()
         self.index.stop()
@@ -145,7 +145,7 @@ class MetadataSyncService:
         """Notify the local components and nodes that a peer delivered new
         records.
         """
-        self._contacts.standing.mark()
+        self._contacts.publisher.mark()
         self._changed()
         self.digests.changed()
         self._contacts.nodes.notify_soon()
@@ -157,7 +157,7 @@ class MetadataSyncService:
         site's nodes or leader changed.
         """
         self.syncs.choose_soon()
-        self.site_work.announce()
+        self.leader_tasks.announce()
         self.syncs.written()
 
     # -- requests from other sites ----------------------------------------
@@ -198,7 +198,7 @@ class MetadataSyncService:
     def workers(self) -> Sequence[Worker]:
         return [
             *self.syncs.workers,
-            self.reach.worker,
+            self.liveness.worker,
             *([self.discovery.worker] if self.discovery is not None else []),
             self.index.worker,
             self.digests.worker,
@@ -217,7 +217,7 @@ class MetadataSyncService:
             'peers': [
                 {
                     **sync.status(),
-                    **self.reach.status(sync),
+                    **self.liveness.status(sync),
                     **(
                         {}
                         if local_vector is None
@@ -235,7 +235,7 @@ class MetadataSyncService:
         return {
             'sites': self.syncs.sites(),
             'peers': [
-                {**sync.status(), **self.reach.status(sync)}
+                {**sync.status(), **self.liveness.status(sync)}
                 for _, sync in sorted(self.syncs.items())
             ],
             'tombstones': dataclasses.asdict(self.tombstones),

@@ -20,7 +20,7 @@ class RoundPeer(Protocol):
     @property
     def site(self) -> str: ...
 
-    def round(self, mine: Round | None) -> Round | None:
+    def round(self, local_round: Round | None) -> Round | None:
         """Send the local state of the current stability round, and return the
         peer's merged state.
 
