@@ -130,7 +130,9 @@ def find_blockers(
             )
         elif not merge:
             newer = _count_newer(present, backup.vector, str(path))
-            reasons += [f'{newer} local records are {_NEWER}'] if newer else []
+            reasons += (
+                [f'{newer} records on this node are {_NEWER}'] if newer else []
+            )
     if backup.packs is not None and not merge:
         newer = pack_backup.count_newer_packs(node.store, backup.packs)
         reasons += (

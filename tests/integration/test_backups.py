@@ -422,13 +422,15 @@ def test_p1_a_backup_stays_when_what_is_in_it_was_lost(paris):
     (paris.folder / 'm.db-number').unlink()
     paris.open()
     paris.create(OTHER, data_of(1_200_000, 2))
-    with pytest.raises(errors.ConfigurationInvalid, match='this metadata'):
+    with pytest.raises(errors.ConfigurationInvalid, match="node's metadata"):
         paris.save()
     paris.close()
     (paris.folder / 'kept').replace(paris.folder / 'm.db')
     (paris.folder / 'chunks').rename(paris.folder / 'away')
     paris.open()
-    with pytest.raises(errors.ConfigurationInvalid, match='this chunk store'):
+    with pytest.raises(
+        errors.ConfigurationInvalid, match="node's chunk store"
+    ):
         paris.save()
     with pytest.raises(errors.ConfigurationInvalid, match='with packs'):
         paris.save(packs=False)
