@@ -153,8 +153,9 @@ def test_who_may_not_join_reads_what_to_do(quiet):
     assert refused('lyon', 'drain') == (
         f'site lyon was retired at site {by}. To rejoin, run '
         f'"glance-geo site admit lyon" at site {by} or another active '
-        f'site, create new keys for it on the host with the CA ("glance-geo site '
-        f'init lyon --overwrite"), and at lyon stop glance-api and '
+        f'site, create new keys for it on the host with the CA '
+        f'("glance-geo site init lyon --overwrite"), and at lyon stop '
+        f'glance-api and '
         f'glance-geo-agent, run "glance-geo site bootstrap --from {by}", and '
         f'start them again'
     )

@@ -71,9 +71,9 @@ def test_p3_a_site_that_is_cut_off_stays_in_its_load_balancer(site):
 
 def test_a_site_that_is_no_partner_need_not_be_tried(site):
     sync = site.agent.syncs['rennes']
-    sync.reachable, sync.is_partner = None, True
+    sync.reachable, sync.is_gossip_peer = None, True
     assert checked(site.agent.status)[1] == 'degraded'
-    sync.is_partner = False
+    sync.is_gossip_peer = False
     assert checked(site.agent.status)[1] == 'ready'
 
 

@@ -140,8 +140,8 @@ def among_500(folder, authority, rng):
         said = {'site': {'name': name, 'zone': _ZONES[zone]}}
         site.records.update('site', name, lambda _, its=said: its)
         sync = site.agent.syncs[name]
-        sync.is_partner = number % 71 == 7
-        sync.reachable = (sync.is_partner or number % 5 > 0) or None
+        sync.is_gossip_peer = number % 71 == 7
+        sync.reachable = (sync.is_gossip_peer or number % 5 > 0) or None
         sync.estimate = (
             (12, 35, 25, 45, 130, 8)[zone] * rng.uniform(0.5, 2) / 1000
         )

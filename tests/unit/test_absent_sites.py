@@ -24,7 +24,7 @@ class Syncs(dict):
                     reachable=True,
                     answered=0.0,
                     tried=0.0,
-                    is_partner=True,
+                    is_gossip_peer=True,
                     retired=False,
                     reached_by=None,
                     ask_soon=lambda site=site: self.asked.append(site),
@@ -115,7 +115,7 @@ def test_p8_who_is_cut_off_takes_nobody_for_gone(watch):
 
 
 def test_those_that_nobody_tries_are_tried_now_and_then(watch):
-    watch.syncs['lyon'].is_partner = False
+    watch.syncs['lyon'].is_gossip_peer = False
     watch.syncs['lyon'].tried = watch.now
     watch.look(5 / 6)
     assert not watch.syncs.asked

@@ -47,7 +47,7 @@ class World:
             other: SimpleNamespace(
                 reachable=other not in silent,
                 distance=distances.get(other),
-                is_partner=True,
+                is_gossip_peer=True,
             )
             for other in self.sites
             if other != site
@@ -133,14 +133,14 @@ def test_p9_who_is_next_finds_out_that_the_home_is_silent():
         decider = world.decider(site)
         # Where there are many sites, most exchange with few of them.
         home = decider._syncs['paris']
-        home.is_partner, home.reachable = False, None
+        home.is_gossip_peer, home.reachable = False, None
         home.ask_soon = lambda site=site: asked.append(site)
         assert not world.follow(decider)
     assert asked == [heir]
     assert world.follow(world.decider(heir, {'paris'})) == 1
     # Once there is a decision, there is nothing to find out.
     decider = world.decider(heir)
-    decider._syncs['paris'].is_partner = False
+    decider._syncs['paris'].is_gossip_peer = False
     decider._syncs['paris'].ask_soon = lambda: asked.append('again')
     assert not world.follow(decider)
     assert asked == [heir]

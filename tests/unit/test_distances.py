@@ -51,7 +51,7 @@ def syncs(log):
         rtt = None if name == UNMEASURED else (place + 2) / 1000
         peer = mock.Mock(site=name, rtt=rtt, rate=None, is_unresponsive=False)
         made[name] = PeerSync(log, peer, 10.0, mock.Mock(), mock.Mock())
-        made[name].is_partner = name < 's5'
+        made[name].is_gossip_peer = name < 's5'
     return made
 
 
@@ -101,7 +101,7 @@ def test_p9_the_nearest_holder_is_asked_first(log, syncs):
 
 def test_where_all_exchange_with_all_nothing_is_written(log, syncs, due):
     for sync in syncs.values():
-        sync.is_partner = True
+        sync.is_gossip_peer = True
     Distances('paris', log, syncs).estimate()
     assert position(log) is None
 

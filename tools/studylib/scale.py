@@ -175,7 +175,7 @@ def run(
         progress('audits')
         audited = audits(cloud)
         partners = statistics.fmean(
-            sum(sync.is_partner for sync in site.syncs.values())
+            sum(sync.is_gossip_peer for sync in site.syncs.values())
             for site in cloud.sites.values()
         )
     # Half of an audit's bytes go each way; who audits is audited as often.

@@ -186,7 +186,7 @@ class Node:
             sync.peer.rtt = 2 * self._network.latency(self.site, site)
         self.syncs._choose()
         for site, sync in self.syncs.items():
-            if sync.is_partner and site in agreed.informed:
+            if sync.is_gossip_peer and site in agreed.informed:
                 sync.peer._peer_vector.vector = vector
                 sync.maintenance._agreed = agreed
 

@@ -136,7 +136,7 @@ class DeadSiteDetector:
             (
                 sync
                 for sync in self._syncs.values()
-                if not sync.is_partner
+                if not sync.is_gossip_peer
                 and not sync.retired
                 and now - sync.tried > _TRIED_SECONDS
             ),

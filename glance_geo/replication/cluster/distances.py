@@ -91,7 +91,9 @@ class Distances:
         syncs = self._syncs.items()
         if self._records.stale_reason:
             return
-        if not self.is_planned() and all(sync.is_partner for _, sync in syncs):
+        if not self.is_planned() and all(
+            sync.is_gossip_peer for _, sync in syncs
+        ):
             return  # in a full mesh, every link is measured
         improved = coordinates.improve_position(
             positions.get(self._site),

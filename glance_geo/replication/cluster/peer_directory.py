@@ -43,10 +43,12 @@ class PeerDirectory:
     :param changed: called when the leader changes, or a node joins or leaves
     :ivar admission: decides which sites are trusted
     :ivar connect: creates clients that fail over between a site's nodes
-    :ivar duplicate_detector: detects another agent with this site's name; None if disabled
+    :ivar duplicate_detector: detects another agent with this site's name;
+        None if disabled
     :ivar heartbeat: sends this node's heartbeats and knows the leader
     :ivar nodes: clients for individual nodes
-    :ivar leader_records: record store that writes only while this node is the leader
+    :ivar leader_records: record store that writes only while this node is the
+        leader
     :ivar publisher: publishes this site's record
     """
 

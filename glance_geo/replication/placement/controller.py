@@ -244,7 +244,7 @@ class PlacementController(Holder):
             )
         }
         for home in late:
-            if not self._syncs[home].is_partner:
+            if not self._syncs[home].is_gossip_peer:
                 self._syncs[home].ask_soon()
 
     def _plan(

@@ -178,7 +178,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
         is selected as a gossip peer.
         """
         sync = self._sync_with(peer)
-        sync.is_partner = False
+        sync.is_gossip_peer = False
         with self._lock:
             self._syncs = {**self._syncs, peer.site: sync}
             if self._runs:
@@ -199,7 +199,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
     def workers(self) -> Sequence[Worker]:
         return [
             self._choosing,
-            *(sync.worker for sync in self.values() if sync.is_partner),
+            *(sync.worker for sync in self.values() if sync.is_gossip_peer),
         ]
 
     # -- gossip peer selection --------------------------------------------
@@ -224,8 +224,8 @@ class PeerSyncs(Mapping[str, PeerSync]):
             chosen = self._gossip_peers(down, draw)
         self._ask_one([site for site in unreachable if site not in chosen])
         for site, sync in self.items():
-            if sync.is_partner != (site in chosen):
-                sync.is_partner = site in chosen
+            if sync.is_gossip_peer != (site in chosen):
+                sync.is_gossip_peer = site in chosen
                 sync.worker.wake()
         return self._interval
 
@@ -280,7 +280,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
         sites that pulled recently.
         """
         for site, sync in self.items():
-            if sync.is_partner or self.has_asked(site):
+            if sync.is_gossip_peer or self.has_asked(site):
                 yield sync
 
     # -- change notifications ---------------------------------------------
@@ -309,7 +309,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
         other peers.
         """
         self._changed()
-        pause = _BATCH_SECONDS * (1 if source.was_hinted else 2)
+        pause = _BATCH_SECONDS * (1 if source.was_notified else 2)
         with self._lock:
             self._sources.add(source)
             self._passes_on_at = min(

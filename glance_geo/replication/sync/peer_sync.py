@@ -42,12 +42,12 @@ class PeerSync:
     :param attested: cache of the sites' signed write numbers, or None
     :param grace: seconds without a response before the peer counts as
         unreachable
-    :ivar is_partner: True for a gossip peer, which is also pulled from
+    :ivar is_gossip_peer: True for a gossip peer, which is also pulled from
         periodically
     :ivar estimate: round-trip time in seconds from network coordinates, or
         None
     :ivar shown: the version vector that the peer sent with its last pull
-    :ivar was_hinted: True if a notification triggered the last pull
+    :ivar was_notified: True if a notification triggered the last pull
     :ivar reachable: whether the peer is usable, or None before the first
         attempt; timeouts within ``grace`` do not change it
     :ivar tried: monotonic time at which the last exchange ended
@@ -70,7 +70,7 @@ class PeerSync:
     ):
         self._attested = attested
         self._is_leader = is_leader
-        self.is_partner = True
+        self.is_gossip_peer = True
         self.estimate: float | None = None
         self.peer = peer
         self.maintenance = maintenance
@@ -81,13 +81,13 @@ class PeerSync:
         self._failure_detector = FailureDetector(grace)
         self.records_received = 0
         self.shown: Context | None = None
-        self.was_hinted = False
+        self.was_notified = False
         self._records = records
         self._interval = interval
         self._changed = changed
         self._reached = reached
         self._incidents = logs.Incidents(LOG)
-        self._pull_due = self._hint_due = True
+        self._pull_due = self._notify_due = True
         self._answer_due = False
         self._pending_pulls = pending_pulls or notifications.PendingPulls()
         # The writes that the peer last announced, or None if unspecified.
@@ -98,7 +98,7 @@ class PeerSync:
     def start(self) -> None:
         # Only gossip peers need an initial exchange. Other peers notify and
         # pull on their own schedule.
-        self._pull_due = self._hint_due = self.is_partner
+        self._pull_due = self._notify_due = self.is_gossip_peer
         self.worker.start()
 
     def stop(self) -> None:
@@ -112,7 +112,7 @@ class PeerSync:
         """
         if self._news or not self._pull_due:
             self._news = news
-        self._pull_due = self.was_hinted = True
+        self._pull_due = self.was_notified = True
         self.worker.wake()
 
     def hinted(self, news: Context | None) -> None:
@@ -130,7 +130,7 @@ class PeerSync:
 
     def hint_soon(self) -> None:
         """Schedule a notification to the peer that this site has new writes."""
-        self._hint_due = True
+        self._notify_due = True
         self.worker.wake()
 
     @property
@@ -185,15 +185,15 @@ class PeerSync:
             return False  # the peer may have a readable copy
 
     def _exchange(self) -> None:
-        if self._answer_due and not (self._hint_due or self._pull_due):
+        if self._answer_due and not (self._notify_due or self._pull_due):
             self.peer.digest({'latest': True})
         self._answer_due = False
-        if self._hint_due:
-            self._hint_due = False
+        if self._notify_due:
+            self._notify_due = False
             try:
                 self.peer.hint(self._lacks(self._records.vector()))
             except errors.GeoError:
-                self._hint_due = True
+                self._notify_due = True
                 raise
         if self._pull_due:
             self._pull_due = False
@@ -217,10 +217,10 @@ class PeerSync:
             if changed:
                 self.records_received += changed
                 self._changed(self)
-            self.was_hinted = False
+            self.was_notified = False
         # Stability rounds and audits run only between the leader and its
         # gossip peers.
-        if not (self.is_partner and self._is_leader()):
+        if not (self.is_gossip_peer and self._is_leader()):
             return
         if self.maintenance.once():
             self._changed(self)
@@ -273,54 +273,54 @@ class PeerSync:
         """Drop obsolete notifications. Return the seconds to wait for writes
         that are being pulled from another peer.
         """
-        hints_due, news = self._hint_due, self._news
-        if not (hints_due or (self._pull_due and news)):
+        notify_due, news = self._notify_due, self._news
+        if not (notify_due or (self._pull_due and news)):
             return 0.0
         # Clear the flag before reading the vector, so that a concurrent write
         # sets it again.
-        self._hint_due = False
+        self._notify_due = False
         local_vector = self._records.vector()
-        self._hint_due |= hints_due and self._lacks(local_vector) != {}
+        self._notify_due |= notify_due and self._lacks(local_vector) != {}
         if not self._pull_due or not news:
             return 0.0
         if includes(local_vector, news):
             self._pull_due = self._news is not news
             return 0.0
-        return 0.0 if self._hint_due else self._pending_pulls.pause(news)
+        return 0.0 if self._notify_due else self._pending_pulls.pause(news)
 
     def _run(self) -> float | None:
-        if self.is_partner and time.monotonic() >= self._due:
+        if self.is_gossip_peer and time.monotonic() >= self._due:
             self._pull_due, self._news = True, None
         if not (
-            self.is_partner
+            self.is_gossip_peer
             or self._pull_due
-            or self._hint_due
+            or self._notify_due
             or self._answer_due
         ):
             return None
-        if self._pull_due or self._hint_due:
+        if self._pull_due or self._notify_due:
             try:
                 pause = self._coalesce_notifications()
             except errors.GeoError:
                 # The attempt below reports the error.
-                self._hint_due, pause = True, 0.0
+                self._notify_due, pause = True, 0.0
             if pause:
                 return pause
-            if not (self._pull_due or self._hint_due or self._answer_due):
+            if not (self._pull_due or self._notify_due or self._answer_due):
                 return self._rest()
         succeeded = self.attempt()
         # A peer that is rarely contacted may have failed unnoticed.
-        self.worker.may_hang = not (succeeded and self.is_partner)
+        self.worker.may_hang = not (succeeded and self.is_gossip_peer)
         is_doubtful = self._failure_detector.is_doubtful
         self.worker.errors = (
             {'pull': self.error} if self.error and not is_doubtful else {}
         )
         if not succeeded or time.monotonic() >= self._due:
             self._due = time.monotonic() + self._interval
-        if not (self.is_partner or is_doubtful):
+        if not (self.is_gossip_peer or is_doubtful):
             # The peer pulls on its own schedule, and sends notifications of
             # its changes.
-            self._pull_due = self._hint_due = self._answer_due = False
+            self._pull_due = self._notify_due = self._answer_due = False
             return None
         if succeeded:
             return self._rest()
@@ -332,7 +332,7 @@ class PeerSync:
         """Return the seconds until the next periodic pull, or None if the peer
         is not a gossip peer.
         """
-        if not self.is_partner:
+        if not self.is_gossip_peer:
             return None
         return max(0.0, self._due - time.monotonic())
 
@@ -345,7 +345,9 @@ class PeerSync:
 
         :param local_vector: this site's version vector
         """
-        if self._records.replicates or not (self.is_partner or self.is_silent):
+        if self._records.replicates or not (
+            self.is_gossip_peer or self.is_silent
+        ):
             return {}
         if self.peer.vector is None and self.shown is None:
             return {}
@@ -367,7 +369,7 @@ class PeerSync:
         return {
             'site': peer.site,
             'address': peer.address,
-            'gossip_peer': self.is_partner,
+            'gossip_peer': self.is_gossip_peer,
             'reachable': self.reachable,
             'error': self.error or peer.last_error,
             'rtt_ms': _ms(peer.rtt),
