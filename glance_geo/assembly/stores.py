@@ -134,7 +134,7 @@ def check_placement(conf: cfg.ConfigOpts, image: str, cid: str) -> None:
     IPFS.
 
     :param cid: the IPFS content ID of the image's file
-    :raises BitsElsewhere: the policy excludes this site
+    :raises PlacementForbidden: the policy excludes this site
     """
     site = conf[options.GROUP].site_name
     for image_info, placement in _known_images(conf, image):
@@ -151,7 +151,7 @@ def check_read_zone(conf: cfg.ConfigOpts, image: str, manifest: bytes) -> None:
     """Refuse to serve data at a site outside the image's ``geo_zones``, even
     if this node has a replica.
 
-    :raises BitsElsewhere: the site is outside the zones
+    :raises PlacementForbidden: the site is outside the zones
     """
     site = conf[options.GROUP].site_name
     for image_info, placement in _known_images(conf, image):
@@ -168,7 +168,7 @@ def check_upload_zone(conf: cfg.ConfigOpts, image: str) -> None:
 
     The data API checks this earlier, except with ``metadata_backend = sql``.
 
-    :raises BitsElsewhere: the site is outside the zones
+    :raises PlacementForbidden: the site is outside the zones
     """
     for image_info, placement in _known_images(conf, image):
         if image_info.image == image:

@@ -144,7 +144,7 @@ def test_more_may_wait_than_there_are_slots(engine):
 
 def shown(engine, key, generation=None):
     """Show a put as one who waits."""
-    return engine._puts._wanted.publish(
+    return engine._puts._pending.publish(
         puts.msgpack.packb(
             puts.Put(
                 key, b'x', None, [], True, generation or engine.generation()

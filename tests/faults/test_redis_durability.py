@@ -182,7 +182,7 @@ def test_p1_settings_that_may_not_be_read_are_allowed_by_name():
         url = f'redis://managed:secret@127.0.0.1:{server.port}'
         with pytest.raises(
             errors.ConfigurationInvalid,
-            match='does not let us read appendfsync',
+            match='cannot read appendfsync from node',
         ) as caught:
             open_backend(url)
         # What INFO tells of the others is enough.
@@ -214,7 +214,7 @@ def test_p1_a_log_that_can_not_be_written_is_a_fault(name):
     good = {**durability.SETTINGS, **durability.STATES}
     assert durability.faults('n', good, True) == []
     (fault,) = durability.faults('n', {**good, name: 'err'}, True)
-    assert f'n has {name} err: see its log' in str(fault)
+    assert f'n has {name} err: check the Redis log' in str(fault)
     assert len(durability.faults('n', {}, True)) == len(good)
 
 

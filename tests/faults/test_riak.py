@@ -186,11 +186,11 @@ def test_one_hung_node_ends_lists_at_once_and_other_calls_not(riak):
     fill(riak)
     made = engine(riak, 0, 1, 3, 4)
     riak.ring.hung = {2}
-    with pytest.raises(errors.BackendUnavailable, match='does not answer'):
+    with pytest.raises(errors.BackendUnavailable, match='does not respond'):
         while True:  # an index asks one of three, so some do without it
             made.scan_and_get(ALL)
     asked = len(riak.calls)
-    with pytest.raises(errors.BackendUnavailable, match='does not answer'):
+    with pytest.raises(errors.BackendUnavailable, match='does not respond'):
         made.scan_and_get(ALL)
     assert len(riak.calls) == asked  # nobody waits for what is known
     assert made.get('image/1')

@@ -339,7 +339,7 @@ def test_least_privilege_is_enough(tmp_path):
         (lambda url: url.set(database='nosuchdb'), 'nosuchdb'),
         (
             lambda url: url.set(drivername='postgresql+psycopg2', query={}),
-            'no cockroachdb:// URL',
+            'not a cockroachdb:// URL',
         ),
         (
             lambda url: url.update_query_dict(

@@ -300,7 +300,9 @@ def test_how_glance_is_asked_to_copy_an_image(monkeypatch):
         (409, errors.PeerRefused),
     ):
         answer.status_code = status
-        with pytest.raises(kind, match=f'answers {status}: for all to see'):
+        with pytest.raises(
+            kind, match=f'returned HTTP {status}: for all to see'
+        ):
             copy(ID, 'ceph')
 
 

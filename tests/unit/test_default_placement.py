@@ -223,7 +223,7 @@ def test_what_a_peer_says_is_a_default_sets_placement_alone(paris):
                 'default_placement': ['geo_policy=local'],
                 'metadata_backend': 'sql',
             },
-            "default_placement is set, and .* Glance's own database",
+            'default_placement is set, and .* = sql cannot enforce it',
         ),
         (
             {'project_replica_quotas': {'one': 1}, 'metadata_backend': 'sql'},

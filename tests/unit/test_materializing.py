@@ -123,14 +123,18 @@ def test_an_import_that_broke_off_holds_up_no_other(fill, monkeypatch):
 def test_what_glance_refuses_for_ever_is_told(fill):
     """As it does with images that are deactivated."""
     glance = Glance(2)
-    glance.error = errors.PeerRefused('glance-api answers 409: not active')
+    glance.error = errors.PeerRefused(
+        'glance-api returned HTTP 409: not active'
+    )
     # That one waits for another import alone.
     glance.lock(glance.images[0])
     its = fill(glance)
     wait(lambda: glance.asked.count(glance.images[0]) > 1)
     wait(lambda: its.failed)
     assert its.failed == {
-        glance.images[1]: 'store ceph: glance-api answers 409: not active'
+        glance.images[
+            1
+        ]: 'store ceph: glance-api returned HTTP 409: not active'
     }
 
 

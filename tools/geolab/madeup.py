@@ -74,7 +74,7 @@ class BulkEngine(SQLiteBackend):
     ) -> PutResult:
         number = puts.Put.of(
             key, value, token, terms, numbered, generation
-        ).make(self._open)
+        ).apply(self._open)
         if number == puts.STALE:
             raise errors.StaleToken(key)
         self._count += 1

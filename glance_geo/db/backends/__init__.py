@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata engines, one per product, chosen by the URL's scheme.
+"""Metadata backends, one per database product, selected by URL scheme.
 
-``memory``, ``sqlite``, ``redis``, ``riak`` and ``cockroachdb``.
+The backends are ``memory``, ``sqlite``, ``redis``, ``riak`` and
+``cockroachdb``.
 
-An engine's module has ``open_backend(url, **requirements)``. Engines outside
-this package register under the entry point group
-``glance_geo.metadata_backends``, whose names are URL schemes.
+Each provides ``open_backend(url, **requirements)``. Other packages can add a
+backend by registering such a function, named after its URL scheme, in the
+entry point group ``glance_geo.metadata_backends``.
 """
 
 import functools

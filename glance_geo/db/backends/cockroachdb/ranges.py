@@ -11,13 +11,14 @@ from glance_geo.db.backends.cockroachdb.tables import TERMS
 
 # A loose scan: one seek per index instead of one row per term.
 INDEXES = sa.text("""
-SELECT idx FROM (WITH RECURSIVE found(idx) AS (
+SELECT idx FROM (WITH RECURSIVE index_names(idx) AS (
     (SELECT idx FROM geo_terms WHERE idx >= :start ORDER BY idx LIMIT 1)
     UNION ALL
-    SELECT (SELECT its.idx FROM geo_terms AS its WHERE its.idx > found.idx
-            ORDER BY its.idx LIMIT 1)
-    FROM found WHERE found.idx IS NOT NULL AND found.idx < :stop)
-    SELECT idx FROM found WHERE idx < :stop) AS its""")
+    SELECT (SELECT t.idx FROM geo_terms AS t WHERE t.idx > index_names.idx
+            ORDER BY t.idx LIMIT 1)
+    FROM index_names
+    WHERE index_names.idx IS NOT NULL AND index_names.idx < :stop)
+    SELECT idx FROM index_names WHERE idx < :stop) AS t""")
 
 
 def _range(number: int, index_range: Range) -> Any:

@@ -324,7 +324,7 @@ def _allowed(text: str) -> frozenset[str]:
     unknown = sorted(names - set(durability.ALLOWABLE))
     if unknown:
         raise _invalid(
-            f'allow_nondurable={unknown[0]}: name what to accept, '
+            f'allow_nondurable={unknown[0]}: unknown check; use one or more '
             'of '
             + ', '.join(durability.ALLOWABLE)
             + ', or true for all except maxmemory-policy'

@@ -145,7 +145,7 @@ class DurabilityMonitor:
         name: str,
         allowed: frozenset[str],
     ):
-        self._look = find_faults
+        self._find_faults = find_faults
         self._name = name
         self._allowed = allowed
         self._lock = threading.Lock()
@@ -168,7 +168,7 @@ class DurabilityMonitor:
             return self._check()
 
     def _check(self) -> bool:
-        problems = list(self._look())
+        problems = list(self._find_faults())
         disallowed = [
             fault for fault in problems if fault.name not in self._allowed
         ]

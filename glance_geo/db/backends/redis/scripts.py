@@ -73,36 +73,36 @@ return 0
 # absent.
 _ENTRY = """
 local function entry(key)
-  local found = redis.pcall('HMGET', KEYS[1] .. ':e:' .. key,
+  local result = redis.pcall('HMGET', KEYS[1] .. ':e:' .. key,
                             'v', 's', 't', 'c')
-  if found.err then return {false, false, false, false} end
-  return (found[1] or found[2] or found[3]) and found or {}
+  if result.err then return {false, false, false, false} end
+  return (result[1] or result[2] or result[3]) and result or {}
 end
 """
 
 GET = Script(
     _ENTRY
     + """
-local found = {}
-for i, key in ipairs(ARGV) do found[i] = entry(key) end
-return found
+local result = {}
+for i, key in ipairs(ARGV) do result[i] = entry(key) end
+return result
 """
 )
 
 _TERMS = """
 local function terms(packed, key)
-  local whole, listed = pcall(cmsgpack.unpack, packed)
-  if whole and type(listed) == 'table' then return listed end
-  -- Damaged: look at every index.
-  local found, tail = {}, '\\0' .. key
+  local ok, listed = pcall(cmsgpack.unpack, packed)
+  if ok and type(listed) == 'table' then return listed end
+  -- The list is corrupt, so scan every index.
+  local result, tail = {}, '\\0' .. key
   for _, at in ipairs(redis.call('ZRANGE', KEYS[1] .. ':indexes', 0, -1)) do
     for _, member in ipairs(redis.call('ZRANGE', at, 0, -1)) do
       if string.sub(member, -#tail) == tail then
-        found[#found + 1] = {at, member}
+        result[#result + 1] = {at, member}
       end
     end
   end
-  return found
+  return result
 end
 """
 
@@ -120,36 +120,36 @@ local number = 0
 if ARGV[5] == '1' then
   number = redis.call('HINCRBY', KEYS[1] .. ':n', 'put', 1)
 end
--- Not one of those from before the data were lost.
+-- The random ID keeps tokens distinct from those before a data loss.
 local token = redis.call('HINCRBY', KEYS[1] .. ':n', 'token', 1)
               .. '.' .. (redis.call('HGET', KEYS[1] .. ':n', 'born') or '')
-local gone = {}
+local obsolete = {}
 if present[1] or present[2] then
   for _, at in ipairs(terms(present[2], ARGV[1])) do
-    gone[at[1] .. '\\0' .. at[2]] = at
+    obsolete[at[1] .. '\\0' .. at[2]] = at
   end
 end
-local wanted = {}
+local members = {}
 for i, at in ipairs(cmsgpack.unpack(ARGV[4])) do
   local member = at[2]
   if at[3] ~= '' then
     member = member .. string.format('%016x', number) .. at[3]
   end
-  wanted[i] = {at[1], member}
+  members[i] = {at[1], member}
   local name = at[1] .. '\\0' .. member
-  gone[name] = nil
-  -- Those that are there too: some may have been lost.
+  obsolete[name] = nil
+  -- Add unchanged members too, which restores any that were lost.
   redis.call('ZADD', at[1], 0, member)
   redis.call('ZADD', KEYS[1] .. ':indexes', 0, at[1])
 end
-for _, at in pairs(gone) do
+for _, at in pairs(obsolete) do
   if redis.call('ZREM', at[1], at[2]) == 1
       and redis.call('EXISTS', at[1]) == 0 then
     redis.call('ZREM', KEYS[1] .. ':indexes', at[1])
   end
 end
 redis.call('HSET', entry, 'v', ARGV[2], 's', number, 't', token,
-           'x', cmsgpack.pack(wanted), 'c', string.sub(redis.sha1hex(
+           'x', cmsgpack.pack(members), 'c', string.sub(redis.sha1hex(
              ARGV[1] .. ' ' .. number .. ' ' .. ARGV[2]), 1, 16))
 if number > 0 then
   redis.call('PUBLISH', KEYS[1] .. ':puts', number)
@@ -197,13 +197,13 @@ end
 _SCAN = (
     _PATTERN
     + """
-local function scan(names, found)
+local function scan(names, visit)
   local cursor = '0'
   repeat
     local page = redis.call('SCAN', cursor, 'MATCH', pattern(names),
                             'COUNT', 1000)
     cursor = page[1]
-    for _, name in ipairs(page[2]) do found(name) end
+    for _, name in ipairs(page[2]) do visit(name) end
   until cursor == '0'
 end
 """
@@ -230,14 +230,14 @@ FETCH = Script(
     + """
 local all = {}
 for at = 1, #ARGV, 5 do
-  local found = {}
+  local result = {}
   for _, member in ipairs(range(at)) do
-    local its = entry(string.match(member, '%z([^%z]*)$') or '')
-    if #its == 4 then
-      found[#found + 1] = {member, its[1], its[2], its[3], its[4]}
+    local row = entry(string.match(member, '%z([^%z]*)$') or '')
+    if #row == 4 then
+      result[#result + 1] = {member, row[1], row[2], row[3], row[4]}
     end
   end
-  all[#all + 1] = found
+  all[#all + 1] = result
 end
 return all
 """
@@ -262,17 +262,17 @@ ENTRIES = Script(
     _ENTRY
     + _PATTERN
     + """
-local found, cut = {}, #KEYS[1] + 4
+local result, cut = {}, #KEYS[1] + 4
 local page = redis.call('SCAN', ARGV[1], 'MATCH', pattern(':e:*'),
                         'COUNT', 500)
 for _, name in ipairs(page[2]) do
   local key = string.sub(name, cut)
-  local its = entry(key)
-  if #its == 4 then
-    found[#found + 1] = {key, its[1], its[2], its[3], its[4]}
+  local row = entry(key)
+  if #row == 4 then
+    result[#result + 1] = {key, row[1], row[2], row[3], row[4]}
   end
 end
-return {page[1], found}
+return {page[1], result}
 """
 )
 
@@ -282,7 +282,7 @@ return {page[1], found}
 REPAIR_INDEX_LIST = Script(
     _SCAN
     + """
-local names, found = KEYS[1] .. ':indexes', {}
+local names, result = KEYS[1] .. ':indexes', {}
 local function tidy(index)
   if redis.call('TYPE', index).ok ~= 'zset' then
     redis.call('DEL', index)
@@ -295,11 +295,11 @@ if redis.call('EXISTS', names) == 1 then tidy(names) end
 scan(':i:*', function(index)
   tidy(index)
   if redis.call('EXISTS', index) == 1 then
-    found[#found + 1] = index
+    result[#result + 1] = index
     redis.call('ZADD', names, 0, index)
   end
 end)
-return found
+return result
 """
 )
 

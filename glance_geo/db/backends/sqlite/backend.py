@@ -99,7 +99,7 @@ class SQLiteBackend(SQLiteFile, MetadataBackend):
         generation: str | None = None,
     ) -> PutResult:
         with self._translate_errors():
-            number = self._puts.make(
+            number = self._puts.commit(
                 puts.Put.of(key, value, token, terms, numbered, generation)
             )
         if number == puts.STALE:

@@ -160,7 +160,7 @@ class SQLiteFile:
                 )
             }
             if version == 0:
-                self._begin(connection)
+                self._create_tables(connection)
             else:
                 self._check(connection)
                 self._check_tables(connection, table_names)
@@ -207,7 +207,7 @@ class SQLiteFile:
                 'another file'
             )
 
-    def _begin(self, connection: sqlite3.Connection) -> None:
+    def _create_tables(self, connection: sqlite3.Connection) -> None:
         """Create the tables, unless a leftover file shows that a database was
         lost.
         """

@@ -145,9 +145,9 @@ class GroupCommitter:
 
     def __init__(self, path: str, connections: sqlite.ConnectionPool):
         self._connections = connections
-        self._wanted = PendingWriteQueue(f'{path}-queue')
+        self._pending = PendingWriteQueue(f'{path}-queue')
 
-    def make(self, put: Put) -> int:
+    def commit(self, put: Put) -> int:
         """Commit a put, and wait until it is on stable storage.
 
         :returns: the put's sequence number (0 if it is not numbered), or
@@ -164,7 +164,7 @@ class GroupCommitter:
                 # backup.
                 if put.generation is not None and (
                     pending := stack.enter_context(
-                        self._wanted.publish(msgpack.packb(put))
+                        self._pending.publish(msgpack.packb(put))
                     )
                 ):
                     published.append(pending)
@@ -217,7 +217,7 @@ class GroupCommitter:
             # Read the queue inside the transaction. A put read earlier might
             # already be applied, with its slot and outcome reused by another
             # put.
-            for pending in self._wanted.read() if include_pending else ():
+            for pending in self._pending.read() if include_pending else ():
                 if _outcome(connection, pending) is None:
                     _record_outcome(
                         connection,
