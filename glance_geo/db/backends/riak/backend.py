@@ -30,8 +30,8 @@ from glance_geo.core.interfaces.backend import (
 from glance_geo.db.backends.riak.address import RiakAddress, parse
 from glance_geo.db.backends.riak.nodes import (
     CONCURRENCY,
-    RiakCluster,
     RiakNode,
+    RiakNodePool,
     riak,
     wrong_type,
 )
@@ -58,7 +58,7 @@ class RiakBackend(MetadataBackend):
         self._timeout_ms = int(address.timeout * 1000)
         self._clusters = forks.PerProcess(
             functools.partial(
-                RiakCluster,
+                RiakNodePool,
                 address.hosts,
                 address.timeout,
                 address.bucket_type,
@@ -71,7 +71,7 @@ class RiakBackend(MetadataBackend):
             self._check_type()
 
     @property
-    def _cluster(self) -> RiakCluster:
+    def _cluster(self) -> RiakNodePool:
         return self._clusters.get()
 
     def _check_type(self) -> None:

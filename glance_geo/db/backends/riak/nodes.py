@@ -80,7 +80,7 @@ class RiakNode:
         self._failures = 0
 
 
-class RiakCluster:
+class RiakNodePool:
     """One process's connections to a Riak cluster, with failover between
     nodes.
 
