@@ -66,7 +66,7 @@ def remove(
     if lost and not force:
         raise errors.PeerRefused(
             f'node {node} may have the only replica of some '
-            f'images{retirement.also_holds(lost)}. Start the node until '
+            f'images{retirement.describe_sole_replicas(lost)}. Start the node until '
             'other nodes have replicas, or use --force to accept the loss '
             'of these images'
         )

@@ -383,7 +383,7 @@ class Agent:
             self.transfers.traffic.reload_pauses()
             self.exchange.written()
         else:
-            self.syncs.hinted(site, news)
+            self.syncs.on_notification(site, news)
 
     # -- status -----------------------------------------------------------
     @property

@@ -88,7 +88,7 @@ class Site(sites.Site):
 def exchange(sync):
     """Do with a peer all that is ever due; return whether it went well."""
     sync.pull_soon()
-    sync.hint_soon()
+    sync.notify_soon()
     sync.maintenance._gossip_due = 0
     sync.maintenance._audit_due = 0
     return sync.attempt()

@@ -275,7 +275,7 @@ class Node:
         if site == self.site:
             self.syncs.written()
         else:
-            self.syncs.hinted(site, news)
+            self.syncs.on_notification(site, news)
 
 
 class Site:

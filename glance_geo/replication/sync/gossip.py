@@ -287,9 +287,9 @@ class PeerSyncs(Mapping[str, PeerSync]):
     def written(self) -> None:
         """Schedule change notifications to the peers after a local write."""
         for sync in self._audience():
-            sync.hint_soon()
+            sync.notify_soon()
 
-    def hinted(self, site: str, news: Context | None) -> None:
+    def on_notification(self, site: str, news: Context | None) -> None:
         """Handle a change notification from a site by scheduling a pull.
 
         :param news: version vector of the announced writes, or None if
@@ -297,7 +297,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
         """
         sync = self.get(site)
         if sync is not None:
-            sync.hinted(news)
+            sync.on_notification(news)
 
     def pull_soon(self) -> None:
         """Schedule a pull from every peer."""
@@ -330,7 +330,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
             sources, self._sources = self._sources, set()
         for sync in self._audience():
             if sources != {sync}:
-                sync.hint_soon()
+                sync.notify_soon()
         return None
 
     def audit_soon(self) -> None:

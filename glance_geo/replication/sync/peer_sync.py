@@ -115,7 +115,7 @@ class PeerSync:
         self._pull_due = self.was_notified = True
         self.worker.wake()
 
-    def hinted(self, news: Context | None) -> None:
+    def on_notification(self, news: Context | None) -> None:
         """Handle a change notification from the peer by scheduling a pull; see
         ``pull_soon``.
 
@@ -128,8 +128,8 @@ class PeerSync:
             self.worker.may_hang = False
         self.pull_soon(news)
 
-    def hint_soon(self) -> None:
-        """Schedule a notification to the peer that this site has new writes."""
+    def notify_soon(self) -> None:
+        """Schedule a notification to the peer about new local writes."""
         self._notify_due = True
         self.worker.wake()
 
