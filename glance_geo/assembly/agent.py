@@ -233,12 +233,12 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
     agent.transfers.traffic.set_limits(*transfers)
     agent.contacts.status.zone = group.zone
     agent.chunks.filler.default_mode = group.geo_fill
-    agent.storage.allower.quotas = placement_options.replica_quotas(conf)
+    agent.storage.quota.quotas = placement_options.replica_quotas(conf)
     agent.exchange.dead_sites.dead_after = group.site_dead_after_hours * 3600
-    agent.storage.passer.stall_timeout = group.read_stall_timeout
+    agent.storage.pass_through.stall_timeout = group.read_stall_timeout
     materializer = agent.storage.materializer
     materializer.stores = site_local_stores.names(conf)
-    materializer.usual = site_local_stores.default_store(conf)
+    materializer.default_store = site_local_stores.default_store(conf)
     materializer.copy = site_local_stores.image_copier(conf)
     return agent
 

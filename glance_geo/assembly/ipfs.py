@@ -13,8 +13,8 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.operations.ipfs import StoreNode
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend, Probe
-from glance_geo.replication.replicas.pins import PinHolder
-from glance_geo.replication.replicas.publisher import Publisher
+from glance_geo.replication.replicas.pins import PinBackend
+from glance_geo.replication.replicas.publisher import ReplicaPublisher
 
 if TYPE_CHECKING:
     from glance_geo.store.ipfs.chunks import IPFSChunkProvider
@@ -82,13 +82,13 @@ def _pinner(
     records: SiteRecords,
     store: str,
     probes: dict[str, Probe],
-) -> PinHolder:
+) -> PinBackend:
     ipfs_node = node(conf, store)
     from glance_geo.store.ipfs.pins import PinReferences
 
     probes[store] = ipfs_node.state
     group = conf[options.GROUP]
-    return PinHolder(
+    return PinBackend(
         group.site_name,
         options.node_name(conf),
         store,
@@ -104,7 +104,7 @@ def _for_chunks(
     chunks: LocalChunks,
     store: str,
     probes: dict[str, Probe],
-) -> tuple[Publisher | None, IPFSChunkProvider]:
+) -> tuple[ReplicaPublisher | None, IPFSChunkProvider]:
     ipfs_node = node(conf, store)
     from glance_geo.store.ipfs.chunks import (
         IPFSChunkProvider,
@@ -116,6 +116,6 @@ def _for_chunks(
     if not conf[store].geo_ipfs_publish:
         return None, IPFSChunkProvider(ipfs_node)
     publisher = IPFSChunkPublisher(ipfs_node, PinReferences(ipfs_node, store))
-    return Publisher(
+    return ReplicaPublisher(
         records, chunks, publisher, publisher.repair
     ), IPFSChunkProvider(ipfs_node)

@@ -71,18 +71,20 @@ _MICROSECONDS = 1_000_000
 def _make_detail_row(replica, now):
     """Return the raw values of one replica, in the order of the keys."""
     fields = replica_progress.as_fields(replica.progress, now)
-    report = replica.holding or {}
+    report = replica.report or {}
     return (
         replica.site,
         replica.node,
         replica.store,
         *(fields[key] for key in _PROGRESS_KEYS),
         replica.placement,
-        replica.why,
+        replica.reason,
         None if report.get('settled') else report.get('here', 0),
         None if report.get('settled') else report.get('total') or None,
         report.get('stored', 0),
-        None if replica.told is None else units.moment(replica.told),
+        None
+        if replica.reported_at is None
+        else units.moment(replica.reported_at),
     )
 
 
@@ -180,15 +182,15 @@ def _format_notes(status):
     for replica in status.replicas:
         if replica.progress.error:
             yield f'{replica.name} ({replica.store}): {replica.progress.error}'
-        sites_by_reason.setdefault(replica.why, []).append(replica.site)
+        sites_by_reason.setdefault(replica.reason, []).append(replica.site)
     for reason, sites in sites_by_reason.items():
         yield f'{", ".join(dict.fromkeys(sites))}: {reason}'
     for replica in status.replicas:
         if (
             replica.site in status.unreachable_sites
-            and replica.told is not None
+            and replica.reported_at is not None
         ):
-            reported = cells.relative_time(units.moment(replica.told))
+            reported = cells.relative_time(units.moment(replica.reported_at))
             yield (
                 f'{replica.name} is unreachable: its last report was '
                 f'{reported}'

@@ -30,7 +30,7 @@ from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas import replica_status
-from glance_geo.replication.replicas.replica_status import Place
+from glance_geo.replication.replicas.replica_status import ReplicaStatus
 
 
 @dataclasses.dataclass(frozen=True)
@@ -88,7 +88,7 @@ def list_replicas(
     image: Record,
     configured_sites: Iterable[str],
     live: Iterable[Mapping[str, object]] = (),
-) -> list[Place]:
+) -> list[ReplicaStatus]:
     """Return an image's placement and download progress at each member site.
 
     :param configured_sites: sites that count as members even without a record
@@ -99,7 +99,9 @@ def list_replicas(
         records, {*configured_sites, *filter(None, [image_info.home])}
     )
     return list(
-        replica_status.of_image(records, image_info, nodes, map(dict, live))
+        replica_status.list_replicas(
+            records, image_info, nodes, map(dict, live)
+        )
     )
 
 
@@ -118,7 +120,7 @@ class ImageReplicationStatus:
     """
 
     image: str
-    replicas: Sequence[Place]
+    replicas: Sequence[ReplicaStatus]
     unreachable_sites: Set[str]
     unknown_parts: Sequence[str]
     agent_error: str | None
@@ -178,7 +180,7 @@ def get_status(
 
 def watch(
     poll: Callable[[], ImageReplicationStatus], wait: Callable[[], object]
-) -> Iterator[tuple[ImageReplicationStatus, Sequence[Place]]]:
+) -> Iterator[tuple[ImageReplicationStatus, Sequence[ReplicaStatus]]]:
     """Poll an image's replication status until it has converged.
 
     Each iteration yields the status, and the replicas whose state, integer
@@ -222,7 +224,7 @@ def _make_change_key(progress: Progress) -> tuple[object, ...]:
     return progress.state, *sorted((progress.error or '').split('; '))
 
 
-def is_converged(statuses: Sequence[Place]) -> bool:
+def is_converged(statuses: Sequence[ReplicaStatus]) -> bool:
     """Return True if an image has a replica and no download is pending or
     active.
     """

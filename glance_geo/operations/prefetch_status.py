@@ -27,7 +27,7 @@ from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.records.record import Record
 from glance_geo.operations.prefetch import list_requests
 from glance_geo.replication.replicas import replica_status
-from glance_geo.replication.replicas.replica_status import Place
+from glance_geo.replication.replicas.replica_status import ReplicaStatus
 
 # Maximum number of images for which live progress is requested from the agent.
 _MAX_LIVE_QUERIES = 8
@@ -163,8 +163,8 @@ def _get_image_status(
 
     :param live: current replica reports from the agent, if available
     """
-    by_site: dict[str, list[Place]] = defaultdict(list)
-    for replica in replica_status.of_image(
+    by_site: dict[str, list[ReplicaStatus]] = defaultdict(list)
+    for replica in replica_status.list_replicas(
         records,
         image_info,
         {site: nodes[site] for site in requests},
@@ -192,7 +192,7 @@ def _get_image_status(
         )
 
 
-def _rank_replica(replica: Place) -> tuple[bool, bool, int]:
+def _rank_replica(replica: ReplicaStatus) -> tuple[bool, bool, int]:
     progress = replica.progress
     return (
         progress.state is State.COMPLETE,

@@ -36,7 +36,7 @@ from glance_geo.replication.replicas.chunk_backend import (
     ReplicaSettings,
 )
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
-from glance_geo.replication.replicas.service import Storage
+from glance_geo.replication.replicas.service import ReplicaService
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.listeners import (
     LIMITS,
@@ -83,7 +83,7 @@ class Agent:
         intervals: Intervals,
         rules: ReplicaSettings,
         swarm: IPFSBackend | None = None,
-        free: site_local_stores.Free = site_local_stores.no_stores,
+        free: site_local_stores.DeleteLocation = site_local_stores.no_stores,
         location_keys: site_keys.Keys = site_keys.no_keys,
         address: Callable[[], Address | None] = lambda: None,
         connect: Connect | None = None,
@@ -120,7 +120,7 @@ class Agent:
         self.transfers = TransferService(
             self.contacts, self.syncs, records, store, swarm, rules.site_wide
         )
-        self.storage = Storage(
+        self.storage = ReplicaService(
             self.contacts,
             self.exchange,
             self.transfers,
@@ -132,9 +132,12 @@ class Agent:
         )
         self.chunks = self.storage.chunks
         self.monitor = Monitor(
-            site, records, self.status, self.storage.underway.holdings
+            site,
+            records,
+            self.status,
+            self.storage.local_progress.current_reports,
         )
-        self.storage.follower.noted = self.monitor.catalogue.note
+        self.storage.watcher.on_record = self.monitor.catalogue.note
         self._tombstone_worker = Worker(
             'tombstones',
             self._run_maintenance,
@@ -169,7 +172,7 @@ class Agent:
                     leases.handle_request, storage.evictor.grant_leases
                 ),
                 shards.CALL: storage.evictor.grant_shard_lease,
-                remote_progress.CALL: storage.watching.answer,
+                remote_progress.CALL: storage.cluster_progress.handle_request,
             },
             exchange.digests,
             exchange.attested,
@@ -188,8 +191,8 @@ class Agent:
             exchange.location_keys,
             self.chunks,
             storage.evictor,
-            storage.swarm,
-            storage.departure,
+            storage.ipfs,
+            storage.drain,
             exchange.liveness,
         )
 
@@ -203,7 +206,7 @@ class Agent:
             self.actions.act,
             {
                 '/invite': self.exchange.invitations.offer,
-                '/holdings': storage.watching.everywhere,
+                '/holdings': storage.cluster_progress.collect_progress,
                 ARRIVED: self.chunks.handle_imported,
                 claim_verification.CALL: functools.partial(
                     claim_verification.answer, self.syncs.ask
@@ -211,8 +214,8 @@ class Agent:
                 '/transfers': traffic.state,
                 '/links': self.exchange.links,
                 '/events': storage.events.answer,
-                '/pulls': storage.underway.pulls,
-                '/retry': storage.underway.retry,
+                '/pulls': storage.local_progress.pulls,
+                '/retry': storage.local_progress.retry,
                 '/evict': self.chunks.evict,
                 '/pause': traffic.pause,
                 '/resume': traffic.resume,
@@ -261,7 +264,7 @@ class Agent:
         self.exchange.attested.signer = lambda: credentials.signer
         self.exchange.leader_tasks.announce()
         self.transfers.traffic.reload_pauses()
-        self.storage.departure.start()
+        self.storage.drain.start()
         self._servers['peers'] = serve_peers(
             self.peer_server,
             listen,
@@ -315,7 +318,7 @@ class Agent:
         # Stop these first: requests blocked on them would delay server
         # shutdown.
         self.transfers.traffic.stop()
-        self.storage.watching.stop()
+        self.storage.cluster_progress.stop()
         self._tombstone_worker.stop(0)
         if self._expiry is not None:
             self._expiry.stop()
@@ -350,21 +353,21 @@ class Agent:
         self.transfers.traffic.reload_pauses()
         self.peer_server.rejections.log_ended()
         self.monitor.catalogue.recheck_conflicts()
-        self.storage.own_stores.tidy()
+        self.storage.site_local_stores.check_trash()
         self.exchange.leader_tasks.once()
-        if self.storage.departure.progress is None:
+        if self.storage.drain.progress is None:
             # Another node of this site may have started a drain.
-            self.storage.departure.worker.wake()
+            self.storage.drain.worker.wake()
 
     # -- event handlers ---------------------------------------------------
     def _changed(self) -> None:
         """Wake the image watcher after local records have changed."""
-        self.storage.follower.changed()
+        self.storage.watcher.changed()
 
     def _on_site_reachable(self) -> None:
         """Retry failed downloads, because a site has become reachable again."""
         self.chunks.retry_now()
-        self.storage.swarm.retry_now()
+        self.storage.ipfs.retry_now()
 
     def _nodes_changed(self) -> None:
         """Handle a new leader, or a node that joined or left this site."""

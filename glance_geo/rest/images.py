@@ -10,7 +10,7 @@ from glance_geo.core.images import progress
 from glance_geo.core.images.progress import State
 from glance_geo.core.placement.policy import POLICIES
 from glance_geo.operations import images
-from glance_geo.replication.replicas.replica_status import Place
+from glance_geo.replication.replicas.replica_status import ReplicaStatus
 from glance_geo.rest import placement, policies, sites
 from glance_geo.rest.calls import Call, Document, Image, Routes
 from glance_geo.rest.glance_images import ImageDocument
@@ -214,7 +214,7 @@ def list_replicas(call: Call) -> Document:
     replicas = (
         {
             **_replica(replica, call.sees_details),
-            'reason': replica.why if explains else None,
+            'reason': replica.reason if explains else None,
             'reachable': replica.site not in status.away,
         }
         for replica in (
@@ -231,7 +231,9 @@ def list_replicas(call: Call) -> Document:
     }
 
 
-def _most_complete(replicas: Iterable[Place]) -> Iterable[Place]:
+def _most_complete(
+    replicas: Iterable[ReplicaStatus],
+) -> Iterable[ReplicaStatus]:
     """Return the most complete replica for each site and store."""
     ordered = sorted(replicas, key=lambda replica: replica.progress.percent)
     return {
@@ -239,7 +241,7 @@ def _most_complete(replicas: Iterable[Place]) -> Iterable[Place]:
     }.values()
 
 
-def _replica(replica: Place, with_details: bool) -> Document:
+def _replica(replica: ReplicaStatus, with_details: bool) -> Document:
     replica_progress = replica.progress
     fields = progress.as_fields(replica_progress, time.time_ns() // 1000)
     # Transferred bytes reveal how much data the image shares with other images
@@ -261,7 +263,7 @@ def _replica(replica: Place, with_details: bool) -> Document:
         if replica_progress.stats
         else None,
         'reported_at': None
-        if replica.told is None
-        else units.moment(replica.told),
+        if replica.reported_at is None
+        else units.moment(replica.reported_at),
         **(details if with_details else dict.fromkeys(details)),
     }

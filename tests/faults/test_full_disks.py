@@ -150,7 +150,7 @@ def test_p8_a_full_disk_without_a_limit_is_made_room_on(
     try:
         copy = create(paris, SMALL, rng.randbytes(70 * MB))
         fetch(rennes, SMALL, copy)
-        rennes.store.request_space = rennes.agent.chunks.maintenance.make_room
+        rennes.store.request_space = rennes.agent.chunks.maintenance.free_space
         kept = create(rennes, OTHER, rng.randbytes(90 * MB))
         assert not rennes.store.find_image_id([SMALL], copy)
         # What is wanted and can't fit takes nothing from anybody.

@@ -11,7 +11,7 @@ from glance_geo.core.images.image_info import report_id
 from glance_geo.core.records import replica_index, report_compaction, vectors
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.replicas.report_compaction import Gatherer
+from glance_geo.replication.replicas.report_compaction import ReportCompactor
 from tests.support.tiers import variants
 
 pytestmark = pytest.mark.system
@@ -43,7 +43,7 @@ class Node:
         self.begin()
 
     def begin(self):
-        self.gatherer, self.cursor = Gatherer(self.log, NODE), {}
+        self.gatherer, self.cursor = ReportCompactor(self.log, NODE), {}
 
     def tell(self, image):
         holding = {
@@ -65,10 +65,10 @@ class Node:
         vector = vectors.without_seals(self.log.vector())
         for record in self.log.newer(self.cursor):
             if record.kind == 'holding':
-                list(self.gatherer.told(record))
+                list(self.gatherer.process_record(record))
         self.cursor = vector
         self.gatherer._look = self.gatherer._round = 0
-        self.gatherer.gather(self.cursor)
+        self.gatherer.compact(self.cursor)
 
     def told(self):
         """Return the images that it holds, by what it told."""

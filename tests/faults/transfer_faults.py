@@ -177,7 +177,7 @@ def petabyte(stage):
 
     # Its own agent is an honest one's, and would be kept busy as well.
     puller = helper.agent.chunks.puller
-    wants, puller.wants = puller.wants, lambda bits: False
+    wants, puller.is_required = puller.is_required, lambda bits: False
     with _Rogue(stage, frames, image) as rogue:
         uploads.record(
             helper.records,
@@ -193,7 +193,7 @@ def petabyte(stage):
         yield stage.some_seconds(_LONGEST)
         delete(helper, image)
         helper.agent.exchange.written()
-    puller.wants = wants
+    puller.is_required = wants
 
 
 # -- links --------------------------------------------------------------------

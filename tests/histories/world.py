@@ -281,7 +281,7 @@ class World:
     def free(self, at: str) -> None:
         """Free what a site's own stores have of deleted images."""
         site = self.at(at)
-        own = site_local_stores.OwnStores(
+        own = site_local_stores.SiteLocalStoreCleaner(
             at, site.records, lambda url, store: None, _ANY_AGE_DAYS
         )
         # One that must sync in first frees it later.

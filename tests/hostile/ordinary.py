@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from glance_geo.cmd import prefetch as commands
 from glance_geo.operations import prefetch_status
 from glance_geo.replication.cluster import retirement
-from glance_geo.replication.replicas.reporter import Telling
+from glance_geo.replication.replicas.reporter import ReplicaReporter
 from glance_geo.replication.sync import record_compaction, tombstone_gc
 from tests.support.callers import ADMIN, caller
 
@@ -148,7 +148,7 @@ def day(data_api, site):
             f'staged:{site}': {'until': 1 << 52, 'by': None},
         },
     )
-    Telling(data_api.records, f'{site}/{site}').tell(
+    ReplicaReporter(data_api.records, f'{site}/{site}').publish(
         {
             'image': IMAGE,
             'site': site,
@@ -211,7 +211,7 @@ def look(data_api):
 def upkeep(agent):
     """Do what an agent does by itself with the records, and tell its state."""
     log = agent._records
-    agent.storage.follower.once()
+    agent.storage.watcher.run_once()
     tombstone_gc.collect(
         log, agent.syncs.members(), 0, agent.exchange.tombstones
     )
@@ -220,11 +220,11 @@ def upkeep(agent):
     )
     record_compaction.prune_siblings(log, agent.site, agent.syncs.members())
     retirement.find_sole_replicas(log, 'nantes')
-    agent.storage.own_stores.tidy()
+    agent.storage.site_local_stores.check_trash()
     agent.contacts.publisher.announce()
     agent.contacts.admission._read_at = float('-inf')
     agent.contacts.admission.is_trusted('nobody')
-    agent.storage.stager.run_once()
+    agent.storage.prefetch.run_once()
     calls = SimpleNamespace(call=agent.local_server._dispatch)
     found, _ = prefetch_status.get_status(log, calls)
     as_json([commands._make_detail_row(each) for each in found])

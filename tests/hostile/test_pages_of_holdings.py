@@ -71,13 +71,13 @@ def test_p9_pages_that_overlap_are_read(met):
     assert exchange(paris.agent.syncs['nantes'])
     is_well(paris, rennes, 1)
     # All images are followed, whatever was told beside them.
-    paris.agent.storage.follower.once()
-    assert paris.agent.storage.follower.once() == 0
+    paris.agent.storage.watcher.run_once()
+    assert paris.agent.storage.watcher.run_once() == 0
     bits = read_image_info(paris.records.get('image', OWN))
     nodes = replica_status.members(
         paris.records, {'paris', 'rennes', 'nantes'}
     )
-    told = list(replica_status.of_image(paris.records, bits, nodes, ()))
+    told = list(replica_status.list_replicas(paris.records, bits, nodes, ()))
     assert {each.site for each in told} <= {'paris', 'rennes', 'nantes'}
 
 
@@ -102,6 +102,6 @@ def test_p6_pages_without_end_hold_up_no_image(met, monkeypatch):
         )
         assert exchange(paris.agent.syncs['nantes'])
         is_well(paris, rennes, number)
-        paris.agent.storage.follower.once()
+        paris.agent.storage.watcher.run_once()
     assert 0 < len(looked_for) < 1000
     ordinary.look(paris.data_api)

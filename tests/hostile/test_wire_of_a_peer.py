@@ -93,7 +93,7 @@ def test_p7_no_question_of_a_member_does_harm(met, share, rng):
 
 def watch(site, peer):
     """Show how far an image is, by what a peer says of it now."""
-    watching = site.agent.storage.watching
+    watching = site.agent.storage.cluster_progress
     watching._ask_one((IMAGE, peer.site), peer)
     for place in images.list_replicas(
         site.records,
@@ -130,7 +130,7 @@ def test_p7_no_answer_of_a_member_does_harm(met, share, rng):
                 [LeaseRequest(IMAGE, manifest, frozenset('n'))],
                 {'n': sync.peer},
             ),
-            lambda: paris.agent.storage.evictor.shards.promised(
+            lambda: paris.agent.storage.evictor.shards.acquire_leases(
                 read_image_info(paris.records.get('image', IMAGE)),
                 manifest,
                 ReplicaSet(('nantes',), 'so it is', 1, 0, 1),

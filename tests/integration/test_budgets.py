@@ -165,7 +165,7 @@ def test_what_is_paused_stops_under_way_and_goes_on(sites, seen, end, kind):
     rennes.agent.transfers.traffic.incoming.set_limits(
         {'paris': RateSchedule(1_000_000)}
     )
-    rennes.agent.storage.passer.stall_timeout = 1.0
+    rennes.agent.storage.pass_through.stall_timeout = 1.0
     failed = []
 
     def begin():
@@ -275,7 +275,7 @@ def test_p6_a_tiny_limit_holds_up_no_copy_that_comes_by_another_link(
         return total and here == total
 
     wait(has_come, 120)
-    assert rennes.agent.chunks.puller.is_held_up(
+    assert rennes.agent.chunks.puller.is_throttled(
         rennes.agent.transfers.traffic.incoming.saturating_image('paris')
     )
     assert len(rennes.agent.chunks.puller.queue.workers) < 12

@@ -44,8 +44,8 @@ def test_p9_as_many_sites_hold_it_as_were_asked_for(start):
     # All can tell why, and others may read it.
     other = next(site for site in sites if site.name not in found.sites)
     told = {
-        place.site: (place.placement, place.why)
-        for place in replica_status.of_image(
+        place.site: (place.placement, place.reason)
+        for place in replica_status.list_replicas(
             other.records,
             read_image_info(other.records.get('image', IMAGE)),
             replica_status.members(other.records, ()),
@@ -60,8 +60,8 @@ def test_p9_as_many_sites_hold_it_as_were_asked_for(start):
     # Copies that came so change no decision, and neither does time.
     before = paris.records.get('placement', IMAGE)
     for site in sites:
-        site.agent.storage.decider._all_due = 0.0
-        site.agent.storage.decider.run_once()
+        site.agent.storage.placement._all_due = 0.0
+        site.agent.storage.placement.run_once()
     assert paris.records.get('placement', IMAGE) == before
 
 
@@ -98,7 +98,7 @@ def test_p9_zones_and_room_are_kept(start):
 
 def test_p9_another_site_is_chosen_if_one_has_no_room_after_all(start):
     sites = start(nantes=1 << 27, lyon=0)  # so rennes is the first choice
-    full = sites[1].agent.chunks.puller.fitting
+    full = sites[1].agent.chunks.puller.capacity
 
     def check(bits, manifest, part):
         full.lacking[bits.image] = 1 << 60
@@ -132,7 +132,7 @@ def test_p9_a_copy_that_is_lost_with_its_site_is_replaced(start):
 def test_p9_another_site_decides_while_the_home_is_silent(start):
     sites = start()
     paris, *others = sites
-    paris.agent.storage.decider.worker.stop()
+    paris.agent.storage.placement.worker.stop()
     manifest = paris.create(
         data_of(300_000), geo_policy='replicas', geo_replicas='3'
     )

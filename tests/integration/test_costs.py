@@ -24,7 +24,7 @@ from glance_geo.replication.replicas.chunk_backend import (
     ChunkBackend,
     ReplicaSettings,
 )
-from glance_geo.replication.replicas.watcher import ImageFollower
+from glance_geo.replication.replicas.watcher import ImageWatcher
 from glance_geo.replication.sync import anti_entropy, tombstone_gc
 from glance_geo.replication.sync.gossip import Intervals
 from glance_geo.replication.transfer import writer
@@ -152,7 +152,7 @@ def everything_often(node, manifest):
     yield 'is read', lambda: store.refs.mark_used(id, manifest)
     yield 'room', store.check_space
     yield 'tight', store.has_disk_pressure
-    yield 'room soon', kept.upkeep.make_room_soon
+    yield 'room soon', kept.upkeep.check_disk_pressure
     yield 'copy', lambda: store.add_replica(image_id(2), manifest, 'red')
     yield 'no copy', lambda: store.drop_replica(image_id(2), manifest)
     yield 'share', lambda: store.share(id, 'red')
@@ -177,7 +177,7 @@ def everything_often(node, manifest):
         ],
     )
     yield 'upload', lambda: node.create(4, b'four' * 5000)
-    yield 'follow', node.agent.storage.follower.once
+    yield 'follow', node.agent.storage.watcher.run_once
     yield (
         'report',
         lambda: (
@@ -186,10 +186,10 @@ def everything_often(node, manifest):
         ),
     )
     yield 'delete', lambda: node.delete(4)
-    yield 'follow on', node.agent.storage.follower.once
+    yield 'follow on', node.agent.storage.watcher.run_once
     yield 'status', agent.status
     yield 'sites', agent.syncs.members
-    yield 'tidy', agent.storage.own_stores.tidy
+    yield 'tidy', agent.storage.site_local_stores.check_trash
     yield (
         'tombstones',
         lambda: tombstone_gc.collect(
@@ -241,7 +241,7 @@ def test_a_collection_with_nothing_to_do_reads_all_of_no_table(
 ):
     node = Node(tmp_path, limit=1 << 40)
     node.create(1, b'one' * 5000)
-    node.agent.storage.follower.once()
+    node.agent.storage.watcher.run_once()
     node.agent.chunks.collector.collect(always=False)
     for found in statements.values():
         found.clear()
@@ -285,11 +285,11 @@ def periods(node):
     kept = node.agent.chunks
     yield lambda: kept.collector.collect(always=False)
     yield kept.upkeep.compact
-    yield node.agent.storage.own_stores.tidy
+    yield node.agent.storage.site_local_stores.check_trash
     yield lambda: (
-        node.agent.storage.follower.once(),
+        node.agent.storage.watcher.run_once(),
         kept.held.report_touched(),
-        kept.upkeep.make_room_soon(),
+        kept.upkeep.check_disk_pressure(),
     )
     yield lambda: tombstone_gc.collect(
         node.records, ['paris'], 7, node.agent.exchange.tombstones
@@ -322,7 +322,7 @@ def test_with_nothing_to_do_more_images_cost_no_more(
             )
             node.create(1000 + number, home=home, manifest=manifest)
             node.delete(1000 + number, time.time_ns() // 1000)
-        node.agent.storage.follower.once()
+        node.agent.storage.watcher.run_once()
         for _ in range(2):
             for act in periods(node):
                 act()
@@ -343,7 +343,7 @@ def chunk_holder(node):
         node.agent.transfers.fetcher,
         node.agent.storage.evictor,
         ReplicaSettings(),
-        node.agent.storage.swarm,
+        node.agent.storage.ipfs,
     )
 
 
@@ -358,8 +358,8 @@ def test_starting_costs_each_image_as_much_however_many_there_are(
             manifest = bytes([number]) * 32
             node.store.refs.add(image_id(number), manifest, '0' * 16, 0)
             node.create(number, manifest=manifest)
-        node.agent.storage.follower.once()
-        again = ImageFollower(node.records, [chunk_holder(node)])
+        node.agent.storage.watcher.run_once()
+        again = ImageWatcher(node.records, [chunk_holder(node)])
         cost[count] = steps.of(again.once) / count
         node.close()
     assert cost[100] < cost[20] * 1.5, cost
@@ -376,11 +376,11 @@ def test_p8_what_was_heard_of_late_is_settled_all_the_same(
     manifests = [
         node.create(number, bytes([number]) * 20_000) for number in range(4)
     ]
-    node.agent.storage.follower.once()
+    node.agent.storage.watcher.run_once()
     kept.collector.collect(always=False)
     for number in range(3):
         node.delete(number)
-    node.agent.storage.follower.once()
+    node.agent.storage.watcher.run_once()
     assert [len(store.refs.all(image_id(n))) for n in range(4)] == [0, 0, 0, 1]
     # An upload that ends after its image was deleted.
     upload(store, image_id(0), '0' * 16, io.BytesIO(b'late'), 4, 'sha512')
@@ -399,7 +399,7 @@ def test_p8_what_was_heard_of_late_is_settled_all_the_same(
             }
         },
     )
-    node.agent.storage.follower.once()
+    node.agent.storage.watcher.run_once()
     assert store.refs.all(image_id(3))
     store.refs.queue_check(image_id(3), manifests[3], '0' * 16)
     kept.collector.collect(always=False)
@@ -420,7 +420,7 @@ def test_p8_an_unreadable_image_keeps_no_other_from_being_settled(tmp_path):
     kept = node.agent.chunks
     for number in range(3):
         node.create(number, bytes([number]) * 20_000)
-    node.agent.storage.follower.once()
+    node.agent.storage.watcher.run_once()
     node.records.backend._query(
         'UPDATE entries SET value = ? WHERE key = ?',
         (b'', f'image/{image_id(0)}'),
@@ -429,9 +429,9 @@ def test_p8_an_unreadable_image_keeps_no_other_from_being_settled(tmp_path):
     node.create(4, manifest=bytes(32), under=0)
     for number in (1, 2):
         node.delete(number)
-    node.agent.storage.follower.once()
+    node.agent.storage.watcher.run_once()
     assert [ref.image for ref in node.store.refs.all()] == [image_id(0)]
-    assert not node.agent.storage.follower.once(), (
+    assert not node.agent.storage.watcher.run_once(), (
         'it is not looked at again and again'
     )
     for always in (False, True):
@@ -598,7 +598,7 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
     manifest = origin.create(1, rng.randbytes(8_000_000))
     node.create(1, home='rennes', manifest=manifest)
     kept, told, counted = node.agent.chunks, [], []
-    node.agent.storage.follower.once()
+    node.agent.storage.watcher.run_once()
     held = LocalChunkView.chunk_counts
 
     def count(view):

@@ -45,7 +45,7 @@ def sites(tmp_path, authority, monkeypatch):
 
 
 def progress(site):
-    return site.agent.storage.departure.progress
+    return site.agent.storage.drain.progress
 
 
 def is_safe(site):
@@ -94,7 +94,7 @@ def test_p8_a_site_that_leaves_is_relied_on_by_nobody(sites):
     (copy,) = rennes.agent.storage.evictor.evictable()
     # It gives its copy up, since paris promises to keep it …
     rennes.agent.storage.evictor.evict(copy)
-    paris.agent.storage.departure.begin()
+    paris.agent.storage.drain.begin()
     # … and so paris has to find another one, and promises nothing more.
     wait(lambda: is_safe(paris), 60)
     assert whole(rennes, manifest) or whole(nantes, manifest)
@@ -120,7 +120,7 @@ def test_p8_two_that_leave_at_once_do_not_rely_on_each_other(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(DATA, geo_policy='everywhere')
     for site in (paris, rennes):
-        site.agent.storage.departure.begin()
+        site.agent.storage.drain.begin()
     wait(lambda: is_safe(paris) and is_safe(rennes), 60)
     assert whole(nantes, manifest) and keeps(nantes, manifest)
 
@@ -137,7 +137,7 @@ def test_a_part_is_nothing_to_hand_on_where_another_site_has_all(sites):
     paris.agent.exchange.written()
     wait(lambda: membership.leaving(rennes.records.get('site', 'paris')))
     wait(lambda: holdings_at(rennes, 'paris'))
-    rennes.agent.storage.departure.begin()
+    rennes.agent.storage.drain.begin()
     wait(lambda: is_safe(rennes), 60)
     assert not whole(nantes, manifest)
 
@@ -158,7 +158,7 @@ def test_what_placement_keeps_here_is_an_operators_to_decide(sites):
 
     def refusal():
         with pytest.raises(errors.PeerRefused) as refused:
-            paris.agent.storage.departure.leave()
+            paris.agent.storage.drain.leave()
         return str(refused.value)
 
     # No other site ever agrees to retire paris. Until its last writes have
@@ -190,7 +190,7 @@ def test_a_site_that_is_cut_off_waits_and_goes_on(sites):
     wait(lambda: progress(paris).looked)
     assert progress(paris).pending[IMAGE] == 'no other site can be reached'
     with pytest.raises(errors.PeerRefused, match='none can be reached'):
-        paris.agent.storage.departure.leave()
+        paris.agent.storage.drain.leave()
     for site in (rennes, nantes):
         site.serve(site.port)
     wait(lambda: is_safe(paris), 60)
@@ -202,7 +202,7 @@ def test_a_site_that_is_full_takes_nothing(sites):
     for site in (rennes, nantes):
         site.store.limit = 1_000_000
     manifest = paris.create(DATA)
-    paris.agent.storage.departure.begin()
+    paris.agent.storage.drain.begin()
     wait(lambda: progress(paris) is not None and progress(paris).stuck)
     done = drain.drain(Commands(paris), ignore_progress, True)
     assert done.stuck == {IMAGE: 'it does not fit at site nantes, rennes'}
@@ -219,7 +219,7 @@ def test_a_site_may_stay_after_all(sites):
     drain.drain(agent, ignore_progress, True)
     wait(lambda: membership.leaving(rennes.records.get('site', 'paris')))
     drain.cancel(agent)
-    assert paris.agent.storage.departure.status() is None
+    assert paris.agent.storage.drain.status() is None
     wait(lambda: not membership.leaving(rennes.records.get('site', 'paris')))
     assert whole(paris, manifest)
     rennes.agent.peers['paris'].keep(IMAGE, manifest)
@@ -239,7 +239,7 @@ def test_p8_many_images_are_promised_together(sites, monkeypatch):
         for number in range(30)
     }
     paris.agent.exchange.written()
-    paris.agent.storage.departure.begin()
+    paris.agent.storage.drain.begin()
     wait(lambda: is_safe(paris), 60)
     promised = {
         lease[:2]
@@ -261,7 +261,7 @@ def test_p8_what_is_being_read_is_promised_later(sites, monkeypatch):
         '_reads_well',
         lambda *arguments: read_on.wait(20) and reads_well(*arguments),
     )
-    paris.agent.storage.departure.begin()
+    paris.agent.storage.drain.begin()
     wait(lambda: 'reads all of it first' in str(progress(paris)))
     assert not is_safe(paris)
     read_on.set()
@@ -281,7 +281,7 @@ def test_an_image_without_data_can_be_uploaded_elsewhere(sites):
         },
     )
     paris.agent.exchange.written()
-    paris.agent.storage.departure.begin()
+    paris.agent.storage.drain.begin()
     wait(lambda: is_safe(paris), 60)
     assert (
         resolved_values(paris.records.get('image', IMAGE))['home'] != 'paris'

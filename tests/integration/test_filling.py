@@ -78,11 +78,11 @@ def moved(site):
 def place(site):
     """Return how the image is at a site, as its own records have it."""
     bits = read_image_info(site.records.get('image', IMAGE))
-    (found,) = replica_status.of_image(
+    (found,) = replica_status.list_replicas(
         site.records,
         bits,
         {site.name: [site.agent.node]},
-        site.agent.storage.underway.holdings(IMAGE),
+        site.agent.storage.local_progress.current_reports(IMAGE),
     )
     return found
 
@@ -148,7 +148,7 @@ def test_p9_it_is_said_why_the_rest_comes(sites, caplog):
     assert IMAGE in rennes.agent.status()['pulling']
     slow(rennes, 50_000_000)
     wait(lambda: place(rennes).progress.state is State.COMPLETE)
-    assert place(rennes).why.startswith('geo_policy=on-demand')
+    assert place(rennes).reason.startswith('geo_policy=on-demand')
     wait(lambda: any('geo_fill=always wants it' in m for m in caplog.messages))
 
 

@@ -28,7 +28,7 @@ sites = agents.sites
 
 @pytest.fixture(autouse=True)
 def _impatient(monkeypatch):
-    monkeypatch.setattr(maintenance, '_TIGHT_SECONDS', 0.1)
+    monkeypatch.setattr(maintenance, '_PRESSURE_SECONDS', 0.1)
     monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
     monkeypatch.setattr(capacity, '_CHECK_SECONDS', 0.1)
 
@@ -90,7 +90,7 @@ def test_p8_a_replica_that_was_just_read_makes_room_for_an_upload(
     rennes.agent.transfers.fetcher.pull(SMALL, manifest)
     rennes.agent.chunks.collector.update_evictable(SMALL)
     rennes.store.limit = 3 * MB
-    assert rennes.agent.chunks.maintenance.make_room()
+    assert rennes.agent.chunks.maintenance.free_space()
     create(rennes, OTHER, rng.randbytes(2 * MB))
 
 
@@ -135,7 +135,7 @@ def test_what_takes_the_room_meanwhile_stops_a_pull(sites, rng, monkeypatch):
     paris, rennes, _ = sites
     rennes.store.limit = 20 * MB
     rennes.store._upload_share = 0.25
-    check = rennes.agent.chunks.puller.fitting.check
+    check = rennes.agent.chunks.puller.capacity.check
     took = []
 
     def late(bits, manifest, part):
@@ -143,7 +143,7 @@ def test_what_takes_the_room_meanwhile_stops_a_pull(sites, rng, monkeypatch):
         if rennes.store.view([BIG], manifest).coverage().size and not took:
             took.append(create(rennes, OTHER, rng.randbytes(12 * MB)))
 
-    monkeypatch.setattr(rennes.agent.chunks.puller.fitting, 'check', late)
+    monkeypatch.setattr(rennes.agent.chunks.puller.capacity, 'check', late)
     create(paris, BIG, rng.randbytes(11 * MB), geo_policy='everywhere')
     wait(lambda: state(rennes, BIG) is State.DOES_NOT_FIT)
     assert rennes.store.capacity().free_for_uploads > 2 * MB
@@ -162,7 +162,7 @@ def test_p8_the_end_of_the_disk_is_a_limit(sites, rng, monkeypatch):
     )
     copy = create(paris, SMALL, rng.randbytes(6 * MB))
     fetch(rennes, SMALL, copy)
-    rennes.store.request_space = rennes.agent.chunks.maintenance.make_room
+    rennes.store.request_space = rennes.agent.chunks.maintenance.free_space
     kept = create(rennes, OTHER, rng.randbytes(8 * MB))
     assert is_whole(rennes, OTHER, kept)
     assert not rennes.store.find_image_id([SMALL], copy), 'it made room'

@@ -61,7 +61,7 @@ def test_p8_copies_of_a_site_that_stays_silent_are_made_elsewhere(start):
     for site in sites:
         site.agent.exchange.dead_sites.dead_after = PATIENCE
         # On a busy machine a copy takes longer than that.
-        site.agent.storage.copies._release_entry = lambda image, site: None
+        site.agent.storage.health._release_entry = lambda image, site: None
     manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
     wait(lambda: len(holders(sites, manifest)) == 2)
     (lost,) = (site for site in sites[1:] if whole(site, manifest))
@@ -77,12 +77,12 @@ def test_p8_copies_of_a_site_that_stays_silent_are_made_elsewhere(start):
     # chosen again at most.
     having = holders(sites, manifest)
     lost.serve(lost.port)
-    wait(lambda: lost.name not in paris.agent.storage.decider.dead_sites)
-    paris.agent.storage.decider._look_at_all()
+    wait(lambda: lost.name not in paris.agent.storage.placement.dead_sites)
+    paris.agent.storage.placement._look_at_all()
     for sync in lost.agent.syncs.values():
         sync.pull_soon()
         assert sync.attempt()
-    wait(lambda: not paris.agent.storage.decider._due)
+    wait(lambda: not paris.agent.storage.placement._due)
     assert {*chosen(paris).sites} < having
     assert holders(sites, manifest) == having
 
@@ -91,7 +91,7 @@ def test_p8_who_takes_all_and_brings_nothing_is_given_up(start):
     """It says that it has more room than all others, in a zone of its own."""
     sites = start(lyon='moon')
     paris, lyon = sites[0], sites[3]
-    lyon.agent.chunks.puller.want = lambda *image, **more: None
+    lyon.agent.chunks.puller.enqueue = lambda *image, **more: None
     manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
     wait(lambda: chosen(paris) and 'lyon' in chosen(paris).sites)
     wait(lambda: 'lyon: waiting' in why(paris))
@@ -135,12 +135,12 @@ def test_p2_what_a_disk_damaged_is_found_and_comes_again(start):
 def test_p9_what_lacks_copies_is_told_everywhere(start, monkeypatch):
     sites = start()
     paris, rennes = sites[:2]
-    rennes.agent.chunks.puller.want = lambda *image, **more: None
+    rennes.agent.chunks.puller.enqueue = lambda *image, **more: None
     paris.create(DATA, geo_policy='sites', geo_sites='rennes')
     wait(lambda: missing(paris)['images'] == 1)
     for site in sites:
         wait(lambda s=site: s.records.get('image', IMAGE))
-        asked = site.agent.storage.watching.everywhere
+        asked = site.agent.storage.cluster_progress.collect_progress
         wait(
             lambda a=asked: '1 of 2' in (a({'image': IMAGE})['missing'] or '')
         )

@@ -18,7 +18,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
 from glance_geo.plugins.signed_store import SignedLocation
 from glance_geo.replication.replicas import site_local_stores
-from glance_geo.replication.replicas.watcher import ImageFollower
+from glance_geo.replication.replicas.watcher import ImageWatcher
 from glance_geo.replication.sync import tombstone_gc
 from tests.support import agents
 from tests.support.agents import wait
@@ -51,14 +51,14 @@ def delete(data_api):
 def freed_by(data_api, free=None, trash_days=0.0):
     """Run what frees a site's own stores once; return what it freed."""
     freed = []
-    own = site_local_stores.OwnStores(
+    own = site_local_stores.SiteLocalStoreCleaner(
         data_api.records.site,
         data_api.records,
         free or (lambda url, store: freed.append((url, store))),
         trash_days,
     )
-    follower = ImageFollower(data_api.records, [own])
-    follower.once()
+    follower = ImageWatcher(data_api.records, [own])
+    follower.run_once()
     own.tidy()
     follower.start()
     wait(lambda: not own._queue._waiting)
@@ -162,8 +162,10 @@ def test_what_can_not_be_freed_now_is_freed_later(sites):
         tried.set()
         raise errors.StoreUnusable('mount is away')
 
-    own = site_local_stores.OwnStores('paris', paris.records, busy, 0.0)
-    follower = ImageFollower(paris.records, [own])
+    own = site_local_stores.SiteLocalStoreCleaner(
+        'paris', paris.records, busy, 0.0
+    )
+    follower = ImageWatcher(paris.records, [own])
     follower.start()
     assert tried.wait(20)
     wait(lambda: own.failed)

@@ -195,7 +195,7 @@ def test_p2_a_corrupt_chunk_that_can_not_be_replaced_is_passed(
     monkeypatch.setattr(rennes.store.damaged, 'quarantine', refuse)
     monkeypatch.setattr(rennes.store, 'session', refuse)
     assert read(rennes, manifest) == data
-    assert rennes.agent.storage.passer.chunks_passed_through
+    assert rennes.agent.storage.pass_through.chunks_passed_through
 
 
 def test_nobody_has_it(pair, monkeypatch):

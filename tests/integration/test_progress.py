@@ -179,7 +179,7 @@ def test_p9_many_failures_are_few_writes_and_all_are_told_in_the_end(
 ):
     monkeypatch.setattr(reporter, '_SECONDS', 3600)
     log = RecordStore(MemoryBackend(), 'paris')
-    tells = reporter.Telling(log, 'paris/paris')
+    tells = reporter.ReplicaReporter(log, 'paris/paris')
 
     def written():
         found = [
@@ -214,7 +214,7 @@ def test_p9_a_transfer_is_few_writes_and_its_last_step_is_told(monkeypatch):
         reporter, 'time', SimpleNamespace(monotonic=lambda: now[0])
     )
     log = RecordStore(MemoryBackend(), 'paris')
-    tells = reporter.Telling(log, 'paris/paris')
+    tells = reporter.ReplicaReporter(log, 'paris/paris')
 
     def told():
         found = [
@@ -417,7 +417,7 @@ def at(site, of):
         return None
     return next(
         each
-        for each in replica_status.of_image(
+        for each in replica_status.list_replicas(
             site.records,
             read_image_info(record),
             replica_status.members(
@@ -457,8 +457,8 @@ def test_p9_what_is_told_in_a_page_is_shown_like_the_rest(sites, monkeypatch):
 
     def is_gathered():
         for site in sites:
-            site.agent.storage.follower._gatherer._look = 0
-            site.agent.storage.follower._gatherer._round = 0
+            site.agent.storage.watcher._gatherer._look = 0
+            site.agent.storage.watcher._gatherer._round = 0
         return all(
             replica_index.is_page(each.id)
             for each in nantes.records.list('holding')
@@ -566,7 +566,7 @@ def test_p9_what_nobody_has_is_asked_for_again_once_there_is_news(
         'pull',
         lambda *arguments, **more: tries.append(1),
     )
-    rennes.agent.storage.follower.once()
+    rennes.agent.storage.watcher.run_once()
     assert not tries
     if news == 'a holder':
         nantes.records.update(

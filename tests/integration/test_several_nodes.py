@@ -122,7 +122,7 @@ def test_p5_what_a_node_beside_has_is_asked_of_no_other_site(
 
 def test_p9_each_node_of_a_site_is_shown(make, monkeypatch):
     """Also by what its agent says now, elsewhere and at another node."""
-    monkeypatch.setattr(remote_progress, '_RESTING_SECONDS', 0.1)
+    monkeypatch.setattr(remote_progress, '_IDLE_SECONDS', 0.1)
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
     beside(a), beside(b), knows_nodes(rennes, 'paris', 2)
     rennes.create(DATA, geo_policy='everywhere')
@@ -174,7 +174,7 @@ def test_p8_the_node_that_has_a_copy_promises_to_keep_it(make):
     beside(b), knows_nodes(paris, 'rennes', 2)
     manifest = paris.create(DATA)
     copy_at(b, manifest, paris)
-    departure = paris.agent.storage.departure
+    departure = paris.agent.storage.drain
     departure.begin()
     wait(lambda: departure.progress and departure.progress.safe, 60)
     assert whole(b, manifest) and b.store.refs.leases()
@@ -186,7 +186,7 @@ def test_p8_a_site_that_leaves_hands_on_what_any_of_its_nodes_has(make):
     beside(a), knows_nodes(rennes, 'paris', 2)
     manifest = rennes.create(DATA)
     copy_at(b, manifest, a)
-    departure = a.agent.storage.departure
+    departure = a.agent.storage.drain
     departure.begin()
     wait(lambda: departure.progress and departure.progress.safe, 60)
     assert departure.progress.images == 1

@@ -46,7 +46,7 @@ def is_good_at(site):
 
 
 def give_up(site):
-    freed = site.agent.storage.evictor.shards.give_up(IMAGE)
+    freed = site.agent.storage.evictor.shards.trim_to_shard(IMAGE)
     # Somebody counts it while all is there still.
     site.agent.chunks.inventory.verify(IMAGE)
     site.agent.chunks.collector.collect(always=False)
@@ -116,7 +116,7 @@ def test_p8_nothing_is_given_up_that_another_site_does_not_promise(spread):
     nantes.serving.stop()
     nantes.serving = None
     with pytest.raises(errors.ImageDataUnavailable, match='site nantes'):
-        paris.agent.storage.evictor.shards.give_up(IMAGE)
+        paris.agent.storage.evictor.shards.trim_to_shard(IMAGE)
     nantes.serve(nantes.port)
     # Of what its disk has lost it tells with the next look at it.
     share = decisions.decide(nantes.records, bits_of(nantes), 'nantes').shard
@@ -128,7 +128,7 @@ def test_p8_nothing_is_given_up_that_another_site_does_not_promise(spread):
     with nantes.store.index.transaction() as connection:
         connection.execute('DELETE FROM chunks WHERE name = ?', (lost,))
     with pytest.raises(errors.ImageDataUnavailable, match='has not read all'):
-        paris.agent.storage.evictor.shards.give_up(IMAGE)
+        paris.agent.storage.evictor.shards.trim_to_shard(IMAGE)
     assert whole(paris, manifest)
 
 

@@ -78,7 +78,7 @@ def test_a_site_that_was_down_gets_it_when_it_is_back(sites):
     port = rennes.port
     rennes.serving.stop()
     rennes.agent.syncs.stop()
-    rennes.agent.storage.follower.stop()
+    rennes.agent.storage.watcher.stop()
     stage(paris, 'rennes', by=2)
     wait(lambda: look(paris)['rennes'].is_unreachable)
     assert not look(paris)['rennes'].is_complete
@@ -232,14 +232,14 @@ def test_what_is_due_first_comes_first_by_a_slow_link(
     wait(lambda: all(map(puller.attempts.has_failed, images.values())))
     wait(lambda: list(puller.queue.priority_keys()) == sorted(images.values()))
     wait(lambda: not puller.pulled)
-    check = puller.fitting.check
+    check = puller.capacity.check
 
     def check_late(bits, *others):
-        if bits.image == images.get(stalls) and puller.is_held_up(images[1]):
+        if bits.image == images.get(stalls) and puller.is_throttled(images[1]):
             wait(lambda: not puller.queue.has(images[1]))
         check(bits, *others)
 
-    monkeypatch.setattr(puller.fitting, 'check', check_late)
+    monkeypatch.setattr(puller.capacity, 'check', check_late)
     traffic.resume({})
     # News of the last one does not put it before those that were stopped.
     paris.records.update('image', images[9], lambda _: {'name': 'renamed'})

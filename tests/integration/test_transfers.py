@@ -81,7 +81,7 @@ def test_p2_a_read_breaks_when_its_patience_is_over(sites):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(40_000_000))
     known(manifest, rennes)
-    rennes.agent.storage.passer.stall_timeout = 1.0
+    rennes.agent.storage.pass_through.stall_timeout = 1.0
     _, rest = begin(rennes, manifest)
     paris.serving.stop()
     began = time.monotonic()
@@ -95,7 +95,7 @@ def test_p2_a_read_that_has_not_begun_fails_at_once(sites):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(1_000_000))
     known(manifest, rennes)
-    rennes.agent.storage.passer.stall_timeout = (
+    rennes.agent.storage.pass_through.stall_timeout = (
         3600.0  # the test would not end
     )
     paris.serving.stop()
@@ -111,7 +111,7 @@ def test_p2_a_read_that_began_on_a_full_disk_goes_on_when_there_is_room(
     data = data_of(12_000_000)
     manifest = paris.create(data)
     known(manifest, rennes)
-    rennes.agent.storage.passer.stall_timeout = 1.0
+    rennes.agent.storage.pass_through.stall_timeout = 1.0
 
     def is_full(copies=False):
         raise errors.StoreFull('no room')

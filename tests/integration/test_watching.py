@@ -18,7 +18,7 @@ from glance_geo.operations import images as operations
 from glance_geo.operations.images import ImageReplicationStatus
 from glance_geo.replication.replicas import remote_progress as asking
 from glance_geo.replication.replicas import watcher
-from glance_geo.replication.replicas.replica_status import Place
+from glance_geo.replication.replicas.replica_status import ReplicaStatus
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, wait
 from tests.support.commands import answer, at_site
@@ -80,7 +80,7 @@ def looks(*found):
 
     def look():
         places = [
-            Place(site, 'geo', progress, 'required', '')
+            ReplicaStatus(site, 'geo', progress, 'required', '')
             for site, progress in next(its).items()
         ]
         return ImageReplicationStatus(IMAGE, places, set(), (), None)
@@ -174,8 +174,8 @@ def coming(site, monkeypatch):
 
 
 def test_p9_each_site_shows_what_comes_to_one_while_it_does(slow, monkeypatch):
-    monkeypatch.setattr(asking, '_MOVING_SECONDS', 0.1)
-    monkeypatch.setattr(asking, '_RESTING_SECONDS', 0.1)
+    monkeypatch.setattr(asking, '_ACTIVE_SECONDS', 0.1)
+    monkeypatch.setattr(asking, '_IDLE_SECONDS', 0.1)
     for site in slow:
         its = coming(site, monkeypatch)
         assert its['state'] == 'pulling' and its['node'] == 'rennes/rennes'
@@ -249,7 +249,7 @@ def test_somebody_who_has_seen_enough_ends_it(monkeypatch, capsys):
 
 def test_p7_what_another_site_makes_up_is_not_shown(slow, monkeypatch):
     _, rennes, nantes = slow
-    true = rennes.agent.storage.underway.holdings
+    true = rennes.agent.storage.local_progress.current_reports
     (good,) = true(IMAGE)
     lies = itertools.cycle(
         [
@@ -274,7 +274,7 @@ def test_p7_what_another_site_makes_up_is_not_shown(slow, monkeypatch):
             )[1],
         },
     )
-    monkeypatch.setattr(asking, '_SILENT_SECONDS', 0.0)
+    monkeypatch.setattr(asking, '_UNREACHABLE_SECONDS', 0.0)
     for _ in range(7):
         its = rows(nantes, monkeypatch)
         assert its['rennes']['transferred_bytes'] is None

@@ -159,9 +159,9 @@ class Site:
 
     def begin(self):
         """Start the agent again."""
-        self.telling = reporter.Telling(self.log, NODE)
+        self.telling = reporter.ReplicaReporter(self.log, NODE)
         self.telling._takes_turn = lambda *_: True
-        self.gatherer = replicas_report_compaction.Gatherer(
+        self.gatherer = replicas_report_compaction.ReportCompactor(
             self.log, self.node
         )
         self.cursor = {}
@@ -170,12 +170,12 @@ class Site:
         vector = vectors.without_seals(self.log.vector())
         for record in self.log.newer(self.cursor):
             if record.kind == 'holding':
-                list(self.gatherer.told(record))
+                list(self.gatherer.process_record(record))
         self.cursor = vector
 
     def gather(self):
         self.gatherer._look = self.gatherer._round = 0
-        self.gatherer.gather(self.cursor)
+        self.gatherer.compact(self.cursor)
 
     def pull(self, other):
         vector = other.log.vector()
@@ -289,7 +289,7 @@ def test_p9_pages_tell_what_was_told(history):
         if step == 'tell':
             image, manifest, here = how
             for site in (paris, plain):
-                site.telling.tell(
+                site.telling.publish(
                     {
                         'image': image,
                         'site': 'paris',
@@ -303,7 +303,9 @@ def test_p9_pages_tell_what_was_told(history):
         elif step == 'end':
             image, manifest = how
             for site in (paris, plain):
-                site.telling.end(image, manifest and bytes.fromhex(manifest))
+                site.telling.withdraw(
+                    image, manifest and bytes.fromhex(manifest)
+                )
         elif step == 'gather':
             paris.follow()
             paris.gather()

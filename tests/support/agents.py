@@ -157,14 +157,14 @@ class Site:
         self.agent.exchange.leader_tasks.announce()
         self.agent.contacts.heartbeat.start()
         self.agent.contacts.nodes.worker.start()
-        self.agent.storage.follower.start()
+        self.agent.storage.watcher.start()
         if self.agent.exchange.discovery is None:
             for sync in self.agent.syncs.values():
                 sync.start()
         else:
             self.agent.syncs.start()
             self.agent.exchange.discovery.start()
-            self.agent.storage.departure.start()
+            self.agent.storage.drain.start()
 
     def create(self, data, **properties):
         manifest = uploads.create(

@@ -3,7 +3,7 @@
 
 from glance_geo.core.records import vectors
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.replication.replicas.report_compaction import Gatherer
+from glance_geo.replication.replicas.report_compaction import ReportCompactor
 
 
 def holdings_at(site, of):
@@ -17,11 +17,11 @@ def holdings_at(site, of):
 def gather(records, node):
     """Put all that a node told of single images into pages, as its agent does
     each week."""
-    gatherer = Gatherer(records, node)
+    gatherer = ReportCompactor(records, node)
     gatherer._round = 0
     for _ in range(2):
         upto = vectors.without_seals(records.vector())
         for record in list(records.newer({})):
             if record.kind == 'holding':
-                list(gatherer.told(record))
-        gatherer.gather(upto)
+                list(gatherer.process_record(record))
+        gatherer.compact(upto)

@@ -45,7 +45,7 @@ class WatchedSite(agents.Site):
         super().stop()
 
     def follow(self):
-        self.agent.storage.follower.once()
+        self.agent.storage.watcher.run_once()
 
     def get(self, path, **headers):
         return httpx.get(

@@ -208,7 +208,7 @@ def test_p8_a_site_that_had_no_room_for_a_moment_is_soon_chosen_again(
     pull = {'state': State.DOES_NOT_FIT}
     for seconds in (30, 60, 120, 240, 480, 960, 1920, 3600, 3600):
         for _ in range(2):  # To hear it twice makes it no longer.
-            decider.holding_changed(
+            decider.report_changed(
                 {'image': image, 'site': 'rennes', 'pull': pull}
             )
         clock.now += seconds - 1

@@ -127,7 +127,7 @@ def test_p9_operators_are_shown_where_a_placement_comes_from(paris):
     create(paris, visibility='public', properties={'geo_replicas': '2'})
     record = paris.records.get('image', ID)
     found = list_replicas(paris.records, record, ['paris', 'rennes'])
-    assert {place.site: place.why for place in found}['rennes'] == (
+    assert {place.site: place.reason for place in found}['rennes'] == (
         'geo_policy=replicas: the replica sites have not been selected yet; '
         'downloaded to this site when it is read (geo_policy: default of '
         'site paris for visibility=public)'

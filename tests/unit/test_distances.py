@@ -15,7 +15,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import distances
 from glance_geo.replication.cluster.distances import Distances
 from glance_geo.replication.cluster.leader_tasks import leader_only
-from glance_geo.replication.replicas.source_finder import Holders
+from glance_geo.replication.replicas.source_finder import SourceFinder
 from glance_geo.replication.sync.peer_sync import PeerSync
 
 # In milliseconds, on a line; the last one was never reached.
@@ -91,7 +91,7 @@ def test_p9_the_nearest_holder_is_asked_first(log, syncs):
     nodes = mock.Mock()
     nodes.same_site.return_value = {}
     nodes.for_site = lambda peer: {f'{peer.site}/{peer.site}': peer}
-    holders = Holders('paris/paris', log, syncs, nodes)
+    holders = SourceFinder('paris/paris', log, syncs, nodes)
     bits = mock.Mock(image='x', home='s4')
     holders._held = lambda *_: {}
     order = [peer.site for peer in holders.order(bits, b'')]

@@ -26,8 +26,8 @@ from glance_geo.replication.cluster import retirement
 from glance_geo.replication.replicas import (
     report_compaction as replicas_report_compaction,
 )
-from glance_geo.replication.replicas.report_compaction import Gatherer
-from glance_geo.replication.replicas.reporter import Telling
+from glance_geo.replication.replicas.report_compaction import ReportCompactor
+from glance_geo.replication.replicas.reporter import ReplicaReporter
 from glance_geo.replication.sync import tombstone_gc
 
 NODE = 'paris/paris'
@@ -56,8 +56,8 @@ class Node:
 
     def __init__(self, log=None):
         self.log = log or RecordStore(MemoryBackend(), 'paris')
-        self.telling = Telling(self.log, NODE)
-        self.gatherer = Gatherer(self.log, NODE)
+        self.telling = ReplicaReporter(self.log, NODE)
+        self.gatherer = ReportCompactor(self.log, NODE)
         self.cursor = {}
         self.says('paris', pages=True)
 
@@ -70,7 +70,7 @@ class Node:
             holding
             for record in self.log.newer(self.cursor)
             if record.kind == 'holding'
-            for holding in self.gatherer.told(record)
+            for holding in self.gatherer.process_record(record)
         ]
         self.cursor = vector
         return found
@@ -82,7 +82,7 @@ class Node:
             self.gatherer._round = 0
         found = []
         while not self.gatherer._look:
-            self.gatherer.gather(self.cursor)
+            self.gatherer.compact(self.cursor)
             found += self.follow()
         return found
 
@@ -109,35 +109,38 @@ def node():
 
 
 def test_many_images_are_one_record(node):
-    for number in range(replicas_report_compaction._MANY):
+    for number in range(replicas_report_compaction._MIN_REPORTS):
         assert not node.pages
-        node.telling.tell(holding(number))
+        node.telling.publish(holding(number))
         node.gather()
     (page,) = node.pages
-    assert len(page) == replicas_report_compaction._MANY and not node.singles
+    assert (
+        len(page) == replicas_report_compaction._MIN_REPORTS
+        and not node.singles
+    )
     whole = page.find(image(3), MANIFEST)
     assert (whole.stored, whole.source) == (5000, 'rennes')
     assert page.find(image(3), 'cd' * 32) is None
 
 
 def test_a_few_wait_for_a_week(node, monkeypatch):
-    node.telling.tell(holding(1))
+    node.telling.publish(holding(1))
     node.gather()
     assert len(node.singles) == 1
     node.gather(everything=True)
     assert not node.singles and len(node.pages[0]) == 1
-    node.telling.tell(holding(2))
+    node.telling.publish(holding(2))
     node.gather()
     assert len(node.singles) == 1, 'until the next week'
 
 
 def test_records_are_followed_while_much_is_gathered(node, monkeypatch):
-    monkeypatch.setattr(replicas_report_compaction, '_AT_ONCE', 2)
+    monkeypatch.setattr(replicas_report_compaction, '_PAGES_PER_RUN', 2)
     monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
     for number in range(400):
-        node.telling.tell(holding(number))
+        node.telling.publish(holding(number))
     node.follow()
-    node.gatherer.gather(node.cursor)
+    node.gatherer.compact(node.cursor)
     assert sum(len(page) > 0 for page in node.pages) == 2
     node.gather()
     assert sum(map(len, node.pages)) == 400 - len(node.singles) > 300
@@ -145,7 +148,7 @@ def test_records_are_followed_while_much_is_gathered(node, monkeypatch):
 
 def test_what_is_on_its_way_stays_by_itself(node):
     for number in range(40):
-        node.telling.tell(holding(number, here=number % 2 * 3 or 1))
+        node.telling.publish(holding(number, here=number % 2 * 3 or 1))
     node.gather()
     (page,) = node.pages
     assert len(page) == 20
@@ -157,23 +160,23 @@ def test_what_is_on_its_way_stays_by_itself(node):
 
 def test_nothing_is_told_twice(node):
     for number in range(20):
-        node.telling.tell(holding(number))
+        node.telling.publish(holding(number))
     node.gather()
     again = Node(node.log)
     for number in range(20):
-        again.telling.tell(holding(number))
-    again.telling.end(image(21))
+        again.telling.publish(holding(number))
+    again.telling.withdraw(image(21))
     assert not again.singles
 
 
 def test_p8_what_is_gone_is_told_at_once(node):
     """Not with the next page: others may count on the copy."""
     for number in range(20):
-        node.telling.tell(holding(number))
+        node.telling.publish(holding(number))
     node.gather()
-    assert node.telling.end(image(1), bytes.fromhex(MANIFEST))
-    assert not node.telling.end(image(2), b'another')
-    node.telling.tell(holding(3, here=1))
+    assert node.telling.withdraw(image(1), bytes.fromhex(MANIFEST))
+    assert not node.telling.withdraw(image(2), b'another')
+    node.telling.publish(holding(3, here=1))
     told = {
         replica_index.image_of(each.id): resolved_values(each)['holding']
         for each in node.singles
@@ -188,7 +191,7 @@ def test_p8_what_is_gone_is_told_at_once(node):
 def test_a_member_without_page_support_reads_single_records(node):
     node.says('rennes', reads=1)
     for number in range(20):
-        node.telling.tell(holding(number))
+        node.telling.publish(holding(number))
     node.gather(everything=True)
     assert not node.pages and len(node.singles) == 20
     # It is upgraded, or leaves.
@@ -199,7 +202,7 @@ def test_a_member_without_page_support_reads_single_records(node):
 
 def test_who_waits_for_an_image_hears_that_it_is_somewhere(node):
     for number in range(20):
-        node.telling.tell(holding(number))
+        node.telling.publish(holding(number))
     told = node.gather()
     assert {each['image'] for each in told if each['here']} >= {
         image(number) for number in range(20)
@@ -211,7 +214,7 @@ def test_pages_are_split_and_tell_the_same_if_that_is_cut_off(
 ):
     monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
     for number in range(100):
-        node.telling.tell(holding(number))
+        node.telling.publish(holding(number))
     update, left = node.log.update, [0]
 
     def failing(*arguments):
@@ -231,7 +234,7 @@ def test_pages_are_split_and_tell_the_same_if_that_is_cut_off(
         monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
         node = Node(node.log)
         for number in range(100):
-            node.telling.tell(holding(number))
+            node.telling.publish(holding(number))
     node.gather(everything=True)
     node.gather(everything=True)
     assert sum(map(len, node.pages)) == 100 and not node.singles
@@ -257,13 +260,13 @@ def test_many_images_that_come_and_go_leave_few_pages(node, monkeypatch):
     monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 4)
     monkeypatch.setattr(report_compaction, 'MERGE_THRESHOLD', 3)
     for number in range(60):
-        node.telling.tell(holding(number))
+        node.telling.publish(holding(number))
     node.gather()
     node.gather(everything=True)
     before = heard(node, 'nantes')  # a backup
     assert len(node.pages) > 30
     for number in range(3, 60):
-        node.telling.end(image(number))
+        node.telling.withdraw(image(number))
     node.gather(everything=True)
     assert len(node.pages) > 1
     for _ in range(3):
@@ -283,7 +286,7 @@ def test_many_images_that_come_and_go_leave_few_pages(node, monkeypatch):
     # There are as many pages as there must be again, after a restart.
     node = Node(node.log)
     for number in range(60):
-        node.telling.tell(holding(number))
+        node.telling.publish(holding(number))
     node.gather(everything=True)
     node.gather(everything=True)
     assert len(node.pages) > 30 and not node.singles
@@ -295,14 +298,14 @@ def test_pages_are_united_and_tell_the_same_if_that_is_cut_off(
 ):
     monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
     for number in range(40):
-        node.telling.tell(holding(number))
+        node.telling.publish(holding(number))
     node.gather(everything=True)
     node.gather(everything=True)
     assert len(node.pages) == 16
     monkeypatch.setattr(report_compaction, 'MERGE_THRESHOLD', 20)
     monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 512)
     for number in range(20):
-        node.telling.end(image(number))
+        node.telling.withdraw(image(number))
     node.gather(everything=True)
     update, left = node.log.update, [0]
 
@@ -327,8 +330,8 @@ def test_pages_are_united_and_tell_the_same_if_that_is_cut_off(
                 image(number)
             )
         } == {*range(20, 40)}
-        node.telling.tell(holding(0, here=1))
-        node.telling.end(image(0))
+        node.telling.publish(holding(0, here=1))
+        node.telling.withdraw(image(0))
     node.gather(everything=True)
     node.gather()
     assert len(node.pages) == 1 and not node.singles
@@ -338,10 +341,10 @@ def test_what_was_told_under_former_names_goes_into_pages_too(node):
     """A site writes under another name after each boot; once all sites have
     the former ones whole, vectors have them no more."""
     for number in range(20):
-        node.telling.tell(holding(number))
+        node.telling.publish(holding(number))
     node.follow()
     order = topology.incarnation_order(node.log.incarnation)
-    node.gatherer.gather(Vector({topology.pruned_key('paris'): order}))
+    node.gatherer.compact(Vector({topology.pruned_key('paris'): order}))
     node.follow()
     (page,) = node.pages
     assert len(page) == 20 and not node.singles
@@ -349,9 +352,9 @@ def test_what_was_told_under_former_names_goes_into_pages_too(node):
 
 def test_p9_the_pages_of_a_retired_site_end(node, monkeypatch):
     for number in range(20):
-        node.telling.tell(holding(number))
+        node.telling.publish(holding(number))
     node.gather()
-    node.telling.tell(holding(20))
+    node.telling.publish(holding(20))
     paris = node.log
     rennes = RecordStore(MemoryBackend(), 'rennes')
     for record in list(paris.everything()):
@@ -390,16 +393,16 @@ def test_a_hundred_thousand_images_are_few_records():
 def test_p8_a_node_that_gives_an_image_up_speaks_for_itself_alone(node):
     """Others of its site may have it."""
     for number in range(20):
-        node.telling.tell(holding(number))
+        node.telling.publish(holding(number))
     node.gather()
-    other = Telling(node.log, 'paris/second')
+    other = ReplicaReporter(node.log, 'paris/second')
     other.tell({**holding(1), 'node': 'paris/second'})
-    second = Gatherer(node.log, 'paris/second')
+    second = ReportCompactor(node.log, 'paris/second')
     second._round = 0
     for record in list(node.log.list('holding')):
         list(second.told(record))
     second.gather(node.log.vector())
-    node.telling.end(image(1))
+    node.telling.withdraw(image(1))
     bits = ImageInfo(
         image(1),
         None,
@@ -428,13 +431,13 @@ def test_p8_a_node_that_gives_an_image_up_speaks_for_itself_alone(node):
 @pytest.mark.long
 def test_an_agent_tells_of_a_hundred_thousand_images_in_few_records(node):
     for number in range(100_000):
-        node.telling.tell(holding(number))
+        node.telling.publish(holding(number))
     node.gather()
     records = list(node.log.list('holding'))
     assert len(records) == 1 + 16 + 256 and not node.singles
     for number in range(0, 100_000, 20):
-        node.telling.tell(holding(number, here=1))
-        node.telling.tell(holding(number))
+        node.telling.publish(holding(number, here=1))
+        node.telling.publish(holding(number))
     node.gather(everything=True)
     assert not node.singles
     size = sum(

@@ -93,7 +93,7 @@ def test_who_missed_events_is_told_so(monkeypatch):
 
     def after(at, images):
         for image in images:
-            kept.holding_changed({**whole, 'image': image})
+            kept.report_changed({**whole, 'image': image})
         return kept.answer({'after': at, 'of': None, 'limit': 9})
 
     (first,) = after(0, 'aa')['events']

@@ -80,13 +80,13 @@ class Glance:
 @pytest.fixture
 def fill(monkeypatch):
     """Return what makes a running materializer that knows all images."""
-    monkeypatch.setattr(materializer, '_LOOK_SECONDS', 0.01)
+    monkeypatch.setattr(materializer, '_POLL_SECONDS', 0.01)
     monkeypatch.setattr(materializer, '_RETRY_SECONDS', 0.1)
     made = []
 
     def fill(glance):
         its = Materializer(coordinator('paris', glance.log), lambda bits: True)
-        its.stores, its.usual, its.copy = {'ceph'}, 'ceph', glance.copy
+        its.stores, its.default_store, its.copy = {'ceph'}, 'ceph', glance.copy
         for record in glance.log.list('image'):
             its.image_changed(record, read_image_info(record))
         for worker in its.workers:

@@ -8,7 +8,7 @@ import pytest
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records.record import Record
 from glance_geo.db import api
-from glance_geo.replication.replicas.node_files import NodeFiles
+from glance_geo.replication.replicas.node_files import NodeFileCleaner
 from tests.support.callers import ADMIN
 from tests.support.conflicts import ID, delayed_deletion, meet, scrub
 from tests.support.locations import GEO, create
@@ -40,7 +40,7 @@ def test_files_of_a_deleted_image_go(sites, tmp_path):
     for folder in folders:
         folder.mkdir()
         (folder / ID).write_text('x')
-    files = NodeFiles(
+    files = NodeFileCleaner(
         [*map(str, folders), str(tmp_path / 'none')], rennes.records
     )
     create(paris, GEO)
@@ -59,7 +59,7 @@ def test_those_of_an_image_that_can_be_restored_stay(sites, tmp_path):
     create(paris, GEO)
     delayed_deletion(paris)
     (tmp_path / ID).write_text('x')
-    files = NodeFiles([str(tmp_path)], paris.records)
+    files = NodeFileCleaner([str(tmp_path)], paris.records)
     show(files, paris.records.get('image', ID))
     assert (tmp_path / ID).exists()
     scrub(paris)
@@ -76,7 +76,7 @@ def test_p7_an_id_that_is_none_names_no_file(sites, tmp_path):
     (tmp_path / 'x').write_text('x')
     for name in ('../x', str(tmp_path / 'x')):
         show(
-            NodeFiles([str(tmp_path / 'staging')], paris.records),
+            NodeFileCleaner([str(tmp_path / 'staging')], paris.records),
             Record('image', name, fields=fields),
         )
     assert (tmp_path / 'x').exists()
@@ -89,7 +89,7 @@ def test_a_file_that_can_not_be_removed_is_told(sites, tmp_path, caplog):
     (tmp_path / ID).mkdir()
     with caplog.at_level(logging.WARNING):
         show(
-            NodeFiles([str(tmp_path)], paris.records),
+            NodeFileCleaner([str(tmp_path)], paris.records),
             paris.records.get('image', ID),
         )
     assert ID in caplog.text
@@ -104,7 +104,9 @@ def test_those_of_an_image_that_all_sites_forgot_go_too(sites, tmp_path):
     meet(*sites)
     for name in (ID, UNKNOWN, 'cache.db'):
         (folder / name).write_text('x')
-    files = NodeFiles([str(tmp_path / 'none'), str(folder)], rennes.records)
+    files = NodeFileCleaner(
+        [str(tmp_path / 'none'), str(folder)], rennes.records
+    )
     files.sweep()
     assert (folder / ID).exists()
     delete(*sites)

@@ -75,7 +75,7 @@ def site(monkeypatch):
             },
         },
     )
-    pinner = pins.PinHolder(
+    pinner = pins.PinBackend(
         'rennes', 'rennes/rennes', 'swarm', records, node, 0
     )
     pinner.begin()
@@ -87,10 +87,10 @@ def site(monkeypatch):
 
 def at(records, pinner):
     """How far the file is at rennes, as it was told."""
-    pinner.tell_on()  # as the follower does, every now and then
+    pinner.flush_reports()  # as the follower does, every now and then
     (place,) = [
         each
-        for each in replica_status.of_image(
+        for each in replica_status.list_replicas(
             records,
             read_image_info(records.get('image', IMAGE)),
             replica_status.members(records, ['paris', 'rennes']),
@@ -114,7 +114,7 @@ def test_p9_a_file_is_told_in_bytes_until_it_is_whole(site):
     assert (found.present_bytes, found.percent) == (33 << 20, 82.5)
     assert 'nothing came' in found.error
     wait(lambda: at(records, pinner).retry_seconds is not None)
-    assert 'next' in pinner.holdings(IMAGE)[0]['pull']
+    assert 'next' in pinner.current_reports(IMAGE)[0]['pull']
     node.gives = SIZE
     pinner.hurry()
     wait(lambda: at(records, pinner).state is State.COMPLETE)
@@ -157,7 +157,7 @@ def test_p8_a_file_goes_whose_image_all_have_forgotten(site):
         records.get('image', IMAGE),
         records.backend.get(f'image/{IMAGE}').token,
     )
-    pinner.tidy_soon()
+    pinner.reconcile_soon()
     wait(lambda: node.kept == [unknown])
 
 

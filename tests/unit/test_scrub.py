@@ -4,7 +4,7 @@
 import pytest
 
 from glance_geo.replication.replicas import scrubber
-from glance_geo.replication.replicas.scrubber import Scrubber
+from glance_geo.replication.replicas.scrubber import BackgroundScrubber
 from glance_geo.store.chunks import packs, scrub
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import chunks
@@ -91,11 +91,13 @@ def test_a_pack_that_is_compacted_meanwhile_is_no_damage(two, monkeypatch):
 
 def test_p2_damage_is_told_and_the_rate_is_kept(two, monkeypatch):
     monkeypatch.setattr(scrubber, '_FIRST_SECONDS', 0)
-    monkeypatch.setattr(scrubber, '_AT_ONCE', 1)
+    monkeypatch.setattr(scrubber, '_STEP_BYTES', 1)
     path, entry = next(first_chunks(two))
     flip(path, entry.offset + 20)
     told = []
-    found = Scrubber(two, 4_000_000, lambda: told.append(damaged(two)))
+    found = BackgroundScrubber(
+        two, 4_000_000, lambda: told.append(damaged(two))
+    )
     assert found.status() is None
     # A pack has some 900 kB.
     assert 0.2 < found._run() < 0.3
@@ -107,4 +109,4 @@ def test_p2_damage_is_told_and_the_rate_is_kept(two, monkeypatch):
         worker.stop()
     assert told == [1]
     assert found.status()['damaged_chunks'] == 1
-    assert not Scrubber(two, 0, lambda: None).workers
+    assert not BackgroundScrubber(two, 0, lambda: None).workers

@@ -76,7 +76,7 @@ def test_p8_a_site_leaves_only_when_others_promise_all_parts():
         for site in ('rennes', 'nantes')
     ]
     heirs = ImageHandoff(
-        'paris', paris.log, None, {}, None, paris.evictor.shards.promised
+        'paris', paris.log, None, {}, None, paris.evictor.shards.acquire_leases
     )
     members = {'rennes', 'nantes'}
     with pytest.raises(errors.ImageDataUnavailable, match='site rennes'):
@@ -110,15 +110,17 @@ def test_p8_nothing_goes_while_fewer_keep_each_part_than_asked(
             errors.ImageDataUnavailable, match='at 2 .* no room'
         )
     ):
-        shards.check_copies(bits, ReplicaSet(TWO, 'no room', 2, 2, 1))
-    shards.check_copies(bits, ReplicaSet(orders.SITES, 'so it is', 2, 0, 2))
+        shards.check_replica_count(bits, ReplicaSet(TWO, 'no room', 2, 2, 1))
+    shards.check_replica_count(
+        bits, ReplicaSet(orders.SITES, 'so it is', 2, 0, 2)
+    )
 
 
 @pytest.mark.parametrize('each', [0, 3])
 def test_no_image_is_spread_over_fewer_sites_than_keep_each_part(each):
     found = world(TWO)
     (log, *_) = orders.decided(each, TWO)
-    assert shards.spread(log, found.bits) is None
+    assert shards.read_shard_set(log, found.bits) is None
 
 
 @pytest.mark.parametrize('each', ['2', -1, [1]])

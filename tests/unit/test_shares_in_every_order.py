@@ -118,20 +118,20 @@ class Node:
     def free(self):
         """Give up what is not in the site's share, and have it collected."""
         with contextlib.suppress(errors.ImageDataUnavailable):
-            self.evictor.shards.give_up(IMAGE)
+            self.evictor.shards.trim_to_shard(IMAGE)
         step()
-        given_up = dict(self.evictor.shards.given_up)
+        given_up = dict(self.evictor.shards.trimmed)
         step()
         for share in given_up.values():
             self.store.chunks = set(filter(share.has, self.store.chunks))
         step()
-        self.evictor.shards.freed(given_up)
+        self.evictor.shards.mark_freed(given_up)
 
     def hear(self):
         """Hear of the later decision, and fetch what that has here."""
         self.log.detect_rollback = 1
         step()
-        found = shards.spread(self.log, self.world.bits)
+        found = shards.read_shard_set(self.log, self.world.bits)
         share = Shard(self.site, found.sites, found.chunk_replicas)
         if self.site not in found.sites:
             return
@@ -190,7 +190,7 @@ class World:
                 frozenset(node.store.chunks),
                 node.log.detect_rollback,
                 len(node.evictor.shards._leaving),
-                frozenset(node.evictor.shards.given_up.items()),
+                frozenset(node.evictor.shards.trimmed.items()),
                 len(node.evictor._verifier._read),
                 *node.heard,
             )

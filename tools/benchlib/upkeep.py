@@ -191,11 +191,11 @@ def _timed(act):
 
 
 def _holder(node, found):
-    found['first_start'], _ = _timed(node.agent.storage.follower.once)
+    found['first_start'], _ = _timed(node.agent.storage.watcher.run_once)
     node.agent.chunks.collector.collect(always=False)
     node.begin()
     holder = node.agent.chunks
-    found['start'], _ = _timed(node.agent.storage.follower.once)
+    found['start'], _ = _timed(node.agent.storage.watcher.run_once)
     collect = functools.partial(holder.collector.collect, always=False)
     collect()
     found['collection'], _ = _timed(collect)

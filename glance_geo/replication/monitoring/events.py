@@ -17,7 +17,7 @@ from glance_geo.core.images.replica_reports import (
 )
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import conflicts
-from glance_geo.replication.replicas.watcher import Holder
+from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.sync.peer_sync import PeerSync
 
@@ -49,7 +49,7 @@ def _state(report: ReplicaReport) -> State:
     )
 
 
-class Events(Holder):
+class Events(ImageController):
     """Records recent image, replica and link events in memory. Thread-safe.
 
     :param syncs: maps each peer site to the state of its metadata sync
@@ -91,7 +91,7 @@ class Events(Holder):
                 None,
             )
 
-    def holding_changed(self, report: ReplicaReport | None) -> None:
+    def report_changed(self, report: ReplicaReport | None) -> None:
         if not report or not self._is_live():
             return
         state = _state(report)

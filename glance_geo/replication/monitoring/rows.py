@@ -22,7 +22,7 @@ from glance_geo.core.records.resolution import conflicts, resolved_values
 from glance_geo.core.topology import NodeName, incarnation_site
 from glance_geo.replication.monitoring.catalogue import PAGE, Catalogue
 from glance_geo.replication.replicas import replica_status
-from glance_geo.replication.replicas.replica_status import Place
+from glance_geo.replication.replicas.replica_status import ReplicaStatus
 
 _RANK = {state: rank for rank, state in enumerate(State)}
 _SECOND = 1_000_000
@@ -101,7 +101,7 @@ class Rows:
             return {'name': '(deleted)', 'cells': []}
         image_info = read_image_info(record)
         replicas = _most_complete(
-            replica_status.of_image(
+            replica_status.list_replicas(
                 self._records, image_info, self.nodes, self._live(image)
             )
         )
@@ -123,12 +123,12 @@ class Rows:
             ],
         }
 
-    def _cell(self, image: str, replica: Place) -> dict[str, Any]:
+    def _cell(self, image: str, replica: ReplicaStatus) -> dict[str, Any]:
         progress = replica.progress
         cell = {
             'state': progress.state,
             'percent': int(progress.percent),
-            'reason': replica.why,
+            'reason': replica.reason,
             'error': progress.error,
         }
         if progress.state is not State.PULLING:
@@ -145,14 +145,14 @@ class Rows:
             ),
         }
 
-    def _speed(self, image: str, replica: Place) -> int | None:
+    def _speed(self, image: str, replica: ReplicaStatus) -> int | None:
         progress = replica.progress
         if progress.stats is not None:
             return progress.stats.speed or None
         return self._rates.speed(
             (image, replica.node, progress.since),
             progress.present_bytes,
-            replica.told or 0,
+            replica.reported_at or 0,
             time.time_ns() // 1000,
         )
 
@@ -175,9 +175,9 @@ class Rows:
         ]
 
 
-def _most_complete(replicas: Iterable[Place]) -> list[Place]:
+def _most_complete(replicas: Iterable[ReplicaStatus]) -> list[ReplicaStatus]:
     """Return the most complete replica of each site."""
-    best: dict[str, Place] = {}
+    best: dict[str, ReplicaStatus] = {}
     for replica in sorted(
         replicas,
         key=lambda candidate: (

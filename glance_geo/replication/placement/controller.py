@@ -39,7 +39,7 @@ from glance_geo.replication.cluster import distances, membership
 from glance_geo.replication.placement.coordinator import Coordinator
 from glance_geo.replication.placement.exclusions import ExclusionList
 from glance_geo.replication.placement.planner_input import PlannerInput
-from glance_geo.replication.replicas.watcher import Holder
+from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
 
 LOG = logging.getLogger(__name__)
@@ -63,7 +63,7 @@ def _needs_replica_set(image_info: ImageInfo) -> bool:
     return image_info.needs_replica_set and not image_info.deleted
 
 
-class PlacementController(Holder):
+class PlacementController(ImageController):
     """Chooses replica sets for the images that this site coordinates.
 
     A replica set lists the sites that must store an image. Thread-safe.
@@ -146,7 +146,7 @@ class PlacementController(Holder):
         self.dead_sites = dead_sites
         self._look_at_all()
 
-    def holding_changed(self, report: ReplicaReport | None) -> None:
+    def report_changed(self, report: ReplicaReport | None) -> None:
         """Replan an image if a node reports that it has no space for it."""
         image = (report or {}).get('image')
         if (

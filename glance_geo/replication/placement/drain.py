@@ -107,7 +107,12 @@ class DrainController:
         self._on_write = on_write
         self._on_retired = on_retired
         self._handoff = ImageHandoff(
-            site, records, store, syncs, on_write, evictor.shards.promised
+            site,
+            records,
+            store,
+            syncs,
+            on_write,
+            evictor.shards.acquire_leases,
         )
         self._leases = LeaseRequester()
         self._meter = RateMeter(_RATE_SECONDS)

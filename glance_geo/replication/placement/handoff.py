@@ -36,7 +36,7 @@ from glance_geo.core.records.resolution import (
     resolved_values,
 )
 from glance_geo.replication.replicas.leases import LeaseRequest
-from glance_geo.replication.replicas.shards import spread
+from glance_geo.replication.replicas.shards import read_shard_set
 from glance_geo.replication.sync import home
 from glance_geo.replication.sync.peer_sync import PeerSync
 
@@ -133,7 +133,7 @@ class ImageHandoff:
             return []
         if image_info.has_http_location:
             return []
-        shard_set = spread(self._records, image_info)
+        shard_set = read_shard_set(self._records, image_info)
         if shard_set is not None:
             self._check_shards(image_info, shard_set, reports)
             return []

@@ -30,7 +30,7 @@ from glance_geo.replication.placement.under_replication import (
     UnderReplication,
     find_under_replication,
 )
-from glance_geo.replication.replicas.watcher import Holder
+from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
 
 LOG = logging.getLogger(__name__)
@@ -52,7 +52,7 @@ def _now() -> int:
     return time.time_ns() // 1000
 
 
-class ReplicaHealthMonitor(Holder):
+class ReplicaHealthMonitor(ImageController):
     """Tracks under-replicated images among those that this site coordinates.
 
     Thread-safe.
@@ -106,7 +106,7 @@ class ReplicaHealthMonitor(Holder):
             self._watched.pop(image_info.image, None)
             self._missing.pop(image_info.image, None)
 
-    def holding_changed(self, report: ReplicaReport | None) -> None:
+    def report_changed(self, report: ReplicaReport | None) -> None:
         image = (report or {}).get('image')
         if image in self._watched:
             self._due[str(image)] = None

@@ -17,7 +17,7 @@ from glance_geo.core.records.families import PREFETCHES
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement.coordinator import Coordinator
-from glance_geo.replication.replicas.watcher import Holder
+from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
 
 LOG = logging.getLogger(__name__)
@@ -40,7 +40,7 @@ def _clearing_changes(placement: Record | None) -> dict[str, Any] | None:
     return changes or None
 
 
-class OrphanedPlacementCleaner(Holder):
+class OrphanedPlacementCleaner(ImageController):
     """Clears placement records whose image has not appeared within a day.
 
     Only the coordinating site clears each record.

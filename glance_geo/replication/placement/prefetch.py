@@ -20,7 +20,7 @@ from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.records.families import PREFETCHES
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.replication.placement.coordinator import Coordinator
-from glance_geo.replication.replicas.watcher import Holder
+from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
 
 LOG = logging.getLogger(__name__)
@@ -33,7 +33,7 @@ _BATCH_SIZE = 1000
 _NOW = 0
 
 
-class PrefetchScheduler(Holder):
+class PrefetchScheduler(ImageController):
     """Tracks prefetch deadlines and removes expired prefetch requests.
 
     Thread-safe.

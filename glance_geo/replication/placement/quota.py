@@ -23,7 +23,7 @@ from glance_geo.core.placement.quota import (
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.placement.coordinator import Coordinator
-from glance_geo.replication.replicas.watcher import Holder
+from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
 
 LOG = logging.getLogger(__name__)
@@ -32,7 +32,7 @@ INCIDENTS = logs.Incidents(LOG)
 _CHECK_SECONDS = 60.0
 
 
-class QuotaController(Holder):
+class QuotaController(ImageController):
     """Enables replication of over-quota images once their project has quota.
 
     Handles the images whose home is this site, and those that it coordinates

@@ -25,11 +25,11 @@ from glance_geo.replication.replicas.fill import Filler
 from glance_geo.replication.replicas.gc import ChunkGarbageCollector
 from glance_geo.replication.replicas.inventory import ReplicaInventory
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
-from glance_geo.replication.replicas.maintenance import StoreUpkeep
+from glance_geo.replication.replicas.maintenance import StoreMaintenance
 from glance_geo.replication.replicas.puller import Puller
 from glance_geo.replication.replicas.release import Releaser
-from glance_geo.replication.replicas.scrubber import Scrubber
-from glance_geo.replication.replicas.watcher import Holder
+from glance_geo.replication.replicas.scrubber import BackgroundScrubber
+from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.transfer.image_fetcher import ImageFetcher
 
@@ -61,7 +61,7 @@ class ReplicaSettings:
     scrub_rate: float = 0.0
 
 
-class ChunkBackend(Holder):
+class ChunkBackend(ImageController):
     """Keeps a node's chunk store consistent with image metadata and placement.
 
     :param check_sources: raises ImageDataUnavailable if no node that has the
@@ -105,7 +105,7 @@ class ChunkBackend(Holder):
             check_sources,
             touched=lambda *image: self.inventory.mark_changed(*image),
             # Garbage collection determines what can be evicted.
-            lacks_room=lambda: self.maintenance.worker.wake(),
+            on_store_full=lambda: self.maintenance.worker.wake(),
         )
         self.filler = Filler(
             site,
@@ -124,7 +124,7 @@ class ChunkBackend(Holder):
             [self.puller.attempts, self.filler.attempts],
             changed=ipfs.replica_changed,
         )
-        self.puller.has_share = self.inventory.has_complete_shard
+        self.puller.has_complete_shard = self.inventory.has_complete_shard
         self._evictor = evictor
         evictor.on_evicted = self.inventory.report_evicted
         self._releaser = Releaser(
@@ -134,16 +134,16 @@ class ChunkBackend(Holder):
             store,
             fetcher,
             evictor,
-            self.puller.fitting,
+            self.puller.capacity,
             self.inventory,
             self._releaser,
             released=ipfs.reconcile_soon,
             incomplete=self._on_incomplete,
         )
-        self.maintenance = StoreUpkeep(
+        self.maintenance = StoreMaintenance(
             store, self.collector, settings.gc_interval, settings.compact_rate
         )
-        self.scrubber = Scrubber(
+        self.scrubber = BackgroundScrubber(
             store, settings.scrub_rate, self.maintenance.worker.wake
         )
 
@@ -175,7 +175,7 @@ class ChunkBackend(Holder):
         self._counts.add_received(image, manifest, chunks, stored)
         if source is not None:
             self.inventory.record_source(manifest, source)
-        self.puller.came(manifest)
+        self.puller.record_progress(manifest)
         self.filler.record_progress(manifest)
         self.inventory.mark_changed(image, manifest)
 
@@ -204,8 +204,8 @@ class ChunkBackend(Holder):
         return {'stored': stored}
 
     # -- change notifications ---------------------------------------------
-    def holding_changed(self, report: ReplicaReport | None) -> None:
-        self.puller.holding_changed(report)
+    def report_changed(self, report: ReplicaReport | None) -> None:
+        self.puller.report_changed(report)
 
     def image_changed(self, record: Record, image_info: ImageInfo) -> None:
         try:
@@ -223,22 +223,22 @@ class ChunkBackend(Holder):
                 self._store.share(
                     name, chunk_project(image_info, self._site_wide)
                 )
-        if not self.puller.wants(image_info):
+        if not self.puller.is_required(image_info):
             self.puller.dismiss(image_info.image)
         self._evictor.track_shard(image_info)
         self.filler.image_changed(image_info.image)
         for manifest in image_info.manifests:
             if not self.inventory.report(
                 image_info, manifest
-            ) and self.puller.wants(image_info):
-                self.puller.want(image_info, manifest)
+            ) and self.puller.is_required(image_info):
+                self.puller.enqueue(image_info, manifest)
         for name in image_info.names:
             self.collector.update_evictable(name)
 
     def _on_incomplete(self, image_info: ImageInfo, manifest: bytes) -> None:
         """Pull a replica again that lost chunks, if placement requires it."""
-        if self.puller.wants(image_info):
-            self.puller.want(image_info, manifest, is_news=False)
+        if self.puller.is_required(image_info):
+            self.puller.enqueue(image_info, manifest, is_news=False)
 
     def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:
         if not self._is_checked:
@@ -252,8 +252,11 @@ class ChunkBackend(Holder):
         return [
             ('Closing idle packs', self._fetcher.close_idle_sessions),
             ('Reporting local replicas', self.inventory.report_touched),
-            ('Checking for disk pressure', self.maintenance.make_room_soon),
-            ('Retrying pulls that lacked space', self.puller.try_what_fits),
+            (
+                'Checking for disk pressure',
+                self.maintenance.check_disk_pressure,
+            ),
+            ('Retrying pulls that lacked space', self.puller.retry_fitting),
             (
                 'Scheduling fills of partially read images',
                 self.filler.schedule_fills,

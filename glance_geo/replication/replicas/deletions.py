@@ -16,7 +16,7 @@ from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.replication.replicas.watcher import Holder
+from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
 
 
@@ -41,7 +41,7 @@ def _completion(record: Record | None) -> dict[str, Any] | None:
     }
 
 
-class InterruptedDeletions(Holder):
+class InterruptedDeletions(ImageController):
     """Finishes deleting images whose status is deleted but that are still
     listed.
     """

@@ -34,11 +34,15 @@ from glance_geo.core.interfaces.chunks import LocalChunks, StoredReplica
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
 from glance_geo.replication.cluster import membership
-from glance_geo.replication.replicas.shards import Shares, check_copies, spread
+from glance_geo.replication.replicas.shards import (
+    ShardManager,
+    check_replica_count,
+    read_shard_set,
+)
 from glance_geo.replication.replicas.verifier import (
     WAIT_SECONDS,
-    Verifier,
-    result,
+    ReplicaVerifier,
+    wait_for_verification,
 )
 from glance_geo.replication.rpc.peer_client import PeerClient
 
@@ -95,8 +99,8 @@ class Evictor:
         self._order = order
         self._lock = threading.Lock()
         self._eviction_lock = threading.Lock()
-        self._verifier = Verifier(store)
-        self.shards = Shares(
+        self._verifier = ReplicaVerifier(store)
+        self.shards = ShardManager(
             site, records, store, order, self._lock, self._verifier
         )
         self.stats = EvictionStats()
@@ -217,7 +221,7 @@ class Evictor:
             if excess <= 0:
                 break
             with self._recording_failure(image, retained):
-                excess -= self.shards.give_up(image)
+                excess -= self.shards.trim_to_shard(image)
         for replica in [
             *self._parts(unfit if full else ()),
             *self.evictable(images),
@@ -287,7 +291,7 @@ class Evictor:
         :raises ImageDataUnavailable: too few sites granted a lease; the
             replica is kept
         """
-        with self.shards.giving_up((replica.image, replica.manifest)):
+        with self.shards.evicting((replica.image, replica.manifest)):
             view = self._store.view([replica.image], replica.manifest)
             present, total, size = view.chunk_counts()
             # A partial or damaged replica does not count towards the policy.
@@ -320,7 +324,9 @@ class Evictor:
             self._records.images_of(replica.image), replica.manifest
         )
         shard_set = (
-            None if image_info is None else spread(self._records, image_info)
+            None
+            if image_info is None
+            else read_shard_set(self._records, image_info)
         )
         if image_info is not None and shard_set is not None:
             if self._site in shard_set.sites:
@@ -330,8 +336,8 @@ class Evictor:
                     f'{image_info.image}'
                 )
             if decisions.decide(self._records, image_info, self._site).allowed:
-                check_copies(image_info, shard_set)
-            return self.shards.promised(
+                check_replica_count(image_info, shard_set)
+            return self.shards.acquire_leases(
                 image_info, replica.manifest, shard_set
             )
         if image_info is None or not is_complete:
@@ -414,7 +420,7 @@ class Evictor:
             raise errors.PeerRefused(
                 f'site {self._site} is draining and grants no leases'
             )
-        return self.shards.answer(site, request)
+        return self.shards.grant_lease(site, request)
 
     def grant_leases(
         self, site: str, replicas: Sequence[tuple[str, bytes]]
@@ -441,7 +447,8 @@ class Evictor:
             for names, (_, manifest) in zip(stored_ids, replicas, strict=True)
         ]
         verified = [
-            result(verification, deadline) for verification in verifications
+            wait_for_verification(verification, deadline)
+            for verification in verifications
         ]
         answers: list[bool | str] = []
         granted = []
@@ -463,7 +470,7 @@ class Evictor:
                         f'site {self._site} has no complete replica of image '
                         f'{image}'
                     )
-                elif self.shards.is_going((stored_id, manifest)):
+                elif self.shards.is_evicting((stored_id, manifest)):
                     answers.append(
                         f'site {self._site} is evicting its own replica of '
                         f'image {image}'

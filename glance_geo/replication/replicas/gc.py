@@ -133,7 +133,7 @@ class ChunkGarbageCollector:
         always |= self._evictable_changed
         self._evictable_changed = False
         shards = self._evictor.shards
-        trimmed = dict(shards.given_up)
+        trimmed = dict(shards.trimmed)
         try:
             # An open write session protects every chunk written since it
             # began, including those of a replica that was just evicted. A full
@@ -153,7 +153,7 @@ class ChunkGarbageCollector:
             # These replicas may have been counted while they were complete.
             for image, _ in trimmed:
                 self._recount(image)
-            shards.freed(trimmed)
+            shards.mark_freed(trimmed)
         self._evict_unreadable(result.blocked)
         damage = self._store.damage_count()
         if always or damage < 0 or damage != self._damage:

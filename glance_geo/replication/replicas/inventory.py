@@ -27,7 +27,7 @@ from glance_geo.replication.replicas.chunk_counts import (
     ChunkCountCache,
     ChunkTally,
 )
-from glance_geo.replication.replicas.reporter import Telling
+from glance_geo.replication.replicas.reporter import ReplicaReporter
 
 LOG = logging.getLogger(__name__)
 
@@ -76,7 +76,7 @@ class ReplicaInventory:
         self.is_on_other_node: Callable[[ImageInfo, bytes], bool] = (
             lambda image_info, manifest: False
         )
-        self._reporter = Telling(records, node)
+        self._reporter = ReplicaReporter(records, node)
         # Manifest -> the site that sent its latest chunks.
         self._sources: dict[bytes, str] = {}
         # (Image ID, manifest) -> the shard last found complete, with the
@@ -240,7 +240,7 @@ class ReplicaInventory:
         if is_empty(report):
             self.withdraw(image_info.image, manifest)
         else:
-            self._reporter.tell(report)
+            self._reporter.publish(report)
         if not is_stored:
             return False
         self._changed(image_info.image)
@@ -275,7 +275,7 @@ class ReplicaInventory:
                     tracker.is_retrying(image) for tracker in self._attempts
                 ):
                     self._touched.add((image, manifest))
-        self._reporter.tell_on()
+        self._reporter.flush()
 
     def refresh_reports(self) -> Iterator[tuple[ImageInfo, bytes]]:
         """Refresh all replica reports; yield (image, manifest) of incomplete
@@ -344,7 +344,7 @@ class ReplicaInventory:
 
         :param manifest: withdraw the report only if it is for this manifest
         """
-        if self._reporter.end(image, manifest):
+        if self._reporter.withdraw(image, manifest):
             self._changed(image)
 
     def images_of(self, name: str) -> Sequence[Record]:

@@ -13,8 +13,8 @@ from glance_geo import logs
 from glance_geo.core.interfaces.sources import Candidate, ChunkProvider
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.replication.replicas.attempts import PullAttempt
-from glance_geo.replication.replicas.pins import PinHolder
-from glance_geo.replication.replicas.publisher import Publisher
+from glance_geo.replication.replicas.pins import PinBackend
+from glance_geo.replication.replicas.publisher import ReplicaPublisher
 from glance_geo.replication.runtime.worker import Worker
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
@@ -38,8 +38,8 @@ class IPFSBackend:
 
     def __init__(
         self,
-        pins: PinHolder | None = None,
-        publisher: Publisher | None = None,
+        pins: PinBackend | None = None,
+        publisher: ReplicaPublisher | None = None,
         chunks: ChunkProvider | None = None,
         prefer: bool = False,
         probes: Mapping[str, Probe] | None = None,
@@ -62,7 +62,7 @@ class IPFSBackend:
         self._watch.stop()
 
     @property
-    def controllers(self) -> Sequence[PinHolder | Publisher]:
+    def controllers(self) -> Sequence[PinBackend | ReplicaPublisher]:
         """The enabled IPFS components that must be notified of image changes."""
         return [
             part for part in (self._pins, self._publisher) if part is not None
@@ -74,26 +74,26 @@ class IPFSBackend:
         changed.
         """
         if self._publisher is not None:
-            self._publisher.held(image)
+            self._publisher.replica_changed(image)
 
     def retry_now(self) -> None:
         """Retry failed IPFS pins and publications soon, such as after a
         reconnect.
         """
         for controller in self.controllers:
-            controller.hurry()
+            controller.retry_now()
 
     def reconcile_soon(self) -> None:
         """Schedule a background reconciliation of IPFS pins and publications."""
         for controller in self.controllers:
-            controller.tidy_soon()
+            controller.reconcile_soon()
 
     def reconcile(self) -> None:
         """Remove unreferenced IPFS pins now, and schedule a full
         reconciliation.
         """
         if self._pins is not None:
-            self._pins.tidy()
+            self._pins.reconcile()
         self.reconcile_soon()
 
     # -- chunks -----------------------------------------------------------
@@ -172,7 +172,7 @@ class IPFSBackend:
 
         The list is empty if the image has no unfinished pin.
         """
-        return [] if self._pins is None else self._pins.holdings(image)
+        return [] if self._pins is None else self._pins.current_reports(image)
 
     def status(self) -> dict[str, Any]:
         """Return the IPFS section of the agent status: nodes, pins and

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""When a node collects and compacts its chunk store: now and then, sooner
-while room is short, and at once for whoever waits for it."""
+"""Schedules garbage collection and compaction of a node's chunk store.
+
+They run periodically, more often under disk pressure, and immediately if an
+upload or an operator is waiting for space.
+"""
 
 import time
 from typing import Any
@@ -10,19 +13,19 @@ from glance_geo.replication.replicas.gc import ChunkGarbageCollector
 from glance_geo.replication.runtime.work_queue import backoff_delay
 from glance_geo.replication.runtime.worker import Worker
 
-# How often room is made, at most, while the store is nearly full.
-_TIGHT_SECONDS = 20.0
-# For how long an upload waits for room, and how often it looks.
+# Minimum interval between attempts to free space under disk pressure.
+_PRESSURE_SECONDS = 20.0
+# How long an upload waits for space, and how often it polls.
 _WAIT_SECONDS = 30.0
-_LOOK_SECONDS = 0.1
+_POLL_SECONDS = 0.1
 
 
-class StoreUpkeep:
-    """Has the chunk store collected and compacted.
+class StoreMaintenance:
+    """Runs garbage collection and compaction of the chunk store.
 
-    :param interval: seconds between collections
-    :param rate: bytes a second that a compaction copies; 0: no limit
-    :ivar worker: does
+    :param interval: seconds between garbage collections
+    :param rate: bytes per second that compaction copies; 0 is unlimited
+    :ivar worker: the background worker that runs both tasks
     """
 
     def __init__(
@@ -39,19 +42,21 @@ class StoreUpkeep:
         self.worker = Worker('gc', self._round)
         self._rounds = 0
         self._is_in_round = False
-        # An upload waits for room; the round was begun for one, so that there
-        # is no pause between its copies.
-        self._is_asked = self._is_hurried = False
-        # Somebody waits for a collection.
+        # Whether an upload is waiting for space, and whether the current round
+        # was started for one and so compacts without a rate limit.
+        self._is_upload_waiting = self._is_urgent = False
+        # Whether a caller is waiting for a garbage collection.
         self._is_awaited = False
-        self._made_room = 0.0
-        self._made_in_vain = 0
-        self._vain_until = 0.0
+        self._last_attempt = 0.0
+        self._failed_attempts = 0
+        self._backoff_until = 0.0
 
     def _round(self) -> float:
-        """Collect and compact."""
-        self._is_in_round, self._is_hurried = True, self._is_asked
-        self._is_asked = False
+        """Run garbage collection and compaction; return the next delay in
+        seconds.
+        """
+        self._is_in_round, self._is_urgent = True, self._is_upload_waiting
+        self._is_upload_waiting = False
         self.worker.attempt(
             'Collection', lambda: self._collector.collect(always=False)
         )
@@ -61,7 +66,12 @@ class StoreUpkeep:
         return self._interval
 
     def collect(self) -> Any:
-        """Collect now, for somebody who waits for it."""
+        """Run a full garbage collection now and return the chunk store's
+        result.
+
+        A rate-limited compaction that is running stops early to let it
+        proceed.
+        """
         self._is_awaited = True
         try:
             return self._collector.collect()
@@ -69,56 +79,62 @@ class StoreUpkeep:
             self._is_awaited = False
 
     def compact(self, rate: float | None = None) -> Any:
-        """Rewrite packs that are partly dead.
+        """Reclaim space by rewriting pack files that contain unreferenced
+        chunks.
 
-        :param rate: bytes a second; None: as configured
+        :param rate: bytes per second to copy; 0 is unlimited, and None uses
+            the configured rate
         """
         if rate is None:
-            rate = 0.0 if self._is_hurried else self._rate
+            rate = 0.0 if self._is_urgent else self._rate
 
         def stopped() -> bool:
-            # A slow one makes way for what an upload or somebody waits for.
+            # A rate-limited compaction yields to a waiting upload or caller.
             return self.worker.stopping or bool(
-                rate and (self._is_asked or self._is_awaited)
+                rate and (self._is_upload_waiting or self._is_awaited)
             )
 
         return self._store.compact(rate, stopped)
 
-    # -- room -------------------------------------------------------------
-    def make_room(self) -> bool:
-        """Make room for an upload that finds none; wait for it a while.
+    # -- disk pressure ----------------------------------------------------
+    def free_space(self) -> bool:
+        """Free space for a blocked upload, waiting for up to 30 seconds.
 
-        :returns: whether there is some
+        After a failure, calls in the next 20 seconds do not wait.
+
+        :returns: True if uploads have enough space again
         """
-        if time.monotonic() >= self._vain_until:
-            # The round that runs now may be past what could go.
+        if time.monotonic() >= self._backoff_until:
+            # The current round may already be past its eviction step.
             last = self._rounds + 1 + self._is_in_round
-            ends = time.monotonic() + _WAIT_SECONDS
-            self._is_asked = True
+            deadline = time.monotonic() + _WAIT_SECONDS
+            self._is_upload_waiting = True
             self.worker.wake()
             while (
-                not self._has_room()
+                not self._has_space()
                 and self._rounds < last
-                and time.monotonic() < ends
+                and time.monotonic() < deadline
             ):
-                self.worker.pause(_LOOK_SECONDS)
-        if self._has_room():
+                self.worker.pause(_POLL_SECONDS)
+        if self._has_space():
             return True
-        self._vain_until = time.monotonic() + _TIGHT_SECONDS
+        self._backoff_until = time.monotonic() + _PRESSURE_SECONDS
         return False
 
-    def _has_room(self) -> bool:
-        """Say whether uploads may go on for a while."""
-        room = self._store.capacity()
-        return room.free_for_uploads > room.reserve // 2
+    def _has_space(self) -> bool:
+        """Return True if more than half of the upload reserve is free."""
+        capacity = self._store.capacity()
+        return capacity.free_for_uploads > capacity.reserve // 2
 
-    def make_room_soon(self) -> None:
-        """Do not wait for the next round if the store gets full."""
+    def check_disk_pressure(self) -> None:
+        """Start garbage collection early, with backoff, if the store is nearly
+        full.
+        """
         if not self._store.has_disk_pressure():
-            self._made_in_vain = 0
-        elif time.monotonic() - self._made_room > backoff_delay(
-            self._made_in_vain + 1, _TIGHT_SECONDS, self._interval
+            self._failed_attempts = 0
+        elif time.monotonic() - self._last_attempt > backoff_delay(
+            self._failed_attempts + 1, _PRESSURE_SECONDS, self._interval
         ):
-            self._made_room = time.monotonic()
-            self._made_in_vain += 1
+            self._last_attempt = time.monotonic()
+            self._failed_attempts += 1
             self.worker.wake()

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Has Glance copy images from the geo store into a store of this site alone,
-from which guests are cloned (``rbd``, ``file``), once they are whole here.
+"""Copies images from the geo store into a site-local store for fast cloning.
 
-``geo_materialize`` names that store, in the image's properties or for the
-site. What was copied is freed with the image, like all in such a store.
+Once an image is complete at this site, the agent asks Glance to copy it into
+the store (``rbd`` or ``file``) from which guests are cloned.
+``geo_materialize`` names that store, as an image property or a site option.
+The copy is deleted with the image, like all data in a site-local store.
 """
 
 import logging
@@ -23,7 +24,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.site_properties import is_locked
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement.coordinator import Coordinator
-from glance_geo.replication.replicas.watcher import Holder
+from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.work_queue import WorkQueue
 from glance_geo.replication.runtime.worker import Worker
 
@@ -32,54 +33,60 @@ INCIDENTS = logs.Incidents(LOG)
 
 _PROPERTY = 'geo_materialize'
 _RETRY_SECONDS = 30.0
-# Glance copies all at a time that it is asked for, and stages each on disk. So
-# it is asked for one after the other, and for another one if it takes long: an
-# import that broke off leaves its lock behind.
+# Glance runs all requested copies concurrently and stages each on disk, so
+# they are requested one at a time. Move on after this timeout, because an
+# interrupted import leaves its lock behind.
 _LONGEST_SECONDS = 600.0
-_LOOK_SECONDS = 1.0
+_POLL_SECONDS = 1.0
 
-Copy = Callable[[str, str], None]
-"""Has Glance copy an image into a store, and returns when it has begun. Raises
-Unreachable, or PeerRefused, if it has not."""
+StartCopy = Callable[[str, str], None]
+"""Asks Glance to copy an image into a store, and returns once it has started.
+Raises Unreachable or PeerRefused if it does not start.
+"""
 
 
-class _Lacking(NamedTuple):
-    """An image that is to come into a store.
+class _PendingCopy(NamedTuple):
+    """An image that still has to be copied into a site-local store.
 
-    :ivar is_locked: an import at this site works on it
+    :ivar is_locked: whether an import at this site is working on the image
     """
 
-    bits: ImageInfo
+    image_info: ImageInfo
     store: str
     is_locked: bool
 
 
 def _no_glance(image: str, store: str) -> None:
-    raise errors.Unreachable('this agent knows no glance-api')
+    raise errors.Unreachable(
+        'this agent has no connection to glance-api configured'
+    )
 
 
-class Materializer(Holder):
-    """Fills one site's own stores with what placement wants at the site.
+class Materializer(ImageController):
+    """Asks Glance to copy the site's required images into a site-local store.
 
-    :param wants: says whether placement wants an image at the site
-    :ivar stores: the names of the site's own stores
-    :ivar usual: the one for images that name none; '': none
-    :ivar copy: has Glance copy one
-    :ivar failed: image -> why it is not in the store
+    :param is_required: returns True if placement requires an image at this
+        site
+    :ivar stores: names of the Glance stores that only this site can read
+    :ivar default_store: target for images that name none; empty for no copy
+    :ivar copy: starts Glance's copy of (image ID, store)
+    :ivar failed: image ID -> why it could not be copied
     """
 
     def __init__(
-        self, coordinator: Coordinator, wants: Callable[[ImageInfo], bool]
+        self,
+        coordinator: Coordinator,
+        is_required: Callable[[ImageInfo], bool],
     ):
         self._site = coordinator.site
-        self._log = coordinator.records
-        self._leads = coordinator.is_leader
-        self._wants = wants
+        self._records = coordinator.records
+        self._is_leader = coordinator.is_leader
+        self._wants = is_required
         self.stores: Collection[str] = ()
-        self.usual = ''
-        self.copy: Copy = _no_glance
+        self.default_store = ''
+        self.copy: StartCopy = _no_glance
         self.failed: dict[str, str] = {}
-        self._lacking: set[str] = set()
+        self._pending: set[str] = set()
         self._queue: WorkQueue[str, None] = WorkQueue(
             'materializer', self._work, _RETRY_SECONDS
         )
@@ -88,108 +95,124 @@ class Materializer(Holder):
     def workers(self) -> Sequence[Worker]:
         return self._queue.workers
 
-    # -- news -------------------------------------------------------------
-    def image_changed(self, record: Record, bits: ImageInfo) -> None:
+    # -- change notifications ---------------------------------------------
+    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
         if not self.stores:
             return
-        if self._lacks(bits) is None:
-            self._end(bits.image)
+        if self._target_store(image_info) is None:
+            self._end(image_info.image)
         else:
-            self._lacking.add(bits.image)
-            self._queue.put_if_absent(bits.image, None)
+            self._pending.add(image_info.image)
+            self._queue.put_if_absent(image_info.image, None)
 
-    def holding_changed(self, holding: ReplicaReport | None) -> None:
+    def report_changed(self, report: ReplicaReport | None) -> None:
         if (
-            holding
-            and holding['image'] in self._lacking
-            and holding['site'] == self._site
-            and is_complete_replica(holding)
+            report
+            and report['image'] in self._pending
+            and report['site'] == self._site
+            and is_complete_replica(report)
         ):
-            self._queue.put(holding['image'], None)
+            self._queue.put(report['image'], None)
 
-    # -- the work ---------------------------------------------------------
-    def _lacks(self, bits: ImageInfo) -> str | None:
-        """Return the store into which an image is to come, and has not."""
-        store = bits.properties.get(_PROPERTY) or self.usual
+    # -- worker -----------------------------------------------------------
+    def _target_store(self, image_info: ImageInfo) -> str | None:
+        """Return the store into which an image still has to be copied, or
+        None.
+        """
+        store = image_info.properties.get(_PROPERTY) or self.default_store
         if (
             store not in self.stores
             or (self._site, store)
-            in {(own.site, own.store) for own in bits.site_local}
-            or not self._wants(bits)
+            in {
+                (location.site, location.store)
+                for location in image_info.site_local
+            }
+            or not self._wants(image_info)
         ):
             return None
         return store
 
-    def _look(self, image: str) -> _Lacking | None:
-        """Return what is to be done for an image; None: nothing."""
-        record = self._log.get('image', image)
-        bits = None if record is None else read_image_info(record)
-        store = None if bits is None else self._lacks(bits)
-        if record is None or bits is None or store is None:
+    def _look(self, image: str) -> _PendingCopy | None:
+        """Return the pending copy of an image, or None if none is needed."""
+        record = self._records.get('image', image)
+        image_info = None if record is None else read_image_info(record)
+        store = None if image_info is None else self._target_store(image_info)
+        if record is None or image_info is None or store is None:
             return None
-        return _Lacking(
-            bits, store, is_locked(resolved_values(record), self._site)
+        return _PendingCopy(
+            image_info, store, is_locked(resolved_values(record), self._site)
         )
 
-    def _is_whole_here(self, bits: ImageInfo) -> bool:
-        # Glance would read the rest from other sites, before all that waits.
-        site = self._log.get('site', self._site)
+    def _is_complete_locally(self, image_info: ImageInfo) -> bool:
+        # Otherwise Glance would read the rest from other sites, ahead of all
+        # queued transfers.
+        site = self._records.get('site', self._site)
         nodes = membership.nodes_at([site] if site else [])
         return any(
-            is_complete_replica(told.report)
-            for told in replicas.read_reports(self._log, bits, nodes)
+            is_complete_replica(timed.report)
+            for timed in replicas.read_reports(
+                self._records, image_info, nodes
+            )
         )
 
     def _work(self, image: str, _: None) -> bool:
-        found = self._look(image)
-        if found is None:
+        pending = self._look(image)
+        if pending is None:
             self._end(image)
             return True
-        store = found.store
-        if not self._is_whole_here(found.bits):
-            return True  # it is asked for when it is
-        if not self._leads():
+        store = pending.store
+        if not self._is_complete_locally(pending.image_info):
+            return True  # requeued when the replica is complete
+        if not self._is_leader():
             return False
         try:
             self.copy(image, store)
-            LOG.info('Image %s: Glance copies it into store %s', image, store)
-            why = 'it did not come; the log of glance-api says why'
-            found = self._await(image)
+            LOG.info(
+                'Image %s: Glance is copying it into store %s', image, store
+            )
+            reason = (
+                'the copy did not complete: see the log of glance-api for '
+                'the cause'
+            )
+            pending = self._await(image)
         except errors.PeerRefused as error:
-            why = str(error)
-            found = self._look(image)
+            reason = str(error)
+            pending = self._look(image)
         except errors.Unreachable as error:
             self.failed[image] = f'store {store}: {error}'
-            raise  # one line for all images
-        if found is None:
+            raise  # logged once for all images
+        if pending is None:
             self._end(image)
             return True
-        if not found.is_locked:
-            self.failed[image] = f'store {store}: {why}'
-            INCIDENTS.failed(_work(image), self.failed[image])
+        if not pending.is_locked:
+            self.failed[image] = f'store {store}: {reason}'
+            INCIDENTS.failed(_task_name(image), self.failed[image])
         return False
 
-    def _await(self, image: str) -> _Lacking | None:
-        """Wait until Glance is done with an image, but not for ever; return
-        the same as ``_look``."""
-        ends = time.monotonic() + _LONGEST_SECONDS
+    def _await(self, image: str) -> _PendingCopy | None:
+        """Wait with a timeout for Glance's import; return the copy if still
+        pending.
+        """
+        deadline = time.monotonic() + _LONGEST_SECONDS
         while True:
-            found = self._look(image)
+            pending = self._look(image)
             if (
-                found is None
-                or not found.is_locked
+                pending is None
+                or not pending.is_locked
                 or self._queue.stopping
-                or time.monotonic() >= ends
+                or time.monotonic() >= deadline
             ):
-                return found
-            self._queue.workers[0].pause(_LOOK_SECONDS)
+                return pending
+            self._queue.workers[0].pause(_POLL_SECONDS)
 
     def _end(self, image: str) -> None:
-        """An image is in its store, or is not to come there."""
-        self._lacking.discard(image)
+        """Stop tracking an image that has been copied or no longer needs a
+        copy.
+        """
+        self._pending.discard(image)
         if self.failed.pop(image, None) is not None:
-            INCIDENTS.ended(_work(image))
+            INCIDENTS.ended(_task_name(image))
 
 
-def _work(image: str) -> str:
+def _task_name(image: str) -> str:
     return f'Copying image {image} into a store of this site'

@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Removes the files that Glance keeps at this node of deleted images.
+"""Removes the staged and cached Glance files of deleted images from this node.
 
-Glance stages an image at one host, and caches it at each. Where it is told to
-delete the image, it removes its files there. Of those at other sites it knows
-nothing, and of those that were cut off nobody could tell it.
+Glance stages an image on one host and may cache it on every host. A deletion
+removes only the files that the deleting site can reach, not those at other
+sites or on disconnected nodes.
 
-A node that was off for long is not told of a deletion either: all that is left
-of the image is a marker, and there may be millions. So the files are gone
-through now and then, which are few.
+A node that was offline for long may not see the deletion as a change either:
+only a deletion marker remains, and there may be millions of markers. So the
+files, which are few, are also swept once a day.
 """
 
 import itertools
@@ -21,14 +21,14 @@ from typing import Any
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records.record import Record
-from glance_geo.replication.replicas.watcher import Holder
+from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
 
 LOG = logging.getLogger(__name__)
 
 _SWEEP_SECONDS = 86_400.0
-# So many records are read at a time.
-_TOGETHER = 200
+# Number of records read per batch.
+_BATCH_SIZE = 200
 
 
 def _is_uuid(text: str) -> bool:
@@ -38,58 +38,63 @@ def _is_uuid(text: str) -> bool:
         return False
 
 
-class NodeFiles(Holder):
-    """Removes them.
+class NodeFileCleaner(ImageController):
+    """Deletes files that Glance staged or cached on this node for deleted
+    images.
 
-    :param folders: in each, a file has the id of its image for a name
+    :param directories: directories in which each file is named after its image
+        ID
     """
 
-    def __init__(self, folders: Sequence[str], log: RecordReader):
-        self._folders = [Path(folder) for folder in folders]
-        self._log = log
+    def __init__(self, directories: Sequence[str], records: RecordReader):
+        self._directories = [Path(directory) for directory in directories]
+        self._records = records
         self._due = 0.0
 
     @property
     def workers(self) -> Sequence[Worker]:
         return ()
 
-    def image_changed(self, record: Record, bits: ImageInfo) -> None:
-        # Ids come from other sites too: only what is one becomes a path.
-        if bits.deleted and _is_uuid(record.id):
-            for folder in self._folders:
-                self._remove(folder / record.id)
+    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
+        # IDs also come from other sites, so build paths only from valid UUIDs.
+        if image_info.deleted and _is_uuid(record.id):
+            for directory in self._directories:
+                self._remove(directory / record.id)
 
     def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:
         if time.monotonic() < self._due:
             return ()
         self._due = time.monotonic() + _SWEEP_SECONDS
-        return [('Looking for files of deleted images', self.sweep)]
+        return [('Removing files of deleted images', self.sweep)]
 
     def sweep(self) -> None:
-        """Remove the files of all images that were deleted, however long ago.
-        One of which nothing is known stays: its record may come yet."""
+        """Remove the staged and cached files of all deleted images.
+
+        A file without an image record is kept, because the record may still
+        arrive.
+        """
         files = self._files()
-        while some := list(itertools.islice(files, _TOGETHER)):
+        while batch := list(itertools.islice(files, _BATCH_SIZE)):
             deleted = {
-                found.id
-                for found in self._log.states(
-                    [f'image/{path.name}' for path in some]
+                record.id
+                for record in self._records.states(
+                    [f'image/{path.name}' for path in batch]
                 )
-                if isinstance(found, Record)
-                and (found.is_marker or read_image_info(found).deleted)
+                if isinstance(record, Record)
+                and (record.is_marker or read_image_info(record).deleted)
             }
-            for path in some:
+            for path in batch:
                 if path.name in deleted:
                     self._remove(path)
 
     def _files(self) -> Iterator[Path]:
-        for folder in self._folders:
+        for directory in self._directories:
             try:
                 yield from (
-                    path for path in folder.iterdir() if _is_uuid(path.name)
+                    path for path in directory.iterdir() if _is_uuid(path.name)
                 )
             except FileNotFoundError:
-                continue  # Glance has not made it yet
+                continue  # Glance has not created it yet
 
     @staticmethod
     def _remove(path: Path) -> None:
@@ -98,6 +103,8 @@ class NodeFiles(Holder):
         except FileNotFoundError:
             return
         except OSError as error:
-            LOG.warning('%s of a deleted image stays: %s', path, error)
+            LOG.warning(
+                'Cannot remove the file %s of a deleted image: %s', path, error
+            )
         else:
             LOG.info('Removed %s: its image was deleted', path)

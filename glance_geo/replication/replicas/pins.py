@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps what the site's node of IPFS pins in line with metadata.
+"""Keeps the pins of the site's IPFS node consistent with image metadata.
 
-For each image that changed: pin the files that placement wants here, give up
-those that no record lists, and report what is held. A file stays pinned while
-any image at this site refers to it. Everything is derived from the records
-and from the node, so a restart begins anew.
+For each changed image, the backend pins the files that placement requires,
+unpins those that no record lists, and reports the replica. A file stays pinned
+while any image at this site refers to it. All state is derived from the
+records and the IPFS node, and is rebuilt after a restart.
 """
 
 import dataclasses
@@ -33,33 +33,34 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import read_reports
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas.attempts import PullAttempts
-from glance_geo.replication.replicas.release import is_forgotten
-from glance_geo.replication.replicas.reporter import Telling
-from glance_geo.replication.replicas.watcher import Holder
+from glance_geo.replication.replicas.release import has_only_deletion_marker
+from glance_geo.replication.replicas.reporter import ReplicaReporter
+from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.work_queue import WorkQueue
 from glance_geo.replication.runtime.worker import Worker
 
 LOG = logging.getLogger(__name__)
 
 _RETRY_SECONDS = 5.0
-_LOOK_SECONDS = 1.0
+_RELOAD_SECONDS = 1.0
 _BUSY_SECONDS = 20.0
 _BLOCK = 1024 * 1024
 
 
 @dataclasses.dataclass
 class PinState:
-    """What status shows of the pins."""
+    """Numbers of IPFS pin references and of unpin requests, for the status."""
 
     pinned: int = 0
     unpin_requested: int = 0
 
 
-class PinHolder(Holder):
-    """Holds files of images in one ipfs store.
+class PinBackend(ImageController):
+    """Pins and unpins the image files of one ``ipfs`` store as placement
+    requires.
 
-    :param trash_days: days for which bits of some deleted images stay
-    :ivar attempts: how it goes with what placement wants here
+    :param trash_days: days for which the data of an image in the trash is kept
+    :ivar attempts: the state of each unfinished pin
     """
 
     def __init__(
@@ -67,174 +68,193 @@ class PinHolder(Holder):
         site: str,
         node: str,
         store: str,
-        log: RecordWriter,
+        records: RecordWriter,
         pins: FilePins,
         trash_days: float,
     ):
         self.store = store
         self._site = site
         self._node = node
-        self._log = log
+        self._records = records
         self._pins = pins
         self._trash_us = int(trash_days * 86_400 * 1_000_000)
         self._busy = threading.Lock()
         self._loaded = 0.0
         self._refs: dict[str, set[PinReference]] = {}
-        self._asked: dict[str, set[PinReference]] = {}
+        self._unpin_requests: dict[str, set[PinReference]] = {}
         self._queue: WorkQueue[str, None] = WorkQueue(
             'pinner', self._work, _RETRY_SECONDS
         )
         self.attempts = PullAttempts(self._queue.next_retry)
-        self._telling = Telling(log, node, IPFS_SUFFIX)
-        self._came: tuple[str, int] = '', 0
+        self._reporter = ReplicaReporter(records, node, IPFS_SUFFIX)
+        self._received: tuple[str, int] = '', 0
         self._failed: dict[str, tuple[str, int]] = {}
         self.state = PinState()
 
     def begin(self) -> None:
-        self.tidy_soon()
+        self.reconcile_soon()
 
     @property
     def workers(self) -> Sequence[Worker]:
         return self._queue.workers
 
     def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:
-        return [('Telling what is pinned', self.tell_on)]
+        return [('Reporting IPFS pins', self.flush_reports)]
 
-    # -- following --------------------------------------------------------
-    def image_changed(self, record: Record, bits: ImageInfo) -> None:
-        # Others are of no file store.
-        if self._ours(bits.files | bits.removed):
-            self._queue.put(bits.image, None)
+    # -- change notifications ---------------------------------------------
+    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
+        # Other images have no file in this store.
+        if self._in_this_store(image_info.files | image_info.removed):
+            self._queue.put(image_info.image, None)
 
-    def _ours(self, found: Iterable[IPFSLocation]) -> set[IPFSLocation]:
-        """Return those of some locations that are of this store."""
-        return {each for each in found if each.store == self.store}
+    def _in_this_store(
+        self, locations: Iterable[IPFSLocation]
+    ) -> set[IPFSLocation]:
+        """Return the locations that belong to this store."""
+        return {
+            location for location in locations if location.store == self.store
+        }
 
     def _work(self, image: str, _: None) -> bool:
         with self._busy:
             if not image:
-                self._tidy()
+                self._reconcile()
                 return True
             return self._image(image)
 
     def _image(self, image: str) -> bool:
-        self._load(_LOOK_SECONDS)
-        record = self._log.get('image', image)
+        self._load(_RELOAD_SECONDS)
+        record = self._records.get('image', image)
         if record is None:
             self.attempts.end(image)
             return True
-        bits = read_image_info(record)
+        image_info = read_image_info(record)
         for name in {
             image,
-            *(each.image for each in self._ours(bits.files | bits.removed)),
+            *(
+                location.image
+                for location in self._in_this_store(
+                    image_info.files | image_info.removed
+                )
+            ),
         }:
-            self._release_unwanted(name)
-        self._follow(bits)
+            self._release_obsolete(name)
+        self._apply_placement(image_info)
         return True
 
     def _load(self, older_than: float = 0.0) -> None:
-        """Look at what the node keeps, and was asked to give up.
+        """Reload the pins and unpin requests from the IPFS node.
 
-        :param older_than: seconds for which an earlier look will do
+        :param older_than: reuse data loaded within this many seconds
         """
         if time.monotonic() - self._loaded < older_than:
             return
         self._loaded = time.monotonic()
         self._refs = _by_image(self._pins.all())
-        self._asked = _by_image(self._pins.unpin_requests())
+        self._unpin_requests = _by_image(self._pins.unpin_requests())
         self.state.pinned = sum(map(len, self._refs.values()))
-        self.state.unpin_requested = sum(map(len, self._asked.values()))
-
-    def _release_unwanted(self, name: str) -> None:
-        """Give up what metadata has given up of the images under an id."""
-        kept = self._refs.get(name, set())
-        asked = self._asked.get(name, set())
-        if not kept and not asked:
-            return
-        found, deleted = read_images_under_id(
-            self._log.images_of(name), time.time_ns() // 1000 - self._trash_us
+        self.state.unpin_requested = sum(
+            map(len, self._unpin_requests.values())
         )
-        deleted |= not found and is_forgotten(self._log, name)
+
+    def _release_obsolete(self, name: str) -> None:
+        """Remove the pins under an image ID that the metadata no longer lists."""
+        pinned = self._refs.get(name, set())
+        unpin_requests = self._unpin_requests.get(name, set())
+        if not pinned and not unpin_requests:
+            return
+        images, deleted = read_images_under_id(
+            self._records.images_of(name),
+            time.time_ns() // 1000 - self._trash_us,
+        )
+        deleted |= not images and has_only_deletion_marker(self._records, name)
         listed = {
-            (each.cid, each.nonce)
-            for bits in found
-            for each in self._ours(bits.files)
+            (location.cid, location.nonce)
+            for image_info in images
+            for location in self._in_this_store(image_info.files)
         }
         removed = {
-            (each.cid, each.nonce)
-            for bits in found
-            for each in self._ours(bits.removed)
+            (location.cid, location.nonce)
+            for image_info in images
+            for location in self._in_this_store(image_info.removed)
         }
-        gone = obsolete_references(
-            [(ref.cid, ref.nonce) for ref in kept],
+        obsolete = obsolete_references(
+            [(ref.cid, ref.nonce) for ref in pinned],
             listed,
-            removed | {(ref.cid, ref.nonce) for ref in asked},
+            removed | {(ref.cid, ref.nonce) for ref in unpin_requests},
             deleted,
         )
-        for cid, nonce in gone:
-            self._leave(PinReference(name, cid, nonce))
-        for ref in asked:
-            if deleted or (found and (ref.cid, ref.nonce) not in listed):
+        for cid, nonce in obsolete:
+            self._unpin(PinReference(name, cid, nonce))
+        for ref in unpin_requests:
+            if deleted or (images and (ref.cid, ref.nonce) not in listed):
                 self._pins.clear_unpin_request(ref)
 
-    def _leave(self, ref: PinReference) -> None:
-        LOG.info(
-            'Image %s: %s is not kept for it any more', ref.image, ref.cid
-        )
+    def _unpin(self, ref: PinReference) -> None:
+        LOG.info('Image %s: releasing its IPFS pin on %s', ref.image, ref.cid)
         self._pins.unpin(ref)
         self._refs.get(ref.image, set()).discard(ref)
-        for record in self._log.images_of(ref.image):
+        for record in self._records.images_of(ref.image):
             self._report(record.id, ref.cid, None)
 
-    def _follow(self, bits: ImageInfo) -> None:
-        """Pin, or give up, what placement says; report what is held."""
-        decision = decisions.decide(self._log, bits, self._site)
-        here = False
-        for each in sorted(self._ours(bits.files), key=lambda its: its.uri):
-            refs = self._kept(each)
+    def _apply_placement(self, image_info: ImageInfo) -> None:
+        """Pin or unpin an image as placement requires, and report the replica."""
+        decision = decisions.decide(self._records, image_info, self._site)
+        is_pinned = False
+        for location in sorted(
+            self._in_this_store(image_info.files),
+            key=lambda candidate: candidate.uri,
+        ):
+            refs = self._references(location)
             if not refs:
-                self._load()  # it may have come this moment
-                refs = self._kept(each)
-            if not refs and bits.ready and decision.required:
-                refs = {PinReference(each.image, each.cid, COPY)}
-                self._keep(bits, *refs)
-            elif not decision.required and self._home_holds(bits, each.cid):
+                self._load()  # the pin may have just been added
+                refs = self._references(location)
+            if not refs and image_info.ready and decision.required:
+                refs = {PinReference(location.image, location.cid, COPY)}
+                self._pin(image_info, *refs)
+            elif not decision.required and self._is_complete_at_home(
+                image_info, location.cid
+            ):
                 for ref in {ref for ref in refs if ref.nonce == COPY}:
-                    self._leave(ref)
+                    self._unpin(ref)
                     refs.discard(ref)
             if refs:
-                here = True
-                self._report(bits.image, each.cid, bits.size or 0)
-        if here or not (bits.ready and decision.required):
-            self.attempts.end(bits.image)
+                is_pinned = True
+                self._report(
+                    image_info.image, location.cid, image_info.size or 0
+                )
+        if is_pinned or not (image_info.ready and decision.required):
+            self.attempts.end(image_info.image)
         # An image in the trash keeps its pin, and a restore needs the report.
-        is_in_trash = bits.deleted and any(map(self._kept, bits.removed))
-        if not here and not is_in_trash:
-            self._telling.end(bits.image)
+        is_in_trash = image_info.deleted and any(
+            map(self._references, image_info.removed)
+        )
+        if not is_pinned and not is_in_trash:
+            self._reporter.withdraw(image_info.image)
 
-    def _kept(self, each: IPFSLocation) -> set[PinReference]:
+    def _references(self, location: IPFSLocation) -> set[PinReference]:
         return {
             ref
-            for ref in self._refs.get(each.image, ())
-            if ref.cid == each.cid
+            for ref in self._refs.get(location.image, ())
+            if ref.cid == location.cid
         }
 
-    def _keep(self, bits: ImageInfo, ref: PinReference) -> None:
-        size, began = bits.size or 0, time.monotonic()
-        self.attempts.begin(bits.image)
+    def _pin(self, image_info: ImageInfo, ref: PinReference) -> None:
+        size, began = image_info.size or 0, time.monotonic()
+        self.attempts.begin(image_info.image)
 
-        def came(count: int) -> None:
-            self._came = ref.cid, count
-            self.attempts.record_progress(bits.image)
-            self._report(bits.image, ref.cid, size, whole=False)
+        def on_progress(count: int) -> None:
+            self._received = ref.cid, count
+            self.attempts.record_progress(image_info.image)
+            self._report(image_info.image, ref.cid, size, complete=False)
 
         try:
-            self._report(bits.image, ref.cid, size, whole=False)
+            self._report(image_info.image, ref.cid, size, complete=False)
             self._pins.check_space(size)
-            self._pins.pin(ref, lambda: self._queue.stopping, came)
+            self._pins.pin(ref, lambda: self._queue.stopping, on_progress)
         except errors.GeoError as error:
             self.attempts.fail(
-                bits.image,
+                image_info.image,
                 (
                     State.DOES_NOT_FIT
                     if isinstance(error, errors.StoreFull)
@@ -242,40 +262,43 @@ class PinHolder(Holder):
                 ),
                 error,
             )
-            self._failed[bits.image] = ref.cid, size
+            self._failed[image_info.image] = ref.cid, size
             raise
         LOG.info(
-            "Image %s is whole at this site's IPFS node, as placement "
-            'wants it: its %d bytes were there after %.1f s',
-            bits.image,
+            "Image %s is pinned on this site's IPFS node, as the placement "
+            'policy requires: %d bytes in %.1f s',
+            image_info.image,
             size,
             time.monotonic() - began,
         )
         self._refs.setdefault(ref.image, set()).add(ref)
 
-    # -- holdings ---------------------------------------------------------
-    def _home_holds(self, bits: ImageInfo, cid: str) -> bool:
-        """Say whether the image's home, which never gives it up, has it."""
-        if not bits.home or bits.home == self._site:
+    # -- replica reports --------------------------------------------------
+    def _is_complete_at_home(self, image_info: ImageInfo, cid: str) -> bool:
+        """Return True if the home site, which never evicts, has the complete
+        file.
+        """
+        if not image_info.home or image_info.home == self._site:
             return False
         nodes = membership.nodes_of(
-            self._log.get('site', bits.home), bits.home
+            self._records.get('site', image_info.home), image_info.home
         )
         return any(
-            told.report.get('cid') == cid and is_complete_replica(told.report)
-            for told in read_reports(self._log, bits, nodes)
+            timed.report.get('cid') == cid
+            and is_complete_replica(timed.report)
+            for timed in read_reports(self._records, image_info, nodes)
         )
 
     def _report(
-        self, image: str, cid: str, size: int | None, whole: bool = True
+        self, image: str, cid: str, size: int | None, complete: bool = True
     ) -> None:
-        """Write this node's holding of an image, if it changed.
+        """Publish this node's replica report for an image, if it changed.
 
-        :param size: of the image; None: it is not here
-        :param whole: all of it is here; else it is on its way
+        :param size: image size in bytes; None reports that there is no replica
+        :param complete: False while the file is still being downloaded
         """
         blocks = 0 if size is None else max(1, -(-size // _BLOCK))
-        holding = {
+        report = {
             'image': image,
             'site': self._site,
             'node': self._node,
@@ -286,72 +309,81 @@ class PinHolder(Holder):
             'total': blocks,
             'stored': size or 0,
         }
-        if not whole:
-            known, came = self._came
-            came = came if known == cid else 0
-            holding |= {
-                'here': min(came // _BLOCK, blocks - 1),
-                'stored': came,
-                'data': came,
+        if not complete:
+            current_cid, received = self._received
+            received = received if current_cid == cid else 0
+            report |= {
+                'here': min(received // _BLOCK, blocks - 1),
+                'stored': received,
+                'data': received,
                 'pull': self.attempts.report_fields(image),
             }
-        self._telling.tell(holding)
+        self._reporter.publish(report)
 
-    def holdings(self, image: str) -> list[dict[str, Any]]:
-        """Return what is on its way of an image at this moment."""
-        record = self._log.get(
+    def current_reports(self, image: str) -> list[dict[str, Any]]:
+        """Return the current replica report of an image that is being pinned.
+
+        The list is empty if the image has no unfinished pin.
+        """
+        record = self._records.get(
             'holding', report_id(image, self._node) + IPFS_SUFFIX
         )
-        told = (
+        stored_report = (
             None if record is None else resolved_values(record).get('holding')
         )
         pull = self.attempts.report_fields(image)
-        return [{**told, 'pull': pull}] if told and pull else []
+        return (
+            [{**stored_report, 'pull': pull}] if stored_report and pull else []
+        )
 
-    # -- now and then -----------------------------------------------------
-    def tidy(self) -> None:
-        """Settle everything that is kept; mend pins that went missing.
+    # -- maintenance ------------------------------------------------------
+    def reconcile(self) -> None:
+        """Remove obsolete IPFS pins and restore missing ones.
 
-        Later, if a pin is on its way just now.
+        If another pin operation does not finish within 20 seconds, the work is
+        scheduled in the background instead.
         """
         if self._busy.acquire(timeout=_BUSY_SECONDS):
             try:
-                self._tidy()
+                self._reconcile()
             finally:
                 self._busy.release()
         else:
-            self.tidy_soon()
+            self.reconcile_soon()
 
-    def _tidy(self) -> None:
+    def _reconcile(self) -> None:
         self._load()
-        for name in self._refs.keys() | self._asked.keys():
-            self._release_unwanted(name)
+        for name in self._refs.keys() | self._unpin_requests.keys():
+            self._release_obsolete(name)
         lost = set(self._pins.repair())
         for image, refs in self._refs.items():
             for ref in refs:
                 if ref.cid in lost:
-                    for record in self._log.images_of(image):
+                    for record in self._records.images_of(image):
                         self._report(record.id, ref.cid, None)
 
-    def tell_on(self) -> None:
-        """Write what was not told yet of what is on its way: what failed, once
-        it is known when it is tried again."""
+    def flush_reports(self) -> None:
+        """Publish deferred replica reports.
+
+        A failed pin is reported once its next retry time is known.
+        """
         for image, (cid, size) in list(self._failed.items()):
             if self._queue.next_retry(image) is not None:
                 del self._failed[image]
-                self._report(image, cid, size, whole=False)
-        self._telling.tell_on()
+                self._report(image, cid, size, complete=False)
+        self._reporter.flush()
 
-    def hurry(self) -> None:
-        """Try soon again what failed."""
+    def retry_now(self) -> None:
+        """Retry failed pin operations soon, without waiting for their backoff."""
         self._queue.retry_now()
 
-    def tidy_soon(self) -> None:
+    def reconcile_soon(self) -> None:
+        """Schedule a background reconciliation of all pins with the metadata."""
         self._queue.put('', None)
 
 
 def _by_image(refs: Iterable[PinReference]) -> dict[str, set[PinReference]]:
-    found: dict[str, set[PinReference]] = {}
+    grouped: dict[str, set[PinReference]] = {}
     for ref in refs:
-        found.setdefault(ref.image, set()).add(ref)
-    return found
+        grouped.setdefault(ref.image, set()).add(ref)
+    return grouped

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is on its way to a node, as its status tells it."""
+"""Summarizes a node's unfinished image downloads for status and pull commands."""
 
 import collections
 import heapq
@@ -21,58 +21,67 @@ from glance_geo.replication.replicas.chunk_backend import ChunkBackend
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.replication.transfer.stats import TransferTracker
 
-# How much of a long list is told, what failed first.
-_TOLD = 100
-# What fails for less long may be a link that was cut.
+# Maximum number of images listed in the status, failed ones first.
+_MAX_LISTED = 100
+# A shorter failure may be just a brief link outage.
 _LONG_SECONDS = 900
 _STUCK = (State.FAILED, State.DOES_NOT_FIT)
 
 
-class Underway:
-    """Tells what placement wants at a node and is not whole there.
+class LocalProgress:
+    """Reports the progress of the images that this node is downloading.
 
-    :ivar first: returns the images that should be here at some time -> when,
-        in microseconds since 1970; the earliest first
+    :ivar deadlines: returns image ID -> prefetch deadline in microseconds
+        since the Unix epoch, earliest first
     """
 
     def __init__(
         self,
         site: str,
-        log: RecordReader,
+        records: RecordReader,
         chunks: ChunkBackend,
-        swarm: IPFSBackend,
-        movements: TransferTracker,
+        ipfs: IPFSBackend,
+        tracker: TransferTracker,
     ):
         self._site = site
-        self._log = log
+        self._records = records
         self._chunks = chunks
-        self._swarm = swarm
-        self._movements = movements
-        self.first: Callable[[], Mapping[str, int]] = dict
+        self._ipfs = ipfs
+        self._tracker = tracker
+        self.deadlines: Callable[[], Mapping[str, int]] = dict
         self._speed = 0
 
-    def holdings(self, image: str) -> list[dict[str, Any]]:
-        """Return what there is of an image at this moment, and as
-        ``movement`` what comes of it."""
+    def current_reports(self, image: str) -> list[dict[str, Any]]:
+        """Return this node's current replica reports for an image.
+
+        Reports of the chunk store include live transfer statistics under the
+        key ``movement``.
+        """
         return [
-            *map(self._moving, self._chunks.inventory.current_reports(image)),
-            *self._swarm.current_reports(image),
+            *map(
+                self._with_stats, self._chunks.inventory.current_reports(image)
+            ),
+            *self._ipfs.current_reports(image),
         ]
 
-    def _moving(self, holding: dict[str, Any]) -> dict[str, Any]:
-        found = self._movements.get_stats(bytes.fromhex(holding['manifest']))
-        return {**holding, 'movement': (found or TransferStats())._asdict()}
+    def _with_stats(self, report: dict[str, Any]) -> dict[str, Any]:
+        stats = self._tracker.get_stats(bytes.fromhex(report['manifest']))
+        return {**report, 'movement': (stats or TransferStats())._asdict()}
 
     def status(self) -> dict[str, Any]:
-        """Return how many images that placement wants are in which state, how
-        many of them have failed for long, or will be late, and which ones are
-        to come: also those by ``geo_fill``, of which nobody has to be told."""
-        found = {
-            **self._swarm.attempts(),
+        """Return the download section of the agent status.
+
+        It counts required images by download state, those failing for over 15
+        minutes, and prefetches that will be late. It also lists up to 100
+        unfinished downloads. Optional background fills are listed but not
+        counted, so that they raise no alerts.
+        """
+        attempts = {
+            **self._ipfs.attempts(),
             **self._chunks.puller.attempts.states(),
         }
         states = collections.Counter(
-            str(each.state) for each in found.values()
+            str(attempt.state) for attempt in attempts.values()
         )
         states[str(State.WAITING)] += self._chunks.puller.queued
         before = time.time_ns() // 1000 - _LONG_SECONDS * 1_000_000
@@ -82,121 +91,142 @@ class Underway:
                 for state in progress.PULL_STATES
             },
             'pulls_failing': sum(
-                each.state is State.FAILED and each.since < before
-                for each in found.values()
+                attempt.state is State.FAILED and attempt.since < before
+                for attempt in attempts.values()
             ),
-            'prefetches_late': self._late(),
-            'pulling': self._first(
-                {**self._chunks.filler.attempts.states(), **found}
+            'prefetches_late': self._count_late(),
+            'pulling': self._describe_oldest(
+                {**self._chunks.filler.attempts.states(), **attempts}
             ),
         }
 
     def _attempts(self, failed: bool) -> dict[str, PullAttempt]:
-        found = {
+        attempts = {
             **self._chunks.filler.attempts.states(),
-            **self._swarm.attempts(),
+            **self._ipfs.attempts(),
             **self._chunks.puller.attempts.states(),
         }
         return {
-            image: its
-            for image, its in found.items()
-            if not failed or its.state in _STUCK
+            image: attempt
+            for image, attempt in attempts.items()
+            if not failed or attempt.state in _STUCK
         }
 
-    def pulls(self, asked: Mapping[str, Any]) -> dict[str, Any]:
-        """Tell of up to ``limit`` images whose ids come ``after`` one: of all
-        that were tried, or of those that ``failed``."""
-        found = self._attempts(asked['failed'])
+    def pulls(self, request: Mapping[str, Any]) -> dict[str, Any]:
+        """Return one page of this node's unfinished downloads, sorted by image
+        ID.
+
+        :param request: ``after`` is the last image ID of the previous page,
+            ``limit`` is the page size, and ``failed`` selects only downloads
+            that failed or do not fit
+        """
+        attempts = self._attempts(request['failed'])
         images = heapq.nsmallest(
-            asked['limit'], (each for each in found if each > asked['after'])
+            request['limit'],
+            (image_id for image_id in attempts if image_id > request['after']),
         )
-        told = self._told(images, found)
+        details = self._describe(images, attempts)
         return {
             'pulls': [
                 {
-                    **told.get(image, {}),
+                    **details.get(image, {}),
                     'image': image,
-                    'state': str(found[image].state),
-                    'error': found[image].error,
+                    'state': str(attempts[image].state),
+                    'error': attempts[image].error,
                 }
                 for image in images
             ]
         }
 
-    def retry(self, asked: Mapping[str, Any]) -> dict[str, Any]:
-        """Try again now what failed, ``of`` one image or (None) of all. May be
-        repeated."""
-        image, failed = asked['of'], self._attempts(failed=True)
+    def retry(self, request: Mapping[str, Any]) -> dict[str, Any]:
+        """Retry failed downloads immediately. Idempotent.
+
+        :param request: its ``of`` key is an image ID, or None for all images
+        :returns: ``{'retried': number of failed downloads that matched}``
+        """
+        image, failed = request['of'], self._attempts(failed=True)
         self._chunks.puller.queue.retry_now(image, immediately=True)
         self._chunks.filler.queue.retry_now(image, immediately=True)
-        self._swarm.retry_now()
-        return {'retried': sum(image in (None, each) for each in failed)}
+        self._ipfs.retry_now()
+        return {
+            'retried': sum(image in (None, image_id) for image_id in failed)
+        }
 
-    def _late(self) -> int:
-        """Return how many images will not be here when they should be, as far
-        as can be told: of the first hundred that are to come."""
+    def _count_late(self) -> int:
+        """Estimate how many of the next 100 prefetches will miss their
+        deadline.
+        """
         puller, now = self._chunks.puller, time.time_ns() // 1000
-        due = self.first()
-        coming = itertools.islice(filter(puller.queue.has, due), _TOLD)
-        missing = dict.fromkeys(coming, 0)
-        for record in self._log.states([f'image/{each}' for each in missing]):
+        due = self.deadlines()
+        queued = itertools.islice(filter(puller.queue.has, due), _MAX_LISTED)
+        missing = dict.fromkeys(queued, 0)
+        for record in self._records.states(
+            [f'image/{image_id}' for image_id in missing]
+        ):
             if isinstance(record, Record):
-                bits = read_image_info(record)
-                held = max(
-                    (its.get('data', 0) for its in self.holdings(record.id)),
+                image_info = read_image_info(record)
+                present = max(
+                    (
+                        report.get('data', 0)
+                        for report in self.current_reports(record.id)
+                    ),
                     default=0,
                 )
-                missing[record.id] = (bits.size or 0) - held
-        # While nothing comes, it counts how fast it came last.
+                missing[record.id] = (image_info.size or 0) - present
+        # While nothing is being received, use the last known rate.
         self._speed = (
             sum(
-                found.speed
-                for found in map(self._movements.get_stats, puller.pulled)
-                if found
+                stats.speed
+                for stats in map(self._tracker.get_stats, puller.pulled)
+                if stats
             )
             or self._speed
         )
-        arrivals = prefetch.estimate_completion_times(
+        completion_times = prefetch.estimate_completion_times(
             missing.values(), self._speed, now
         )
         return sum(
             due[image] < (at or now)
-            for image, at in zip(missing, arrivals, strict=True)
+            for image, at in zip(missing, completion_times, strict=True)
         )
 
-    def _first(self, found: Mapping[str, PullAttempt]) -> dict[str, Any]:
+    def _describe_oldest(
+        self, attempts: Mapping[str, PullAttempt]
+    ) -> dict[str, Any]:
         first = sorted(
-            found,
+            attempts,
             key=lambda image: (
-                found[image].state is State.PULLING,
-                found[image].since,
+                attempts[image].state is State.PULLING,
+                attempts[image].since,
                 image,
             ),
         )
-        return self._told(first[:_TOLD], found)
+        return self._describe(first[:_MAX_LISTED], attempts)
 
-    def _told(
-        self, images: Iterable[str], found: Mapping[str, PullAttempt]
+    def _describe(
+        self, images: Iterable[str], attempts: Mapping[str, PullAttempt]
     ) -> dict[str, Any]:
-        told = {}
+        details = {}
         for image in images:
-            record = self._log.get('image', image)
+            record = self._records.get('image', image)
             if record is None:
                 continue
-            bits = read_image_info(record)
+            image_info = read_image_info(record)
             now = time.time_ns() // 1000
-            for holding in self.holdings(image):
-                if holding.get('pull'):
-                    told[image] = {
+            for report in self.current_reports(image):
+                if report.get('pull'):
+                    details[image] = {
                         **progress.as_fields(
                             progress.compute_progress(
-                                bits.size,
-                                decisions.decide(self._log, bits, self._site),
-                                bits.ready,
-                                holding,
+                                image_info.size,
+                                decisions.decide(
+                                    self._records, image_info, self._site
+                                ),
+                                image_info.ready,
+                                report,
                             ),
                             now,
                         ),
-                        'error': found[image].error,
+                        'error': attempts[image].error,
                     }
-        return told
+        return details

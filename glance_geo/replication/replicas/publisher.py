@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Offers the images that are whole here to the swarm, and takes them back.
+"""Publishes complete local replicas to IPFS, and withdraws obsolete ones.
 
-What placement keeps from some sites is not offered: in the swarm, whoever
-knows a name is given its bytes.
+An image that placement excludes from some sites is never published, because
+any IPFS peer that knows a chunk's name can download it.
 """
 
 from collections.abc import Callable, Sequence
@@ -14,33 +14,35 @@ from glance_geo.core.interfaces.chunks import ChunkReader
 from glance_geo.core.interfaces.pins import ChunkPublisher
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records.record import Record
-from glance_geo.replication.replicas.watcher import Holder
+from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.work_queue import WorkQueue
 from glance_geo.replication.runtime.worker import Worker
 
 _RETRY_SECONDS = 20.0
 _ELSEWHERE = ''
-"""A site that no list names: what it may have, every site may."""
+"""A site name that no list contains: if this site is allowed, all sites are.
+"""
 
 
-class Publisher(Holder):
-    """Offers what a geo store has of images to the swarm.
+class ReplicaPublisher(ImageController):
+    """Makes the chunks of a geo store's complete images available through
+    IPFS.
 
-    :param mend: looks after what is offered already, now and then
-    :ivar failed: image -> why it is not offered
+    :param repair: repairs existing publications; called at each reconciliation
+    :ivar failed: image ID -> why it could not be published
     """
 
     def __init__(
         self,
-        log: RecordReader,
+        records: RecordReader,
         store: ChunkReader,
         publisher: ChunkPublisher,
-        mend: Callable[[], None],
+        repair: Callable[[], None],
     ):
-        self._log = log
+        self._records = records
         self._store = store
         self._publisher = publisher
-        self._mend = mend
+        self._repair = repair
         self._published: set[tuple[str, bytes]] | None = None
         self._queue: WorkQueue[str, None] = WorkQueue(
             'publisher', self._work, _RETRY_SECONDS
@@ -48,95 +50,106 @@ class Publisher(Holder):
         self.failed: dict[str, str] = {}
 
     def begin(self) -> None:
-        self.tidy_soon()
+        self.reconcile_soon()
 
     @property
     def workers(self) -> Sequence[Worker]:
         return self._queue.workers
 
-    def image_changed(self, record: Record, bits: ImageInfo) -> None:
-        self.held(bits.image)
+    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
+        self.replica_changed(image_info.image)
 
-    def held(self, image: str) -> None:
-        """What is here of an image changed."""
+    def replica_changed(self, image: str) -> None:
+        """Schedule an update of an image's publication after its chunks
+        changed.
+        """
         self._queue.put(image, None)
 
-    def hurry(self) -> None:
-        """Try soon again what failed."""
+    def retry_now(self) -> None:
+        """Retry failed publications soon, without waiting for their backoff."""
         self._queue.retry_now()
 
-    def tidy_soon(self) -> None:
+    def reconcile_soon(self) -> None:
+        """Schedule a background check of all publications against the
+        metadata.
+        """
         self._queue.put('', None)
 
     @property
     def count(self) -> int:
+        """The number of (image, manifest) pairs that are published to IPFS."""
         return len(self._published or ())
 
     def _work(self, image: str, _: None) -> bool:
         if not image or self._published is None:
-            self._mend()
+            self._repair()
             self._published = self._publisher.published()
-            # Of some, the record may be long gone.
-            for each in {name for name, _ in self._published} | {image}:
-                if each:
-                    self._queue.put(each, None)
+            # Check every publication, as its record may have been deleted long
+            # ago.
+            for image_id in {name for name, _ in self._published} | {image}:
+                if image_id:
+                    self._queue.put(image_id, None)
         else:
-            self._bring(image)
+            self._update(image)
         return True
 
-    def _bring(self, image: str) -> None:
-        """Bring what is offered of an image in line with its record."""
+    def _update(self, image: str) -> None:
+        """Publish or withdraw an image's manifests according to its record."""
         assert self._published is not None
-        record = self._log.get('image', image)
-        bits = None if record is None else read_image_info(record)
-        wanted = (
+        record = self._records.get('image', image)
+        image_info = None if record is None else read_image_info(record)
+        publishable = (
             set()
-            if bits is None
+            if image_info is None
             else {
                 manifest
-                for manifest in bits.manifests
-                if self._may_offer(bits, manifest)
+                for manifest in image_info.manifests
+                if self._can_publish(image_info, manifest)
             }
         )
-        if not wanted:
+        if not publishable:
             self.failed.pop(image, None)
-        for each in [
+        for obsolete in [
             manifest
             for name, manifest in self._published
-            if name == image and manifest not in wanted
+            if name == image and manifest not in publishable
         ]:
-            self._publisher.withdraw(image, each)
-            self._published.discard((image, each))
-        for manifest in sorted(wanted):
+            self._publisher.withdraw(image, obsolete)
+            self._published.discard((image, obsolete))
+        for manifest in sorted(publishable):
             if (image, manifest) not in self._published:
-                assert bits is not None
-                self._publish(bits, manifest)
+                assert image_info is not None
+                self._publish(image_info, manifest)
 
-    def _may_offer(self, bits: ImageInfo, manifest: bytes) -> bool:
+    def _can_publish(self, image_info: ImageInfo, manifest: bytes) -> bool:
         elsewhere = decisions.decide(
-            self._log, bits, _ELSEWHERE, include_prefetch=False
+            self._records, image_info, _ELSEWHERE, include_prefetch=False
         )
-        if not bits.ready or not elsewhere.allowed:
+        if not image_info.ready or not elsewhere.allowed:
             return False
-        here, total, _ = self._store.view(bits.names, manifest).chunk_counts()
-        return bool(total) and here == total
+        present, total, _ = self._store.view(
+            image_info.names, manifest
+        ).chunk_counts()
+        return bool(total) and present == total
 
-    def _publish(self, bits: ImageInfo, manifest: bytes) -> None:
+    def _publish(self, image_info: ImageInfo, manifest: bytes) -> None:
         try:
             self._publisher.publish(
-                bits.image,
+                image_info.image,
                 manifest,
-                self._store.view(bits.names, manifest),
+                self._store.view(image_info.names, manifest),
                 lambda: self._queue.stopping,
             )
         except errors.GeoError as error:
-            self.failed[bits.image] = str(error)
+            self.failed[image_info.image] = str(error)
             raise
-        self.failed.pop(bits.image, None)
+        self.failed.pop(image_info.image, None)
         if not self._queue.stopping:
             assert self._published is not None
-            self._published.add((bits.image, manifest))
+            self._published.add((image_info.image, manifest))
 
     def state(self) -> dict[str, Any]:
-        """Return what status shows."""
+        """Return the number of publications and the errors of unpublished
+        images.
+        """
         return {'published': self.count, 'unpublished': dict(self.failed)}

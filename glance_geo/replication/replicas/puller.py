@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Pulls the images that placement wants at a node: large ones one after the
-other, and small ones beside them, which mostly wait for answers."""
+"""Downloads the images that the placement policy requires on this node.
+
+Large images are pulled one at a time. Small images, whose time is mostly
+network latency, are pulled concurrently with them.
+"""
 
 import logging
 import threading
@@ -29,96 +32,101 @@ LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
 
 _RETRY_SECONDS = 5.0
-# How many images are pulled at a time, and of how many bytes one is large.
-_AT_ONCE = 4
+# Number of concurrent pulls, and the size above which an image is large.
+_CONCURRENCY = 4
 _LARGE_BYTES = 32 * 1024 * 1024
-# Of those that wait for a link, so many are tried when it is free: each finds
-# out by itself whether it is its turn.
+# Number of deferred pulls retried when a link becomes free. Each one checks
+# for itself whether it may proceed.
 _NEXT = 8
-# Whoever comes to have an image tells; this is for those who can't.
+# Maximum backoff. A node that obtains an image normally reports it, which
+# triggers a retry sooner.
 _LONGEST_SECONDS = 3600.0
 
 
-def _work(image: str) -> str:
+def _task_name(image: str) -> str:
     return f'Pull of image {image}'
 
 
-def _is_over(holding: ReplicaReport) -> bool:
-    """Say whether a node has an image, or does not get it."""
-    state = (holding.get('pull') or {}).get('state')
-    return is_complete_replica(holding) or state in (
+def _is_finished(report: ReplicaReport) -> bool:
+    """Return True if a report shows a complete replica or a failed download."""
+    state = (report.get('pull') or {}).get('state')
+    return is_complete_replica(report) or state in (
         State.FAILED,
         State.DOES_NOT_FIT,
     )
 
 
 class Puller:
-    """Pulls images into the chunk store.
+    """Downloads required images from other nodes into the local chunk store.
 
-    :param check_holders: raises BitsUnavailable if nobody can be asked for
-        an image's manifest, without asking
-    :param touched: told (image, manifest) when a pull begins and ends
-    :param lacks_room: called when an image found no room
-    :ivar has_share: says whether all is here that this site keeps of an image
-        that is spread
-    :ivar is_held_up: says of an image that is being pulled whether it waits
-        for the budget of a link
-    :ivar is_staged: says of an image whether somebody may have asked for it
-        before it is needed: of all others, nothing has to be read for that
-    :ivar ended: told of each image that does not move any more
-    :ivar attempts: how it goes with each image that is not whole
-    :ivar fitting: which images do not fit
+    :param check_sources: raises ImageDataUnavailable if no node that has the
+        image is reachable; must not use the network
+    :param touched: called with (image ID, manifest) when a pull starts or ends
+    :param on_store_full: called when an image does not fit
+    :ivar has_complete_shard: returns True if this site needs only a shard of
+        the image and has all of it
+    :ivar is_throttled: returns True if an image's pull is waiting for a link's
+        bandwidth limit
+    :ivar has_prefetch_request: returns False if an image certainly has no
+        prefetch request, which saves reading a record
+    :ivar ended: called with the image ID when its transfer stops
+    :ivar attempts: the state of each unfinished pull
+    :ivar capacity: tracks the images that do not fit
     """
 
     def __init__(
         self,
         site: str,
         node: str,
-        log: RecordReader,
+        records: RecordReader,
         fetcher: ImageFetcher,
         counts: ChunkCountCache,
-        fitting: CapacityChecker,
-        check_holders: Callable[[ImageInfo, bytes], None],
+        capacity: CapacityChecker,
+        check_sources: Callable[[ImageInfo, bytes], None],
         touched: Callable[[str, bytes], None],
-        lacks_room: Callable[[], None],
+        on_store_full: Callable[[], None],
     ):
         self._site = site
         self._node = node
-        self._log = log
+        self._records = records
         self._fetcher = fetcher
         self._counts = counts
-        self.fitting = fitting
-        self._check_holders = check_holders
+        self.capacity = capacity
+        self._check_sources = check_sources
         self._touched = touched
-        self._lacks_room = lacks_room
+        self._on_store_full = on_store_full
         self.queue: WorkQueue[str, bytes] = WorkQueue(
             'puller',
             self._pull,
             _RETRY_SECONDS,
             _LONGEST_SECONDS,
-            _AT_ONCE,
-            lambda image: image in self._large and not self.is_held_up(image),
+            _CONCURRENCY,
+            lambda image: (
+                image in self._large and not self.is_throttled(image)
+            ),
         )
-        self.is_held_up: Callable[[str], bool] = lambda image: False
-        self.has_share: Callable[[ImageInfo, bytes], bool] = (
-            lambda bits, manifest: False
+        self.is_throttled: Callable[[str], bool] = lambda image: False
+        self.has_complete_shard: Callable[[ImageInfo, bytes], bool] = (
+            lambda image_info, manifest: False
         )
-        self.is_staged: Callable[[str], bool] = lambda image: True
+        self.has_prefetch_request: Callable[[str], bool] = lambda image: True
         self.ended: Callable[[str], object] = lambda image: None
         self._large: set[str] = set()
-        # Manifest -> image, of those that are being pulled.
+        # Manifest -> image ID, for the running pulls.
         self._pulled: dict[bytes, str] = {}
-        # What another node of this site fetches first.
-        self._beside: set[str] = set()
-        # What comes when another image has come, by the same link.
-        self._later: dict[str, None] = {}
-        # Who finds a link free also finds that those who waited are due.
+        # Images that another node of this site fetches first.
+        self._fetched_by_other_node: set[str] = set()
+        # Images deferred until another image has finished on the same link.
+        self._deferred: dict[str, None] = {}
+        # Makes freeing a link and waking the deferred pulls one atomic step.
         self._turns = threading.RLock()
         self.attempts = PullAttempts(self.queue.next_retry)
 
     @property
     def queued(self) -> int:
-        """How many images wait for their first turn."""
+        """The number of queued images whose download has not been attempted
+        yet.
+        """
         return max(0, len(self.queue) - len(self.attempts.states()))
 
     @property
@@ -126,94 +134,108 @@ class Puller:
         """The manifests of the images that are being pulled."""
         return list(self._pulled)
 
-    # -- what is wanted ---------------------------------------------------
-    def wants(self, bits: ImageInfo) -> bool:
-        """Say whether placement wants an image at this site."""
-        return bits.ready and self._decision(bits).required
+    # -- required images --------------------------------------------------
+    def is_required(self, image_info: ImageInfo) -> bool:
+        """Return True if the image has data and placement requires it at this
+        site.
+        """
+        return image_info.ready and self._decision(image_info).required
 
-    def _decision(self, bits: ImageInfo) -> Decision:
+    def _decision(self, image_info: ImageInfo) -> Decision:
         return decisions.decide(
-            self._log, bits, self._site, self.is_staged(bits.image)
+            self._records,
+            image_info,
+            self._site,
+            self.has_prefetch_request(image_info.image),
         )
 
-    def want(
-        self, bits: ImageInfo, manifest: bytes, is_news: bool = True
+    def enqueue(
+        self, image_info: ImageInfo, manifest: bytes, is_news: bool = True
     ) -> None:
-        """Pull an image soon; if it failed, and nothing is new, when it is
-        time for that."""
-        if (bits.size or 0) > _LARGE_BYTES:
-            self._large.add(bits.image)
+        """Queue the download of one manifest of an image.
+
+        :param is_news: False lets a failed download wait for its backoff
+        """
+        if (image_info.size or 0) > _LARGE_BYTES:
+            self._large.add(image_info.image)
         (self.queue.put if is_news else self.queue.put_if_absent)(
-            bits.image, manifest
+            image_info.image, manifest
         )
 
     def dismiss(self, image: str) -> None:
-        """An image is whole, or not wanted any more: what comes of it for
-        placement ends."""
+        """Cancel and forget the pull of an image that is complete or not
+        required.
+        """
         for manifest, pulled in list(self._pulled.items()):
             if pulled == image:
                 self._pulled.pop(manifest, None)
         self._large.discard(image)
         self.attempts.end(image)
-        self.fitting.discard(image)
-        INCIDENTS.ended(_work(image))
+        self.capacity.discard(image)
+        INCIDENTS.ended(_task_name(image))
 
-    # -- news -------------------------------------------------------------
-    def came(self, manifest: bytes) -> None:
-        """Chunks of an image came, whoever asked for them."""
+    # -- change notifications ---------------------------------------------
+    def record_progress(self, manifest: bytes) -> None:
+        """Mark a manifest's running pull as progressing, because chunks
+        arrived.
+        """
         image = self._pulled.get(manifest)
         if image is not None:
             self.attempts.record_progress(image)
 
-    def holding_changed(self, holding: ReplicaReport | None) -> None:
-        """Try an image again that nobody had, if another node has some."""
-        image = holding.get('image') if holding else None
+    def report_changed(self, report: ReplicaReport | None) -> None:
+        """Retry a failed or waiting pull when another node's report may
+        unblock it.
+        """
+        image = report.get('image') if report else None
         if (
-            holding
+            report
             and isinstance(image, str)
-            and holding.get('node') != self._node
+            and report.get('node') != self._node
             and (
-                holding.get('here')
+                report.get('here')
                 and self.attempts.has_failed(image)
-                or image in self._beside
-                and _is_over(holding)
+                or image in self._fetched_by_other_node
+                and _is_finished(report)
             )
         ):
             self.queue.retry_now(image)
 
-    def try_what_fits(self) -> None:
-        """Try images again for which there is room by now."""
-        for image in self.fitting.find_fitting():
+    def retry_fitting(self) -> None:
+        """Retry the pulls that lacked space and now fit into the store."""
+        for image in self.capacity.find_fitting():
             self.queue.retry_now(image)
 
-    def go_on_beside(self) -> None:
-        """Pull others beside those that wait for the budget of their link."""
+    def add_slots_for_throttled(self) -> None:
+        """Allow one extra concurrent pull for each pull that a link is
+        throttling.
+        """
         pulled = list(self._pulled.values())
-        self.queue.add_threads_for_blocked(sum(map(self.is_held_up, pulled)))
+        self.queue.add_threads_for_blocked(sum(map(self.is_throttled, pulled)))
 
     # -- pulls ------------------------------------------------------------
     def _pull(self, image: str, manifest: bytes) -> bool:
-        """Pull one image; False asks for another try later."""
-        record = self._log.get('image', image)
-        bits = None if record is None else read_image_info(record)
+        """Pull one image; return False to retry later."""
+        record = self._records.get('image', image)
+        image_info = None if record is None else read_image_info(record)
         if (
-            bits is None
-            or manifest not in bits.manifests
-            or not self.wants(bits)
-            or self._counts.is_complete(bits.names, manifest)
-            or self.has_share(bits, manifest)
+            image_info is None
+            or manifest not in image_info.manifests
+            or not self.is_required(image_info)
+            or self._counts.is_complete(image_info.names, manifest)
+            or self.has_complete_shard(image_info, manifest)
         ):
             self.dismiss(image)
             return True
-        self._beside.discard(image)
+        self._fetched_by_other_node.discard(image)
         self.attempts.begin(image)
         self._touched(image, manifest)
         self._pulled[manifest] = image
         try:
-            share = self._decision(bits).shard
-            came = self._bring(bits, manifest, share)
-            self._counts.count(bits.names, manifest)
-            is_wanted = manifest in self._pulled
+            shard = self._decision(image_info).shard
+            summary = self._fetch(image_info, manifest, shard)
+            self._counts.count(image_info.names, manifest)
+            is_required = manifest in self._pulled
         except Exception as error:
             self._failed(image, error)
             self._touched(image, manifest)
@@ -222,99 +244,106 @@ class Puller:
             self._pulled.pop(manifest, None)
         if self.queue.stopping:
             return False
-        if is_wanted:
+        if is_required:
             LOG.info(
-                'Image %s is %s at this node, as placement wants it: %s',
+                'Image %s is %s on this node, as the placement policy '
+                'requires: %s',
                 image,
-                'there with its share' if share else 'whole',
-                came or 'all of it was here',
+                'stored as a shard' if shard else 'whole',
+                summary or 'no download was needed',
             )
         self.dismiss(image)
         self._touched(image, manifest)
         return True
 
-    def _check_turn(self, bits: ImageInfo, manifest: bytes) -> None:
-        """Return if an image may be fetched now.
+    def _check_turn(self, image_info: ImageInfo, manifest: bytes) -> None:
+        """Raise an error unless the image may be fetched now.
 
-        :raises ComesLater: it is tried again when a link is free
-        :raises BitsUnavailable: see ``check_holders``
+        :raises FetchDeferred: the pull is retried when a link becomes free
+        :raises ImageDataUnavailable: no source is reachable
         """
         with self._turns:
             try:
-                self._check_holders(bits, manifest)
-                if first := self.queue.blocked_by(bits.image):
+                self._check_sources(image_info, manifest)
+                if first := self.queue.blocked_by(image_info.image):
                     raise errors.FetchDeferred(
-                        f'image {bits.image}: image {first} is due before it',
-                        f'image {first} comes first',
+                        f'the pull of image {image_info.image} is deferred: image '
+                        f'{first} has an earlier deadline',
+                        f'waiting for image {first}',
                     )
             except errors.FetchDeferred:
-                self._later[bits.image] = None
+                self._deferred[image_info.image] = None
                 raise
 
-    def _try_those_behind(self) -> None:
-        """A link is free again: try some of those that wait for it, and at
-        once the first one that should be here at some time."""
+    def _retry_deferred(self) -> None:
+        """Retry some deferred pulls after a link became free.
+
+        The pull with the earliest prefetch deadline is retried immediately.
+        """
         with self._turns:
             due = [
-                its for its in self.queue.priority_keys() if its in self._later
+                image_id
+                for image_id in self.queue.priority_keys()
+                if image_id in self._deferred
             ]
-            for image in list(dict.fromkeys([*due, *self._later]))[:_NEXT]:
-                del self._later[image]
+            for image in list(dict.fromkeys([*due, *self._deferred]))[:_NEXT]:
+                del self._deferred[image]
                 self.queue.retry_now(image, immediately=image in due[:1])
 
-    def _bring(
-        self, bits: ImageInfo, manifest: bytes, share: Shard | None
+    def _fetch(
+        self, image_info: ImageInfo, manifest: bytes, shard: Shard | None
     ) -> str:
-        """Fetch an image, if it fits; raises as ``ImageFetcher.pull`` does.
+        """Fetch an image if it fits. Errors of ``ImageFetcher.pull``
+        propagate.
 
-        :returns: what came, for the log
-        :raises DoesNotFit: with the figures
+        :returns: a summary of the transfer, for the log
+        :raises InsufficientSpace: the image does not fit
         """
 
         def check() -> None:
-            self.fitting.check(
-                bits, manifest, share.fraction if share else 1.0
+            self.capacity.check(
+                image_info, manifest, shard.fraction if shard else 1.0
             )
 
         check()
-        self._check_turn(bits, manifest)
+        self._check_turn(image_info, manifest)
         try:
             self._fetcher.pull(
-                bits.location_image_id,
+                image_info.location_image_id,
                 manifest,
                 lambda: self.queue.stopping or manifest not in self._pulled,
                 check,
-                keeps=share.has if share else all_chunks,
+                keeps=shard.has if shard else all_chunks,
             )
         except errors.InsufficientSpace:
             raise
         except errors.StoreFull:
-            check()  # something else took the room meanwhile
+            check()  # other data used the space in the meantime
             raise
         finally:
             with self._turns:
-                self.ended(bits.location_image_id)
-                self._try_those_behind()
+                self.ended(image_info.location_image_id)
+                self._retry_deferred()
         return self._fetcher.tracker.end(
-            bits.location_image_id, Priority.PLACEMENT
+            image_info.location_image_id, Priority.PLACEMENT
         )
 
     def _failed(self, image: str, error: Exception) -> None:
         if isinstance(error, errors.FetchedByOtherNode):
-            self._beside.add(image)
+            self._fetched_by_other_node.add(image)
             self.attempts.fail(image, State.WAITING, error)
             return
         if isinstance(error, errors.FetchDeferred):
             self.attempts.fail(image, State.WAITING, error)
             return
-        self._try_those_behind()
-        INCIDENTS.failed(_work(image), error)
+        self._retry_deferred()
+        INCIDENTS.failed(_task_name(image), error)
         state = State.FAILED
         if isinstance(error, errors.StoreFull):
             state = (
                 State.WAITING
-                if self.fitting.may_fit(image)
+                if self.capacity.may_fit(image)
                 else State.DOES_NOT_FIT
             )
-            self._lacks_room()
+            self._on_store_full()
         self.attempts.fail(image, state, error)

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Releases the bits that metadata has given up, for a collection to free.
+"""Releases image data that metadata no longer lists, for garbage collection.
 
-A round looks at the images that changed, and at a few more, the next ones each
-time: not at all that there are.
+To stay cheap, a round checks only the changed images and the next few of a
+rotating scan over all stored images.
 """
 
 import logging
@@ -23,41 +23,41 @@ from glance_geo.replication.replicas.inventory import ReplicaInventory
 
 LOG = logging.getLogger(__name__)
 
-# Images that each round looks at, though nothing was heard of them; it stops
-# earlier after so many chunks.
+# Limits on the unchanged images, and their chunks, checked in each round.
 _PATROL_IMAGES = 200
 _PATROL_CHUNKS = 100_000
 _UNCHECKED = 1000
 
 
-def is_forgotten(log: RecordReader, image: str) -> bool:
-    """Say whether all that is left of an image is the marker that it was
-    deleted: its bits may be at a node that was off, or come with a backup.
+def has_only_deletion_marker(records: RecordReader, image: str) -> bool:
+    """Return True if only a deletion marker remains of an image.
 
-    Where nothing is left, its record may come yet, and that is no evidence.
+    The data of such an image can still be on a node that was offline or
+    restored from a backup. A missing record is no evidence of a deletion,
+    because the record may still arrive.
     """
     return any(
-        isinstance(found, Record) and found.is_marker
-        for found in log.states([f'image/{image}'])
+        isinstance(record, Record) and record.is_marker
+        for record in records.states([f'image/{image}'])
     )
 
 
 class Releaser:
-    """Releases what metadata has given up.
+    """Marks local data of deleted images and removed locations as garbage.
 
-    :param trash_days: days for which bits of some deleted images stay
+    :param trash_days: days for which the data of an image in the trash is kept
     """
 
     def __init__(
         self,
-        log: RecordReader,
+        records: RecordReader,
         store: LocalChunks,
-        held: ReplicaInventory,
+        inventory: ReplicaInventory,
         trash_days: float,
     ):
-        self._log = log
+        self._records = records
         self._store = store
-        self._held = held
+        self._held = inventory
         self._trash_us = int(trash_days * 86_400 * 1_000_000)
         # Ids of images to look at in the next round.
         self._due: set[str] = set()
@@ -65,62 +65,72 @@ class Releaser:
         self._patrolled = ''
 
     def postpone(self, names: Collection[str]) -> None:
-        """Look at some ids with the next round: a record can't be read."""
+        """Check these image IDs in the next round, as a record is unreadable
+        now.
+        """
         self._due.update(names)
 
     def release(self, name: str) -> list[ImageInfo]:
-        """Release what metadata has given up of the images under an id.
+        """Release the data under an image ID that the metadata no longer
+        lists.
 
-        :returns: those images
-        :raises RecordCorrupt, RecordTooNew: what it lists is not known
+        The next garbage collection frees the space.
+
+        :returns: the images that store data under this ID
+        :raises RecordCorrupt, RecordTooNew: a record is unreadable, so nothing
+            is released
         """
-        records = self._log.images_of(name)
-        found, deleted = read_images_under_id(
-            records, time.time_ns() // 1000 - self._trash_us
+        image_records = self._records.images_of(name)
+        images, deleted = read_images_under_id(
+            image_records, time.time_ns() // 1000 - self._trash_us
         )
-        deleted |= not records and is_forgotten(self._log, name)
+        deleted |= not image_records and has_only_deletion_marker(
+            self._records, name
+        )
         if self._store.release_obsolete(
-            name, listed_locations(found), deleted
+            name, listed_locations(images), deleted
         ):
             LOG.info(
-                'Image %s %s: the next collection frees what this node '
-                'has of it',
+                'Image %s %s: the next garbage collection frees that data '
+                'on this node',
                 name,
                 'was deleted'
                 if deleted
-                else 'does not list some of its data any more',
+                else 'no longer lists some of its data',
             )
             # A concurrent change may move the image to the trash later, and a
             # restore relies on the reports of the nodes.
-            for bits in found:
-                if bits.deleted:
-                    self._held.withdraw(bits.image)
-        # These are given up by the passing of time alone.
+            for image_info in images:
+                if image_info.deleted:
+                    self._held.withdraw(image_info.image)
+        # Trash expires without any record change, so remember these images.
         if any(
-            not (bits.ready or bits.deleted)
+            not (image_info.ready or image_info.deleted)
             and read_image_info(record).deleted
-            for record, bits in zip(records, found, strict=True)
+            for record, image_info in zip(image_records, images, strict=True)
         ):
             if name not in self._in_trash:
                 LOG.info(
-                    'Image %s was deleted while it was changed: its data '
-                    'stays in the trash for now',
+                    'Image %s was deleted during a concurrent change: its '
+                    'data is kept in the trash until the retention period '
+                    'ends',
                     name,
                 )
             self._in_trash.add(name)
         else:
             self._in_trash.discard(name)
-        return found
+        return images
 
     def release_due(self, everything: bool) -> Iterator[str]:
-        """Do a round; yield each id that was looked at.
+        """Release obsolete data of the images that are due; yield each checked
+        ID.
 
-        :param everything: look at all images that are kept
+        :param everything: check all stored images
         """
         if not everything:
             self._due |= {*self._in_trash, *self._patrol()}
-        while found := self._store.take_unchecked(_UNCHECKED):
-            self._due.update(found)
+        while unchecked := self._store.take_unchecked(_UNCHECKED):
+            self._due.update(unchecked)
         yield from self._release_all(sorted(self._due))
         last = ''
         while everything and (
@@ -130,25 +140,27 @@ class Releaser:
             yield from self._release_all(names)
 
     def _release_all(self, names: Iterable[str]) -> Iterator[str]:
-        """Release what was given up under some ids; yield each that could be
-        looked at."""
+        """Release obsolete data under each ID; yield the IDs that were
+        readable.
+        """
         for name in names:
             try:
                 images = self.release(name)
             except (errors.RecordCorrupt, errors.RecordTooNew) as error:
-                # What it lists is not known: what it may list stays.
-                LOG.debug('Image %s is not checked: %s', name, error)
+                # The record may still list the data, so keep it.
+                LOG.debug(
+                    'Cannot check image %s for obsolete data: %s', name, error
+                )
                 self._due.add(name)
                 continue
             self._due.discard(name)
-            for bits in images:
-                if bits.deleted:
-                    self._held.withdraw(bits.image)
+            for image_info in images:
+                if image_info.deleted:
+                    self._held.withdraw(image_info.image)
             yield name
 
     def _patrol(self) -> list[str]:
-        """Verify some images of which nothing was heard, chunk by chunk, the
-        next ones each time; return their ids."""
+        """Recount the next few images of the rotating scan; return their IDs."""
         names: list[str] = []
         left = _PATROL_CHUNKS
         for name in self._store.images_after(self._patrolled, _PATROL_IMAGES):

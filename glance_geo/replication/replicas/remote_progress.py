@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How far an image is at this moment, at every node: what comes there is asked
-of their agents while somebody here wants to know.
+"""Collects the live transfer progress of an image from all nodes.
 
-Records tell it in steps, and to all sites: nobody would pay for more of that.
+Replica reports are replicated to every site, so they are updated only in
+coarse steps. While a user is watching an image, this module polls the agents
+that are downloading it instead.
 """
 
 import threading
@@ -19,78 +20,91 @@ from glance_geo.core.records import fields
 from glance_geo.core.transfer.stats import TransferStats
 from glance_geo.replication.cluster.membership import NODES_MAXIMUM
 from glance_geo.replication.replicas import replica_status
-from glance_geo.replication.replicas.progress import Underway
+from glance_geo.replication.replicas.progress import LocalProgress
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync.peer_sync import PeerSync
 
 CALL = '/v1/progress'
-# So long is waited for answers: what comes later is shown the next time.
+# Time to wait for responses. Later ones are shown in the next poll.
 _WAIT_SECONDS = 1.0
-_AT_ONCE = 8
-# How many sites are asked about one image, and how often: more seldom where
-# nothing comes.
-_ASKED_MAXIMUM = 64
-_MOVING_SECONDS = 1.5
-_RESTING_SECONDS = 10.0
-_SILENT_SECONDS = 60.0
-# What an image took is of interest when it has just come.
-_LATELY_SECONDS = 600
-# Of the stores of a node, each has some.
-_HOLDINGS_MAXIMUM = 8 * NODES_MAXIMUM
+_CONCURRENCY = 8
+# Maximum number of sites polled per image, and the polling intervals for
+# active, idle and unreachable sites.
+_MAX_SITES = 64
+_ACTIVE_SECONDS = 1.5
+_IDLE_SECONDS = 10.0
+_UNREACHABLE_SECONDS = 60.0
+# A finished transfer is still shown for this long.
+_RECENT_SECONDS = 600
+# Each store of a node can have several reports.
+_MAX_REPORTS = 8 * NODES_MAXIMUM
 
-Holdings = Sequence[Mapping[str, Any]]
+Reports = Sequence[Mapping[str, Any]]
 
 
-class _Said(NamedTuple):
-    """What an agent said.
+class _CachedResponse(NamedTuple):
+    """The cached progress response of one agent.
 
-    :ivar until: when to ask it again
+    :ivar until: monotonic time at which to poll the agent again
     """
 
-    holdings: Holdings
+    reports: Reports
     until: float
 
 
-class Watching:
-    """Answers how far an image is. Safe for several threads.
+class ClusterProgress:
+    """Polls other agents for the live download progress of an image.
 
-    :param underway: what is here
-    :param syncs: site -> how it answers the exchange of records
-    :param nodes: the others of this site
-    :ivar missing: says which copies an image lacks; None: none
+    Thread-safe.
+
+    :param local_progress: the progress at this node
+    :param syncs: site name -> metadata synchronization, for reachability
+    :param nodes: clients for the other nodes of this site
+    :ivar missing: returns a description of an image's missing replicas, or
+        None
     """
 
     def __init__(
         self,
         site: str,
-        log: RecordReader,
-        underway: Underway,
+        records: RecordReader,
+        local_progress: LocalProgress,
         syncs: Mapping[str, PeerSync],
         nodes: NodeClients,
     ):
         self._site = site
-        self._log = log
-        self._underway = underway
+        self._records = records
+        self._local_progress = local_progress
         self._syncs = syncs
         self._nodes = nodes
         self.missing: Callable[[str], str | None] = lambda image: None
         self._lock = threading.Lock()
-        self._said: dict[tuple[str, str], _Said] = {}
-        self._asking: set[tuple[str, str]] = set()
+        self._said: dict[tuple[str, str], _CachedResponse] = {}
+        self._in_flight: set[tuple[str, str]] = set()
         self._pool = futures.ThreadPoolExecutor(
-            _AT_ONCE, thread_name_prefix='watching'
+            _CONCURRENCY, thread_name_prefix='watching'
         )
 
     def stop(self) -> None:
+        """Cancel the queued progress requests, without waiting for running
+        ones.
+        """
         self._pool.shutdown(wait=False, cancel_futures=True)
 
-    # -- answering --------------------------------------------------------
-    def everywhere(self, asked: Mapping[str, Any]) -> dict[str, Any]:
-        """Tell a command of ``holdings`` at this moment, and which sites are
-        ``away``."""
-        image = asked['image']
-        away = {
+    # -- request handlers -------------------------------------------------
+    def collect_progress(self, request: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the live progress of an image across the cluster.
+
+        Waits for at most one second for other agents.
+
+        :param request: its ``image`` key is the image ID
+        :returns: the replica reports under ``holdings``, the unreachable sites
+            under ``away``, and a description of missing replicas under
+            ``missing``
+        """
+        image = request['image']
+        unreachable = {
             site
             for site, sync in list(self._syncs.items())
             if sync.reachable is False
@@ -98,152 +112,170 @@ class Watching:
         peers = {
             site: self._syncs[site].peer
             for site in self._fetching(image)
-            if site in self._syncs and site not in away
+            if site in self._syncs and site not in unreachable
         }
         return {
             'holdings': [
-                *self._underway.holdings(image),
-                *self._ask(
+                *self._local_progress.current_reports(image),
+                *self._poll(
                     image,
                     {
-                        **self._beside(),
-                        **dict(list(peers.items())[:_ASKED_MAXIMUM]),
+                        **self._same_site_nodes(),
+                        **dict(list(peers.items())[:_MAX_SITES]),
                     },
                     _WAIT_SECONDS,
                 ),
             ],
-            'away': sorted(away),
+            'away': sorted(unreachable),
             'missing': self.missing(image),
         }
 
-    def answer(self, caller: str, asked: Mapping[str, Any]) -> dict[str, Any]:
-        """Tell another node of ``holdings`` here; another site, of those of
-        all nodes of this one.
+    def handle_request(
+        self, caller: str, request: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        """Answer another agent's request for the live progress of an image.
 
-        :raises PeerMisbehaved: it names no image
+        :param caller: the requesting site. Another site also receives the
+            cached reports of this site's other nodes.
+        :returns: the replica reports under the key ``holdings``
+        :raises PeerMisbehaved: the request has no valid image ID
         """
-        image = asked.get('image')
+        image = request.get('image')
         if not fields.is_name(image):
-            raise errors.PeerMisbehaved('image is missing or malformed')
+            raise errors.PeerMisbehaved(
+                'invalid progress request: the field "image" is missing or '
+                'malformed'
+            )
         assert isinstance(image, str)
         return {
             'holdings': [
-                *self._underway.holdings(image),
-                # Nobody who answers waits for others: they are known by the
-                # next time.
+                *self._local_progress.current_reports(image),
+                # A handler never waits for other nodes. Their responses are
+                # cached for the next request.
                 *(
                     ()
                     if caller == self._site
-                    else self._ask(image, self._beside(), 0.0)
+                    else self._poll(image, self._same_site_nodes(), 0.0)
                 ),
             ]
         }
 
-    def _beside(self) -> dict[str, PeerClient]:
+    def _same_site_nodes(self) -> dict[str, PeerClient]:
         return {
-            str(node): its for node, its in self._nodes.same_site().items()
+            str(node): client
+            for node, client in self._nodes.same_site().items()
         }
 
     def _fetching(self, image: str) -> Iterator[str]:
-        """Yield the other sites to which some of an image may be coming, or
-        came of late, as far as they told."""
-        record = self._log.get('image', image)
+        """Yield the other sites that report a current or recent download of an
+        image.
+        """
+        record = self._records.get('image', image)
         if record is None:
             return
-        lately = time.time_ns() // 1000 - _LATELY_SECONDS * 1_000_000
-        for place in replica_status.of_image(
-            self._log,
+        recent_cutoff = time.time_ns() // 1000 - _RECENT_SECONDS * 1_000_000
+        for replica in replica_status.list_replicas(
+            self._records,
             read_image_info(record),
-            replica_status.members(self._log, self._syncs),
+            replica_status.members(self._records, self._syncs),
         ):
-            its = place.progress
-            if place.site != self._site and (
-                its.state in (*PULL_STATES, State.PARTIAL)
-                or its.state is State.COMPLETE
-                and its.source
-                and (its.since or 0) > lately
+            progress = replica.progress
+            if replica.site != self._site and (
+                progress.state in (*PULL_STATES, State.PARTIAL)
+                or progress.state is State.COMPLETE
+                and progress.source
+                and (progress.since or 0) > recent_cutoff
             ):
-                yield place.site
+                yield replica.site
 
-    # -- asking -----------------------------------------------------------
-    def _ask(
+    # -- polling ----------------------------------------------------------
+    def _poll(
         self, image: str, peers: Mapping[str, PeerClient], wait: float
-    ) -> Holdings:
-        """Return what some agents say, or said a moment ago.
+    ) -> Reports:
+        """Return the peers' replica reports for an image, from the cache if
+        fresh.
 
-        :param wait: for so many seconds at most
+        :param wait: maximum wait for responses, in seconds
         """
         keys = {(image, name): peer for name, peer in peers.items()}
         now = time.monotonic()
         with self._lock:
             self._said = {
-                key: said
-                for key, said in self._said.items()
-                if now < said.until + _SILENT_SECONDS
+                key: cached
+                for key, cached in self._said.items()
+                if now < cached.until + _UNREACHABLE_SECONDS
             }
             due = [
                 key
-                for key in keys.keys() - self._asking
+                for key in keys.keys() - self._in_flight
                 if key not in self._said or now >= self._said[key].until
             ]
-            self._asking.update(due)
+            self._in_flight.update(due)
         futures.wait(
             [self._pool.submit(self._ask_one, key, keys[key]) for key in due],
             wait,
         )
         with self._lock:
             return [
-                holding
+                report
                 for key in keys
                 if key in self._said
-                for holding in self._said[key].holdings
+                for report in self._said[key].reports
             ]
 
     def _ask_one(self, key: tuple[str, str], peer: PeerClient) -> None:
-        holdings: Holdings = ()
-        seconds = _SILENT_SECONDS
+        reports: Reports = ()
+        seconds = _UNREACHABLE_SECONDS
         try:
-            found = peer.ask(CALL, {'image': key[0]}).get('holdings')
-            holdings = _checked(found, key[0], peer.site)
+            received = peer.ask(CALL, {'image': key[0]}).get('holdings')
+            reports = _validate_reports(received, key[0], peer.site)
             seconds = (
-                _RESTING_SECONDS
-                if holdings and all(map(_rests, holdings))
-                else _MOVING_SECONDS
+                _IDLE_SECONDS
+                if reports and all(map(_is_idle, reports))
+                else _ACTIVE_SECONDS
             )
         except errors.GeoError:
             pass  # live progress is optional, and the peer may be down
         finally:
             with self._lock:
-                self._said[key] = _Said(holdings, time.monotonic() + seconds)
-                self._asking.discard(key)
+                self._said[key] = _CachedResponse(
+                    reports, time.monotonic() + seconds
+                )
+                self._in_flight.discard(key)
 
 
-def _rests(holding: Mapping[str, Any]) -> bool:
-    """Say whether nothing comes, nor is about to: it is asked of those alone
-    who want an image, or have some of it."""
-    movement = TransferStats.from_wire(holding.get('movement'))
-    state = (holding.get('pull') or {}).get('state')
-    return not (movement and movement.sources) and (
+def _is_idle(report: Mapping[str, Any]) -> bool:
+    """Return True if a report shows no active or imminent transfer.
+
+    Only nodes that require the image or have part of it are polled.
+    """
+    stats = TransferStats.from_wire(report.get('movement'))
+    state = (report.get('pull') or {}).get('state')
+    return not (stats and stats.sources) and (
         state in (State.FAILED, State.DOES_NOT_FIT)
-        or (state is None and bool(holding['here']))
+        or (state is None and bool(report['here']))
     )
 
 
-def _checked(found: object, image: str, site: str) -> Holdings:
-    """Return holdings that another site told.
+def _validate_reports(received: object, image: str, site: str) -> Reports:
+    """Validate and return the replica reports in a site's response.
 
-    :raises PeerMisbehaved: they make no sense, or are not its own
+    :raises PeerMisbehaved: they are malformed, or describe another site or
+        image
     """
     if (
-        not isinstance(found, list)
-        or len(found) > _HOLDINGS_MAXIMUM
+        not isinstance(received, list)
+        or len(received) > _MAX_REPORTS
         or not all(
-            each
-            and fields.is_value('holding', 'holding', each)
-            and (each['image'], each['site']) == (image, site)
-            and each['node'].startswith(f'{site}/')
-            for each in found
+            report
+            and fields.is_value('holding', 'holding', report)
+            and (report['image'], report['site']) == (image, site)
+            and report['node'].startswith(f'{site}/')
+            for report in received
         )
     ):
-        raise errors.PeerMisbehaved('holdings are missing or malformed')
-    return found
+        raise errors.PeerMisbehaved(
+            'invalid progress response: the replica reports are missing or '
+            'malformed'
+        )
+    return received

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where an image is, and how far (P9): as this site's records have it."""
+"""Shows which nodes have an image and how complete it is, from local records."""
 
 import dataclasses
 import itertools
@@ -18,184 +18,204 @@ from glance_geo.replication.cluster import membership
 
 
 @dataclasses.dataclass(frozen=True)
-class Place:
-    """An image at one node, in one store.
+class ReplicaStatus:
+    """The state of one image's data at one node, in one Glance store.
 
-    :ivar node: None: the store is of no single node
-    :ivar is_one_of_several: the site has other nodes
-    :ivar placement: ``required``, ``allowed`` or ``excluded`` there; ``site-local``: in
-        a store that other sites can not read
-    :ivar why: one sentence for the operator
-    :ivar holding: what the node told, if anything
-    :ivar told: when, in microseconds since 1970
+    :ivar node: None if the store does not belong to a single node
+    :ivar is_one_of_several: whether the site has other nodes
+    :ivar placement: ``required``, ``allowed`` or ``excluded`` by the placement
+        policy, or ``site-local`` for a store that other sites cannot read
+    :ivar reason: one sentence that explains the placement to operators
+    :ivar report: the node's replica report, if any
+    :ivar reported_at: time of the report, in microseconds since the Unix epoch
     """
 
     site: str
     store: str | None
     progress: Progress
     placement: str
-    why: str
+    reason: str
     node: NodeName | None = None
     is_one_of_several: bool = False
-    holding: ReplicaReport | None = None
-    told: int | None = None
+    report: ReplicaReport | None = None
+    reported_at: int | None = None
 
     @property
     def name(self) -> str:
-        """The site, or which of its nodes."""
+        """The name to display: the node if its site has several, otherwise the
+        site.
+        """
         return (self.is_one_of_several and self.node) or self.site
 
 
 def members(
-    log: RecordReader, known: Iterable[str]
+    records: RecordReader, known: Iterable[str]
 ) -> dict[str, Collection[NodeName]]:
-    """Return site -> nodes of those that take part.
+    """Return site name -> node names for all sites that are not retired.
 
-    What a site had that was retired is no more to be had.
-
-    :param known: sites that may have no record yet
+    :param known: further sites to include, which may have no record yet
     """
     nodes: dict[str, Collection[NodeName]] = {
         site: membership.nodes_of(None, site) for site in known
     }
-    records = list(log.list('site'))
-    for record in records:
+    site_records = list(records.list('site'))
+    for record in site_records:
         nodes[record.id] = membership.nodes_of(record, record.id)
-    for site in membership.retired_sites(records):
+    for site in membership.retired_sites(site_records):
         nodes.pop(site, None)
     return nodes
 
 
-def of_image(
-    log: RecordReader,
-    bits: ImageInfo,
+def list_replicas(
+    records: RecordReader,
+    image_info: ImageInfo,
     nodes: Mapping[str, Collection[NodeName]],
     live: Iterable[ReplicaReport] = (),
-) -> Iterator[Place]:
-    """Yield the places of an image, node by node.
+) -> Iterator[ReplicaStatus]:
+    """Yield the replica status of an image for each node and store.
 
-    :param nodes: site -> nodes of those that take part
-    :param live: holdings as they are at this moment, if somebody told
+    :param nodes: member site -> its nodes
+    :param live: reports just polled from agents, which override the stored
+        ones
     """
-    found, placement = _told(log, bits, nodes), Placement(log, bits)
-    for holding in sorted(live, key=lambda its: its['here']):
-        key = holding['node'], _store_of(bits, holding)
-        found[key] = holding, found.get(key, (None, None))[1]
-    own = {each.site for each in bits.site_local}
-    for each in bits.site_local:
-        if each.site in nodes:
-            yield Place(
-                each.site,
-                each.store,
-                Progress(State.COMPLETE, bits.size or 0, bits.size),
+    reports, placement = (
+        _reports_by_node(records, image_info, nodes),
+        Placement(records, image_info),
+    )
+    for report in sorted(live, key=lambda live_report: live_report['here']):
+        key = report['node'], _store_of(image_info, report)
+        reports[key] = report, reports.get(key, (None, None))[1]
+    local_store_sites = {location.site for location in image_info.site_local}
+    for location in image_info.site_local:
+        if location.site in nodes:
+            yield ReplicaStatus(
+                location.site,
+                location.store,
+                Progress(
+                    State.COMPLETE, image_info.size or 0, image_info.size
+                ),
                 'site-local',
-                f'in a store of site {each.site} alone: other sites can not '
-                f'read it there',
+                f'in a site-local store of site {location.site}, which other '
+                'sites cannot read',
             )
-    stores = sorted({each.store for each in (*bits.locations, *bits.files)})
+    stores = sorted(
+        {
+            location.store
+            for location in (*image_info.locations, *image_info.files)
+        }
+    )
     for site in sorted(nodes):
         for node, store in itertools.product(sorted(nodes[site]), stores):
-            place = _place(
-                bits,
+            replica = _build_status(
+                image_info,
                 placement.at(site, nodes),
                 site,
                 store,
-                *found.get((node, store), ()),
+                *reports.get((node, store), ()),
             )
             yield dataclasses.replace(
-                place, node=node, is_one_of_several=len(nodes[site]) > 1
+                replica, node=node, is_one_of_several=len(nodes[site]) > 1
             )
     if not stores:
-        for site in sorted(nodes.keys() - own):
-            yield _place(bits, placement.at(site, nodes), site, None)
+        for site in sorted(nodes.keys() - local_store_sites):
+            yield _build_status(
+                image_info, placement.at(site, nodes), site, None
+            )
 
 
-def _place(
-    bits: ImageInfo,
+def _build_status(
+    image_info: ImageInfo,
     decision: policy.Decision,
     site: str,
     store: str | None,
-    holding: ReplicaReport | None = None,
-    told: int | None = None,
-) -> Place:
-    # What a node told before placement wanted it there counts no more.
+    report: ReplicaReport | None = None,
+    reported_at: int | None = None,
+) -> ReplicaStatus:
+    # A reported fill is obsolete once placement requires the image there.
     fill = (
-        replica_reports.fill_mode(holding)
-        if holding and not decision.required
+        replica_reports.fill_mode(report)
+        if report and not decision.required
         else None
     )
-    return Place(
+    return ReplicaStatus(
         site,
         store,
         progress.compute_progress(
-            bits.size,
+            image_info.size,
             decision,
-            bits.ready and store is not None,
-            holding,
-            told,
+            image_info.ready and store is not None,
+            report,
+            reported_at,
         ),
         decision.verdict,
         policy.fill_reason(fill) if fill else decision.reason,
-        holding=holding,
-        told=told,
+        report=report,
+        reported_at=reported_at,
     )
 
 
-def _told(
-    log: RecordReader,
-    bits: ImageInfo,
+def _reports_by_node(
+    records: RecordReader,
+    image_info: ImageInfo,
     nodes: Mapping[str, Collection[NodeName]],
 ) -> dict[tuple[str, str | None], tuple[ReplicaReport, int | None]]:
-    """Return (node, store) -> what it told, and when."""
+    """Return (node, store) -> (replica report, time of the report)."""
     return {
-        (told.report['node'], _store_of(bits, told.report)): (
-            told.report,
-            told.at,
+        (timed.report['node'], _store_of(image_info, timed.report)): (
+            timed.report,
+            timed.at,
         )
-        for told in replicas.read_reports(
-            log, bits, itertools.chain.from_iterable(nodes.values())
+        for timed in replicas.read_reports(
+            records, image_info, itertools.chain.from_iterable(nodes.values())
         )
     }
 
 
-def _store_of(bits: ImageInfo, holding: ReplicaReport) -> str | None:
-    """Return the store whose bits of an image a holding is of."""
-    for each in bits.files:
-        if holding.get('cid') == each.cid and holding['store'] == each.store:
-            return each.store
+def _store_of(image_info: ImageInfo, report: ReplicaReport) -> str | None:
+    """Return the name of the store whose data a report describes, or None."""
+    for location in image_info.files:
+        if (
+            report.get('cid') == location.cid
+            and report['store'] == location.store
+        ):
+            return location.store
     return next(
         (
-            each.store
-            for each in bits.locations
-            if holding['manifest'] == each.manifest.hex()
+            location.store
+            for location in image_info.locations
+            if report['manifest'] == location.manifest.hex()
         ),
         None,
     )
 
 
-def complete_at(log: RecordReader) -> dict[str, frozenset[str]]:
-    """Return image -> the sites that have all of it."""
+def complete_at(records: RecordReader) -> dict[str, frozenset[str]]:
+    """Return image ID -> the sites that report a complete replica."""
     return replicas.ReplicaMap(
-        log,
-        map(read_image_info, log.list('image')),
-        log.list('holding'),
-        counts=lambda holding: True,
+        records,
+        map(read_image_info, records.list('image')),
+        records.list('holding'),
+        counts=lambda report: True,
     ).complete_sites()
 
 
 def missing_at(
-    log: RecordReader,
-    bits: ImageInfo,
-    whole: Collection[str],
+    records: RecordReader,
+    image_info: ImageInfo,
+    complete: Collection[str],
     sites: Collection[str],
-    staged: bool = True,
+    include_prefetch: bool = True,
 ) -> list[str]:
-    """Return the sites that want an image and have not all of it.
+    """Return the sites that require an image but have no complete replica.
 
-    :param sites: that take part
-    :param staged: see ``Placement``
+    :param complete: the sites that have a complete replica
+    :param sites: names of all member sites
+    :param include_prefetch: also count sites with a prefetch request as
+        requiring it
     """
-    if not bits.ready or not (bits.locations or bits.files):
+    if not image_info.ready or not (image_info.locations or image_info.files):
         return []
-    wanted = Placement(log, bits, staged).required_at(sites)
-    return sorted(wanted - set(whole))
+    required = Placement(records, image_info, include_prefetch).required_at(
+        sites
+    )
+    return sorted(required - set(complete))

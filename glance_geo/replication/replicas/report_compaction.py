@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Gathers what a node told of single images into pages, once it has settled,
-and removes here what any node has gathered.
+"""Compacts a node's finished replica reports into replica index pages.
 
-With 100,000 images at each of 500 sites, a record for each that a node holds
-would be 50 million at every site.
+With 100,000 images at each of 500 sites, one record per replica would mean 50
+million records at every site. A page lists many replicas of one node in a
+single record. Every site drops the individual reports that a page includes.
 """
 
 import collections
@@ -25,348 +25,380 @@ from glance_geo.core.replicas import report_from_page
 from glance_geo.core.topology import incarnation_site
 from glance_geo.replication.cluster import membership
 
-# A page has some kilobytes, and each time that it is written all sites get it:
-# so many images must have settled, or some for a week. With a hundred changes
-# a day at each of 500 sites, pages are then 1 kB/s to each of them.
-_MANY = 16
+# A page has several kilobytes and each write reaches all sites. So it is
+# rewritten only once this many reports have finished, or weekly. With 100
+# changes a day at each of 500 sites, each site then receives 1 kB/s.
+_MIN_REPORTS = 16
 _LONG_SECONDS = 7 * 86_400.0
 _FIRST_SECONDS = 86_400.0
-_LOOK_SECONDS = 60.0
-# Pages that are written in a row; with hundreds of images each takes 0.1 s.
-_AT_ONCE = 32
+_CHECK_SECONDS = 60.0
+# Pages written per run. A page with hundreds of images takes 0.1 s.
+_PAGES_PER_RUN = 32
 
 
-class Gatherer:
-    """Writes the pages of one node. For one thread: that which follows the
-    records.
+class ReportCompactor:
+    """Merges a node's per-image replica reports into compact index pages.
 
-    :param node: its name; '': none, what others gathered is removed here
+    A page is one record that lists the replicas of all images whose ID prefix
+    matches. Not thread-safe: only the image watcher's thread may use it.
+
+    :param node: name of this node. If empty, no pages are written, and only
+        the reports that other nodes have compacted are dropped.
     """
 
-    def __init__(self, log: SiteRecords, node: str):
-        self._log = log
-        # Owner of pages -> image -> whether what is told of it has settled.
+    def __init__(self, records: SiteRecords, node: str):
+        self._records = records
+        # Page owner -> image ID -> whether its individual report is finished.
         self._singles: dict[str, dict[str, bool]] = (
             {node: {}, f'{node}{IPFS_SUFFIX}': {}} if node else {}
         )
         self._parts: dict[str, set[str]] = {}
-        # (owner, part) whose pages may have few images by now.
+        # (owner, prefix) whose child pages may be small enough to merge.
         self._shrunk: set[tuple[str, str]] = set()
         self._has_pages: dict[str, bool] = {}
         self._look = 0.0
         self._round = time.monotonic() + _FIRST_SECONDS
 
-    # -- news -------------------------------------------------------------
-    def told(self, record: Record) -> Iterator[ReplicaReport | None]:
-        """Take note of a holding, or of a page; remove what counts no more.
+    # -- change notifications ---------------------------------------------
+    def process_record(self, record: Record) -> Iterator[ReplicaReport | None]:
+        """Process a changed replica report or index page, and yield its
+        reports.
 
-        May be repeated.
+        Individual reports that a page supersedes are dropped. Idempotent.
 
-        :returns: the holdings that are told by it
+        :returns: the reports that the record contains; None for a removed one
         """
-        if self._log.replicates:
+        if self._records.replicates:
             yield resolved_values(record).get('holding')
             return
         page = replica_index.read_page(record)
         if page is not None:
             self._has_pages[page.owner] = True
-            yield from self._gathered(page)
+            yield from self._process_page(page)
         elif not replica_index.is_page(record.id):
-            yield from self._told_singly(record)
+            yield from self._process_report(record)
 
-    def _gathered(self, page: IndexPage) -> Iterator[ReplicaReport]:
-        """Remove the single holdings that a page took in."""
-        mine = self._singles.get(page.owner, {})
-        left = self._log.drop_compacted_reports(page)
+    def _process_page(self, page: IndexPage) -> Iterator[ReplicaReport]:
+        """Drop the individual reports that a page includes; yield its new
+        entries.
+        """
+        singles = self._singles.get(page.owner, {})
+        left = self._records.drop_compacted_reports(page)
         for image in page.compacted_images:
             if image not in left:
-                mine.pop(image, None)
-            whole = page.find_any(image)
-            if whole is not None:
+                singles.pop(image, None)
+            entry = page.find_any(image)
+            if entry is not None:
                 yield report_from_page(
-                    page.owner, image, whole, {'manifest': ''}
+                    page.owner, image, entry, {'manifest': ''}
                 )
 
-    def _told_singly(self, single: Record) -> Iterator[ReplicaReport | None]:
+    def _process_report(
+        self, single: Record
+    ) -> Iterator[ReplicaReport | None]:
         owner = replica_index.owner_of(single.id)
         if owner not in self._has_pages:
-            # A page that was split is there still, as one that has ended.
+            # The root page still has a record after a split, with an empty
+            # value.
             self._has_pages[owner] = bool(
-                self._log.seen_at(
+                self._records.seen_at(
                     f'holding/{replica_index.page_id(owner, "")}'
                 )
             )
-        if self._has_pages[owner] and self._log.is_dead(single):
-            self._log.drop(single.key)
+        if self._has_pages[owner] and self._records.is_dead(single):
+            self._records.drop(single.key)
             return
-        holding = resolved_values(single).get('holding')
+        report = resolved_values(single).get('holding')
         if owner in self._singles:
             self._singles[owner][replica_index.image_of(single.id)] = (
-                report_compaction.is_finished(holding or {})
+                report_compaction.is_finished(report or {})
             )
-        yield holding
+        yield report
 
     # -- pages ------------------------------------------------------------
-    def gather(self, upto: Context) -> None:
-        """Write those pages for which it is time.
+    def compact(self, upto: Context) -> None:
+        """Write the index pages that have enough finished reports to compact.
 
-        :param upto: the writes of which this was ``told``
+        Also merges pages that have become small. Runs at most once a minute,
+        unless there is a backlog.
+
+        :param upto: version vector of the writes passed to ``process_record``
         """
         now = time.monotonic()
         if now < self._look:
             return
-        self._look = now + _LOOK_SECONDS
-        least = 1 if now >= self._round else _MANY
+        self._look = now + _CHECK_SECONDS
+        minimum = 1 if now >= self._round else _MIN_REPORTS
         if (
             not (
                 self._shrunk
                 or any(
-                    sum(its.values()) >= least
-                    for its in self._singles.values()
+                    sum(finished.values()) >= minimum
+                    for finished in self._singles.values()
                 )
             )
-            or self._log.stale_reason
-            or not membership.all_support_index_pages(self._log)
+            or self._records.stale_reason
+            or not membership.all_support_index_pages(self._records)
         ):
             return
         shrunk, self._shrunk = self._shrunk, set()
         due = (
-            (owner, part, images)
+            (owner, prefix, images)
             for owner, singles in self._singles.items()
-            for part, images in self._by_page(owner, singles).items()
-            if sum(singles[image] for image in images) >= least
+            for prefix, images in self._by_page(owner, singles).items()
+            if sum(singles[image] for image in images) >= minimum
         )
         try:
-            for owner, part in shrunk:
-                self._unite(owner, part, upto)
-            for owner, part, images in itertools.islice(due, _AT_ONCE):
-                self._take_in(owner, part, images, upto)
+            for owner, prefix in shrunk:
+                self._merge(owner, prefix, upto)
+            for owner, prefix, images in itertools.islice(due, _PAGES_PER_RUN):
+                self._compact_page(owner, prefix, images, upto)
             more = next(due, None)
         except errors.GeoError:
-            # Half a split may be written, which hides what the page takes in
-            # that is being split: it is found and done first.
+            # A split may be half written, which would hide later additions to
+            # the parent page. Reload the pages so that it is finished first.
             self._parts.clear()
             self._shrunk |= shrunk
             raise
         if more:
-            self._look = 0.0  # records are followed in between
-        elif least == 1:
+            self._look = 0.0  # continue after the watcher's next pass
+        elif minimum == 1:
             self._round = now + _LONG_SECONDS
 
     def _by_page(
         self, owner: str, images: Iterable[str]
     ) -> Mapping[str, list[str]]:
-        """Return images by the part of them that has one page; split those
-        that would get too long."""
+        """Group images by page prefix, splitting pages that would get too
+        long.
+        """
         while True:
-            found = self._by_part(self._parts_of(owner), images)
+            grouped = self._by_prefix(self._prefixes_of(owner), images)
             long = [
-                part
-                for part, its in found.items()
-                if len(its) > report_compaction.SPLIT_THRESHOLD
-                and len(part) < replica_index.DEPTH
+                prefix
+                for prefix, page_members in grouped.items()
+                if len(page_members) > report_compaction.SPLIT_THRESHOLD
+                and len(prefix) < replica_index.DEPTH
             ]
             if not long:
-                return found
-            for part in long:
-                id = replica_index.page_id(owner, part)
-                page = replica_index.read_page(self._log.get('holding', id))
-                self._parts[owner].discard(part)
+                return grouped
+            for prefix in long:
+                id = replica_index.page_id(owner, prefix)
+                page = replica_index.read_page(
+                    self._records.get('holding', id)
+                )
+                self._parts[owner].discard(prefix)
                 self._parts[owner] |= set(
                     self._split(
                         page
                         or IndexPage(
                             owner, report_compaction.encode_page({}, {})
                         ),
-                        part,
+                        prefix,
                     )
                 )
 
     @staticmethod
-    def _by_part(
-        parts: Collection[str], images: Iterable[str]
+    def _by_prefix(
+        prefixes: Collection[str], images: Iterable[str]
     ) -> Mapping[str, list[str]]:
-        found = collections.defaultdict(list)
+        grouped = collections.defaultdict(list)
         for image in images:
-            whole = replica_index.image_prefix(image)
-            found[
+            full_prefix = replica_index.image_prefix(image)
+            grouped[
                 next(
                     (
-                        whole[:digits]
-                        for digits in range(len(whole), 0, -1)
-                        if whole[:digits] in parts
+                        full_prefix[:digits]
+                        for digits in range(len(full_prefix), 0, -1)
+                        if full_prefix[:digits] in prefixes
                     ),
                     '',
                 )
             ].append(image)
-        return found
+        return grouped
 
-    def _parts_of(self, owner: str) -> set[str]:
-        """Return the parts of an owner's images that have pages."""
+    def _prefixes_of(self, owner: str) -> set[str]:
+        """Return the ID prefixes for which the owner has a page."""
         if owner not in self._parts:
-            self._parts[owner] = set(self._find_parts(owner))
+            self._parts[owner] = set(self._find_prefixes(owner))
         return self._parts[owner]
 
-    def _find_parts(self, owner: str, part: str = '') -> Iterator[str]:
-        record = self._log.get('holding', replica_index.page_id(owner, part))
+    def _find_prefixes(self, owner: str, prefix: str = '') -> Iterator[str]:
+        record = self._records.get(
+            'holding', replica_index.page_id(owner, prefix)
+        )
         page = replica_index.read_page(record)
         if page is not None:
-            # Perhaps it was about to be split when the agent ended, or had
-            # just been written in the place of smaller ones.
-            self._end_united(page, part)
-            yield from self._split_if_long(page, part)
-        elif record is not None and len(part) < replica_index.DEPTH:
+            # The agent may have stopped in the middle of a split or a merge.
+            self._clear_merged(page, prefix)
+            yield from self._split_if_long(page, prefix)
+        elif record is not None and len(prefix) < replica_index.DEPTH:
             for digit in report_compaction.DIGITS:
-                yield from self._find_parts(owner, part + digit)
+                yield from self._find_prefixes(owner, prefix + digit)
 
-    def _take_in(
-        self, owner: str, part: str, images: Collection[str], upto: Context
+    def _compact_page(
+        self, owner: str, prefix: str, images: Collection[str], upto: Context
     ) -> None:
-        """Write a page that takes in what settled of its part.
+        """Add the finished reports under a prefix to its page.
 
-        :param images: all of it that have single holdings
+        :param images: the images under the prefix that have individual reports
         """
-        mine = _own(owner, upto)
-        found = {
-            each.key: each
-            for each in self._log.states(
+        site_vector = _site_vector(owner, upto)
+        by_key = {
+            record.key: record
+            for record in self._records.states(
                 [f'holding/{report_id(image, owner)}' for image in images]
             )
         }
         for image in images:
-            if f'holding/{report_id(image, owner)}' not in found:
+            if f'holding/{report_id(image, owner)}' not in by_key:
                 del self._singles[owner][image]
-        singles = [each for each in found.values() if isinstance(each, Record)]
-        id = replica_index.page_id(owner, part)
+        singles = [
+            record for record in by_key.values() if isinstance(record, Record)
+        ]
+        id = replica_index.page_id(owner, prefix)
 
         def change(present: Record | None) -> dict[str, Any] | None:
             value = report_compaction.compact_reports(
-                replica_index.read_page(present), owner, singles, mine
+                replica_index.read_page(present), owner, singles, site_vector
             )
             fits = replica_index.is_valid_page(value)
             return {FIELD: value} if value['taken'] and fits else None
 
-        self._note(id, singles)
-        page = replica_index.read_page(self._log.update('holding', id, change))
+        self._save_page_images(id, singles)
+        page = replica_index.read_page(
+            self._records.update('holding', id, change)
+        )
         for image in set(images) - set(page.compacted_images if page else ()):
-            # Not again before it changes.
+            # Do not try this report again until it changes.
             if image in self._singles[owner]:
                 self._singles[owner][image] = False
         if page is not None:
-            self._parts[owner].discard(part)
-            self._parts[owner] |= set(self._split_if_long(page, part))
+            self._parts[owner].discard(prefix)
+            self._parts[owner] |= set(self._split_if_long(page, prefix))
 
-    def _note(self, id: str, singles: Iterable[Record]) -> None:
-        """Keep which images a page is about, before it says so: an index of
-        chunks that is made anew asks for that."""
-        noted = self._log.load_page_images(id)
+    def _save_page_images(self, id: str, singles: Iterable[Record]) -> None:
+        """Save a page's image IDs and manifests locally, before writing the
+        page.
+
+        A rebuild of the chunk index needs this list.
+        """
+        page_images = self._records.load_page_images(id)
         for single in singles:
-            holding = resolved_values(single).get('holding') or {}
-            if holding.get('manifest') and holding['total']:
-                noted[holding['image']] = bytes.fromhex(holding['manifest'])
+            report = resolved_values(single).get('holding') or {}
+            if report.get('manifest') and report['total']:
+                page_images[report['image']] = bytes.fromhex(
+                    report['manifest']
+                )
             else:
-                noted.pop(replica_index.image_of(single.id), None)
-        self._log.save_page_images(id, noted)
+                page_images.pop(replica_index.image_of(single.id), None)
+        self._records.save_page_images(id, page_images)
 
-    def _split_if_long(self, page: IndexPage, part: str) -> Iterator[str]:
-        """Split a page if it is too long; yield the parts of what there is
-        then."""
-        if part and len(page) <= report_compaction.MERGE_THRESHOLD:
-            self._shrunk.add((page.owner, part[:-1]))
+    def _split_if_long(self, page: IndexPage, prefix: str) -> Iterator[str]:
+        """Split a page if it is too long; yield the resulting prefixes."""
+        if prefix and len(page) <= report_compaction.MERGE_THRESHOLD:
+            self._shrunk.add((page.owner, prefix[:-1]))
         if (
             len(page) <= report_compaction.SPLIT_THRESHOLD
-            or len(part) == replica_index.DEPTH
+            or len(prefix) == replica_index.DEPTH
         ):
-            yield part
+            yield prefix
         else:
-            yield from self._split(page, part)
+            yield from self._split(page, prefix)
 
-    def _split(self, page: IndexPage, part: str) -> Iterator[str]:
-        """Split a page; yield the parts of what there is then.
+    def _split(self, page: IndexPage, prefix: str) -> Iterator[str]:
+        """Split a page and yield the resulting prefixes.
 
-        The smaller ones are written first, and tell the same: whoever meets
-        some of them, or all, is told what is so.
+        The child pages are written first and have the same content, so readers
+        get correct results at every step.
         """
-        id = replica_index.page_id(page.owner, part)
-        noted = self._log.load_page_images(id)
-        for its, value in report_compaction.split_page(page, part).items():
-            smaller = replica_index.page_id(page.owner, its)
-            self._log.save_page_images(
-                smaller,
+        id = replica_index.page_id(page.owner, prefix)
+        page_images = self._records.load_page_images(id)
+        for child_prefix, value in report_compaction.split_page(
+            page, prefix
+        ).items():
+            child_id = replica_index.page_id(page.owner, child_prefix)
+            self._records.save_page_images(
+                child_id,
                 {
                     image: manifest
-                    for image, manifest in noted.items()
-                    if replica_index.image_prefix(image).startswith(its)
+                    for image, manifest in page_images.items()
+                    if replica_index.image_prefix(image).startswith(
+                        child_prefix
+                    )
                 },
             )
-            self._write(smaller, value)
-            yield from self._split_if_long(IndexPage(page.owner, value), its)
+            self._write(child_id, value)
+            yield from self._split_if_long(
+                IndexPage(page.owner, value), child_prefix
+            )
         self._write(id, None)
-        self._log.save_page_images(id, {})
+        self._records.save_page_images(id, {})
 
-    def _smaller(self, owner: str, part: str) -> list[Record]:
-        """Return the records of the pages that a part's is split into."""
+    def _child_pages(self, owner: str, prefix: str) -> list[Record]:
+        """Return the records of the child pages of a prefix."""
         ids = [
-            replica_index.page_id(owner, part + digit)
+            replica_index.page_id(owner, prefix + digit)
             for digit in report_compaction.DIGITS
         ]
-        found = self._log.states([f'holding/{id}' for id in ids])
-        return [each for each in found if isinstance(each, Record)]
+        states = self._records.states([f'holding/{id}' for id in ids])
+        return [record for record in states if isinstance(record, Record)]
 
-    def _unite(self, owner: str, part: str, upto: Context) -> None:
-        """Write one page instead of the sixteen that a part was split into, if
-        few images are left in them."""
-        parts = {part + digit for digit in report_compaction.DIGITS}
-        if not parts <= self._parts_of(owner):
+    def _merge(self, owner: str, prefix: str, upto: Context) -> None:
+        """Merge the 16 child pages of a prefix into one, if few images remain."""
+        prefixes = {prefix + digit for digit in report_compaction.DIGITS}
+        if not prefixes <= self._prefixes_of(owner):
             return
-        smaller = self._smaller(owner, part)
+        children = self._child_pages(owner, prefix)
         if report_compaction.MERGE_THRESHOLD < sum(
-            len(page) for page in map(replica_index.read_page, smaller) if page
+            len(page)
+            for page in map(replica_index.read_page, children)
+            if page
         ):
             return
-        mine = _own(owner, upto)
+        site_vector = _site_vector(owner, upto)
         if not all(
-            includes(mine, replica_index.owner_writes(each, owner))
-            for each in smaller
+            includes(site_vector, replica_index.owner_writes(child, owner))
+            for child in children
         ):
-            self._shrunk.add((owner, part))  # once that was followed
+            # retry after the watcher catches up
+            self._shrunk.add((owner, prefix))
             return
         value = report_compaction.merge_pages(
-            smaller,
+            children,
             owner,
             (
                 image
                 for image in self._singles[owner]
-                if replica_index.image_prefix(image).startswith(part)
+                if replica_index.image_prefix(image).startswith(prefix)
             ),
-            mine,
+            site_vector,
         )
-        id = replica_index.page_id(owner, part)
-        noted: dict[str, bytes] = {}
-        for each in smaller:
-            noted |= self._log.load_page_images(each.id)
-        self._log.save_page_images(id, noted)
+        id = replica_index.page_id(owner, prefix)
+        page_images: dict[str, bytes] = {}
+        for child in children:
+            page_images |= self._records.load_page_images(child.id)
+        self._records.save_page_images(id, page_images)
         self._write(id, value)
         page = IndexPage(owner, value)
-        self._end_united(page, part)
-        self._parts[owner] -= parts
-        self._parts[owner] |= set(self._split_if_long(page, part))
+        self._clear_merged(page, prefix)
+        self._parts[owner] -= prefixes
+        self._parts[owner] |= set(self._split_if_long(page, prefix))
 
-    def _end_united(self, page: IndexPage, part: str) -> None:
-        """End the smaller pages that one was written in the place of."""
-        for each in self._smaller(page.owner, part):
+    def _clear_merged(self, page: IndexPage, prefix: str) -> None:
+        """Clear the child pages that a merged page has replaced."""
+        for child in self._child_pages(page.owner, prefix):
             if replica_index.read_page(
-                each
-            ) is not None and page.includes_page(each):
-                self._write(each.id, None)
-                self._log.save_page_images(each.id, {})
+                child
+            ) is not None and page.includes_page(child):
+                self._write(child.id, None)
+                self._records.save_page_images(child.id, {})
 
     def _write(self, id: str, value: Mapping[str, Any] | None) -> None:
-        self._log.update('holding', id, lambda present: {FIELD: value})
+        self._records.update('holding', id, lambda present: {FIELD: value})
 
 
-def _own(owner: str, upto: Context) -> Context:
-    """Return those of some writes that are of an owner's site."""
+def _site_vector(owner: str, upto: Context) -> Context:
+    """Return the entries of a version vector that belong to the owner's site."""
     site = replica_index.site_of(owner)
     return Vector(
         {

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes what a node holds, for every site to know: not more often than that
-is worth, since each change goes to all of them."""
+"""Writes a node's replica reports to the record store, with a rate limit.
+
+Every report is replicated to all sites, so minor changes are deferred.
+"""
 
 import time
 from collections.abc import Mapping
@@ -16,162 +18,176 @@ from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.replicas.chunk_counts import EventRateLimiter
 
-# How transfers are getting on: with 500 sites that all fetch, each hears of 16
-# changes a second.
+# Rate limit for transfer updates. If 500 sites all download at once, each
+# receives 16 changes per second.
 _BURST = 30
 _SECONDS = 30.0
-# What steps of a transfer leave of that to what becomes of others.
-_KEPT = {ReportUrgency.PROGRESS: 10, ReportUrgency.STATE_CHANGE: 0}
-# Each step is an exchange at every site, and takes the processors and links
-# that a crowd needs for the image. Who watches a transfer asks its agent; so a
-# step is told now and then, and when the transfer rests.
+# Tokens that progress updates must leave for state changes.
+_RESERVED_TOKENS = {ReportUrgency.PROGRESS: 10, ReportUrgency.STATE_CHANGE: 0}
+# Each progress update causes an RPC at every site, using CPU and bandwidth
+# that the image transfer needs. Live progress is polled from the agent, so
+# updates are written only at intervals and when a transfer pauses.
 _STEP_SECONDS = 30.0
 _REST_SECONDS = 3.0
-_BITS = ('manifest', 'cid', 'store')
+_DATA_ID_FIELDS = ('manifest', 'cid', 'store')
 
 
-class _Untold(NamedTuple):
-    """A holding that waits for its turn.
+class _DeferredReport(NamedTuple):
+    """A replica report that the rate limit has deferred.
 
-    :ivar since: when it became so, by the monotonic clock
+    :ivar since: monotonic time at which the report last changed
     """
 
-    worth: ReportUrgency
-    holding: dict[str, Any]
+    urgency: ReportUrgency
+    report: dict[str, Any]
     since: float
 
 
-class Telling:
-    """Writes a node's holdings in one store. Safe for several threads.
+class ReplicaReporter:
+    """Publishes one node's replica reports for one store. Thread-safe.
 
-    :param suffix: ends the ids of their records
+    A replica report tells all sites how much of an image a node stores.
+
+    :param suffix: appended to the record IDs to distinguish stores
     """
 
-    def __init__(self, log: RecordWriter, node: str, suffix: str = ''):
-        self._log = log
+    def __init__(self, records: RecordWriter, node: str, suffix: str = ''):
+        self._records = records
         self._owner = f'{node}{suffix}'
         self._budget = EventRateLimiter(_BURST, _SECONDS)
-        self._untold: dict[str, _Untold] = {}
-        # Image -> when its next step may be told.
+        self._untold: dict[str, _DeferredReport] = {}
+        # Image ID -> earliest time for its next progress update.
         self._next_step: dict[str, float] = {}
 
     def _id(self, image: str) -> str:
         return report_id(image, self._owner)
 
-    def tell(self, holding: dict[str, Any]) -> None:
-        """Write a holding, if others should know of what changed: now, or when
-        less was told of late."""
-        image = holding['image']
+    def publish(self, report: dict[str, Any]) -> None:
+        """Write a replica report to the record store, if it changed
+        significantly.
+
+        Progress updates and state changes are rate-limited. A deferred report
+        is written by a later ``flush``.
+        """
+        image = report['image']
         before, since = self._untold.pop(image, None), time.monotonic()
-        if before is not None and before.holding == holding:
+        if before is not None and before.report == report:
             since = before.since
-        its = {name: holding[name] for name in _BITS if name in holding}
+        data_id = {
+            name: report[name] for name in _DATA_ID_FIELDS if name in report
+        }
 
         def change(present: Record | None) -> dict[str, Any] | None:
-            told = self._told(image, present, its)
+            published = self._published_report(image, present, data_id)
             if (
-                told
-                and told.get('settled')
-                and replica_reports.is_complete_replica(holding)
-                and its.items() <= told.items()
+                published
+                and published.get('settled')
+                and replica_reports.is_complete_replica(report)
+                and data_id.items() <= published.items()
             ):
                 return None
-            new = _with_source(holding, told)
-            worth = replica_reports.change_urgency(told, new)
-            if worth is ReportUrgency.NOTHING:
+            new = _with_source(report, published)
+            urgency = replica_reports.change_urgency(published, new)
+            if urgency is ReportUrgency.NOTHING:
                 return None
-            if worth in _KEPT and not self._takes_turn(image, worth, since):
-                self._untold[image] = _Untold(worth, holding, since)
+            if urgency in _RESERVED_TOKENS and not self._takes_turn(
+                image, urgency, since
+            ):
+                self._untold[image] = _DeferredReport(urgency, report, since)
                 return None
             return {'holding': new}
 
-        self._log.update('holding', self._id(image), change)
+        self._records.update('holding', self._id(image), change)
 
     def _takes_turn(
-        self, image: str, worth: ReportUrgency, since: float
+        self, image: str, urgency: ReportUrgency, since: float
     ) -> bool:
-        """Say whether a change may be told now; then it counts as told."""
-        if worth is not ReportUrgency.PROGRESS:
-            return self._budget.take(_KEPT[worth])
+        """Return True, and consume a token, if a change may be written now."""
+        if urgency is not ReportUrgency.PROGRESS:
+            return self._budget.take(_RESERVED_TOKENS[urgency])
         now = time.monotonic()
         if now < min(self._next_step.get(image, now), since + _REST_SECONDS):
             return False
-        if not self._budget.take(_KEPT[worth]):
+        if not self._budget.take(_RESERVED_TOKENS[urgency]):
             return False
         self._next_step = {
             **{
-                its: at
-                for its, at in list(self._next_step.items())
+                image_id: at
+                for image_id, at in list(self._next_step.items())
                 if at > now
             },
             image: now + _STEP_SECONDS,
         }
         return True
 
-    def _told(
-        self, image: str, present: Record | None, its: Mapping[str, str]
+    def _published_report(
+        self, image: str, present: Record | None, data_id: Mapping[str, str]
     ) -> Mapping[str, Any] | None:
-        """Return what is told of an image: singly, or in a page.
+        """Return an image's published report, from its own record or an index
+        page.
 
-        :param present: the record that tells of it alone, if there is one
-        :param its: the names of the bits that are meant; none: any
+        :param present: the image's individual report record, if any
+        :param data_id: fields that identify the image data; empty matches any
         """
-        page = replicas.read_page(self._log, image, self._owner)
+        page = replicas.read_page(self._records, image, self._owner)
         if page is None or (present and not page.includes_report(present)):
             return resolved_values(present).get('holding') if present else None
-        if its:
-            whole = page.find(image, replica_index.data_id_of(its))
-            if whole is not None:
+        if data_id:
+            entry = page.find(image, replica_index.data_id_of(data_id))
+            if entry is not None:
                 return replicas.report_from_page(
-                    self._owner, image, whole, its
+                    self._owner, image, entry, data_id
                 )
-        whole = page.find_any(image)
+        entry = page.find_any(image)
         return (
             None
-            if whole is None
-            else replicas.report_from_page(self._owner, image, whole, {})
+            if entry is None
+            else replicas.report_from_page(self._owner, image, entry, {})
         )
 
-    def tell_on(self) -> None:
-        """Write what was not told so soon."""
-        for worth, holding, _ in list(self._untold.values()):
-            if self._budget.has_token(_KEPT[worth]):
-                self.tell(holding)
+    def flush(self) -> None:
+        """Write the deferred replica reports that the rate limit now allows."""
+        for urgency, report, _ in list(self._untold.values()):
+            if self._budget.has_token(_RESERVED_TOKENS[urgency]):
+                self.publish(report)
 
-    def end(self, image: str, manifest: bytes | None = None) -> bool:
-        """Write that an image is not here, if it is written that it is.
+    def withdraw(self, image: str, manifest: bytes | None = None) -> bool:
+        """Report that this node no longer has a replica that it reported
+        earlier.
 
-        :param manifest: only if this is what is said to be here
-        :returns: whether it was
+        :param manifest: withdraw the report only if it is for this manifest
+        :returns: True if there was a report to withdraw
         """
         self._untold.pop(image, None)
-        its = {} if manifest is None else {'manifest': manifest.hex()}
+        data_id = {} if manifest is None else {'manifest': manifest.hex()}
 
         def change(present: Record | None) -> dict[str, Any] | None:
-            told = self._told(image, present, its)
-            if not told or replica_reports.is_empty(told):
+            published = self._published_report(image, present, data_id)
+            if not published or replica_reports.is_empty(published):
                 return None
-            if manifest is not None and told['manifest'] != manifest.hex():
+            if (
+                manifest is not None
+                and published['manifest'] != manifest.hex()
+            ):
                 return None
-            return {'holding': replica_reports.as_removed(told)}
+            return {'holding': replica_reports.as_removed(published)}
 
-        if change(self._log.get('holding', self._id(image))) is None:
+        if change(self._records.get('holding', self._id(image))) is None:
             return False
-        self._log.update('holding', self._id(image), change)
+        self._records.update('holding', self._id(image), change)
         return True
 
 
 def _with_source(
-    holding: dict[str, Any], told: Mapping[str, Any] | None
+    report: dict[str, Any], published: Mapping[str, Any] | None
 ) -> dict[str, Any]:
-    """Keep who gave an image: an agent that was started again does not
-    remember it."""
+    """Copy the source site from the published report, as a restart forgets it."""
     if (
-        told
-        and 'source' in told
-        and 'source' not in holding
-        and holding['here']
-        and told['manifest'] == holding['manifest']
+        published
+        and 'source' in published
+        and 'source' not in report
+        and report['here']
+        and published['manifest'] == report['manifest']
     ):
-        return {**holding, 'source': told['source']}
-    return holding
+        return {**report, 'source': published['source']}
+    return report

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Has the chunk store of a node read and verified, at a set rate."""
+"""Reads and verifies a node's chunk store in the background, at a set rate."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -8,17 +8,17 @@ from glance_geo.core import units
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.replication.runtime.worker import Worker
 
-# So much is read at a time, or what the rate allows in a second.
-_AT_ONCE = 4 * 1024 * 1024
+# Maximum bytes per step. A step never exceeds one second's worth of the rate.
+_STEP_BYTES = 4 * 1024 * 1024
 _FIRST_SECONDS = 10.0
 _IDLE_SECONDS = 600.0
 
 
-class Scrubber:
-    """Reads a store for as long as the agent runs.
+class BackgroundScrubber:
+    """Verifies the chunk store in the background, to detect damaged chunks.
 
-    :param rate: bytes a second; 0: nothing is read
-    :param damaged: called when something is; what should be here comes again
+    :param rate: bytes per second to read; 0 disables scrubbing
+    :param damaged: called when damage is found, to trigger a repair
     """
 
     def __init__(
@@ -32,14 +32,14 @@ class Scrubber:
 
     @property
     def workers(self) -> Sequence[Worker]:
-        """What does it, if anything is read."""
+        """The background scrub worker, or no worker if scrubbing is disabled."""
         return [self._worker] if self._rate else []
 
     def _run(self) -> float:
-        # Begins a round, if it is time for that.
+        # Starts a new pass if one is due.
         before = self._store.scrub(0)
-        most = max(1, int(min(_AT_ONCE, self._rate)))
-        self._done = done = self._store.scrub(most)
+        max_bytes = max(1, int(min(_STEP_BYTES, self._rate)))
+        self._done = done = self._store.scrub(max_bytes)
         if done.damaged > before.damaged:
             self._damaged()
         if done.is_over:
@@ -47,8 +47,7 @@ class Scrubber:
         return float((done.bytes - before.bytes) / self._rate)
 
     def status(self) -> dict[str, Any] | None:
-        """Return how far it is; None: nothing was read since the agent
-        began."""
+        """Return the progress of the scrub pass, or None if none has run yet."""
         done = self._done
         return done and {
             'read_bytes': done.bytes,

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The image bits that a node keeps, for its glance-api and for other nodes."""
+"""Assembles the agent's components that store, place and serve image data."""
 
 import contextlib
 import dataclasses
@@ -29,11 +29,11 @@ from glance_geo.replication.replicas.deletions import InterruptedDeletions
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.replication.replicas.materializer import Materializer
-from glance_geo.replication.replicas.node_files import NodeFiles
-from glance_geo.replication.replicas.progress import Underway
-from glance_geo.replication.replicas.remote_progress import Watching
-from glance_geo.replication.replicas.report_compaction import Gatherer
-from glance_geo.replication.replicas.watcher import ImageFollower
+from glance_geo.replication.replicas.node_files import NodeFileCleaner
+from glance_geo.replication.replicas.progress import LocalProgress
+from glance_geo.replication.replicas.remote_progress import ClusterProgress
+from glance_geo.replication.replicas.report_compaction import ReportCompactor
+from glance_geo.replication.replicas.watcher import ImageWatcher
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.sync.service import MetadataSyncService
 from glance_geo.replication.transfer.pass_through import PassThroughReader
@@ -41,18 +41,18 @@ from glance_geo.replication.transfer.read_stats import ReadStats
 from glance_geo.replication.transfer.service import TransferService
 
 
-class Storage:
-    """Keeps what placement wants at a node, and brings what is read there.
+class ReplicaService:
+    """Manages a node's image data: replication, placement, eviction and reads.
 
-    :param free: frees what Glance's other stores have of deleted images
-    :ivar chunks: what the chunk store holds
-    :ivar allower: has placement followed that was too much before
-    :ivar decider: chooses sites for images that ask for copies
-    :ivar materializer: fills this site's own stores
-    :ivar stager: knows which images should be here at some time
-    :ivar copies: watches whether there are as many as there should be
-    :ivar follower: shows all that changes to those who hold images
-    :ivar departure: hands all on before the site leaves
+    :param free: deletes an image's data from one of Glance's other stores
+    :ivar chunks: manages the replicas in the chunk store
+    :ivar quota: approves placements that exceeded a replica quota earlier
+    :ivar placement: chooses the sites that store each image
+    :ivar materializer: copies images into site-local Glance stores
+    :ivar prefetch: tracks prefetch deadlines
+    :ivar health: detects under-replicated images
+    :ivar watcher: notifies the other components of changed records
+    :ivar drain: hands off all images before the site is switched off
     """
 
     def __init__(
@@ -60,39 +60,41 @@ class Storage:
         contacts: PeerDirectory,
         exchange: MetadataSyncService,
         transfers: TransferService,
-        log: SiteRecords,
+        records: SiteRecords,
         store: LocalChunks,
-        rules: ReplicaSettings,
-        swarm: IPFSBackend,
-        free: site_local_stores.Free,
+        settings: ReplicaSettings,
+        ipfs: IPFSBackend,
+        free: site_local_stores.DeleteLocation,
     ):
         self._store = store
-        self.swarm = swarm
+        self.ipfs = ipfs
         site, node = contacts.site, contacts.node
         fetcher, traffic = transfers.fetcher, transfers.traffic
-        self.evictor = Evictor(site, log, store, transfers.lease_grantors)
+        self.evictor = Evictor(site, records, store, transfers.lease_grantors)
         self.chunks = ChunkBackend(
             site,
             node,
-            log,
+            records,
             store,
             fetcher,
             self.evictor,
-            rules,
-            swarm,
+            settings,
+            ipfs,
             transfers.check_sources,
         )
         self.chunks.inventory.is_on_other_node = (
-            transfers.source_finder.is_beside
+            transfers.source_finder.is_on_other_node
         )
         self.chunks.filler.is_filled_by_other_node = (
-            transfers.source_finder.comes_beside
+            transfers.source_finder.is_filled_by_other_node
         )
-        self.chunks.puller.is_held_up = traffic.incoming.is_throttled
+        self.chunks.puller.is_throttled = traffic.incoming.is_throttled
         self.chunks.puller.ended = traffic.incoming.end_replica_download
-        traffic.incoming.on_throttled = self.chunks.puller.go_on_beside
+        traffic.incoming.on_throttled = (
+            self.chunks.puller.add_slots_for_throttled
+        )
         traffic.on_resumed = self.chunks.retry_now
-        self.passer = PassThroughReader(
+        self.pass_through = PassThroughReader(
             store,
             fetcher.ensure,
             transfers.sources.permit,
@@ -100,8 +102,8 @@ class Storage:
             self.chunks.inventory.mark_changed,
         )
         self.reads = ReadStats()
-        self.own_stores = site_local_stores.OwnStores(
-            site, log, free, rules.trash_days
+        self.site_local_stores = site_local_stores.SiteLocalStoreCleaner(
+            site, records, free, settings.trash_days
         )
         coordinator = Coordinator(
             site,
@@ -110,50 +112,52 @@ class Storage:
             contacts.heartbeat.is_leader,
             exchange.written,
         )
-        self.decider = PlacementController(coordinator)
-        exchange.distances.is_planned = self.decider.is_needed
-        self.copies = ReplicaHealthMonitor(
+        self.placement = PlacementController(coordinator)
+        exchange.distances.is_planned = self.placement.is_needed
+        self.health = ReplicaHealthMonitor(
             coordinator,
             exchange.dead_sites,
-            self.decider.set_dead_sites,
-            self.decider.exclude_site,
+            self.placement.set_dead_sites,
+            self.placement.exclude_site,
         )
-        self.allower = QuotaController(coordinator)
-        self.stager = PrefetchScheduler(coordinator)
-        self.materializer = Materializer(coordinator, self.chunks.puller.wants)
+        self.quota = QuotaController(coordinator)
+        self.prefetch = PrefetchScheduler(coordinator)
+        self.materializer = Materializer(
+            coordinator, self.chunks.puller.is_required
+        )
         contacts.publisher.free = lambda: store.capacity().free_for_replicas
-        self.chunks.puller.queue.priority_keys = self.stager.deadlines
-        self.chunks.puller.is_staged = self.stager.has_request
-        self.events = Events(exchange.syncs, lambda: self.follower.has_begun)
-        self.follower: ImageFollower = ImageFollower(
-            log,
+        self.chunks.puller.queue.priority_keys = self.prefetch.deadlines
+        self.chunks.puller.has_prefetch_request = self.prefetch.has_request
+        self.events = Events(exchange.syncs, lambda: self.watcher.has_begun)
+        self.watcher: ImageWatcher = ImageWatcher(
+            records,
             [
-                InterruptedDeletions(log),
-                self.own_stores,
-                NodeFiles(rules.glance_directories, log),
+                InterruptedDeletions(records),
+                self.site_local_stores,
+                NodeFileCleaner(settings.glance_directories, records),
                 self.chunks,
-                *swarm.controllers,
+                *ipfs.controllers,
                 self.materializer,
-                self.decider,
-                self.allower,
-                self.stager,
-                self.copies,
+                self.placement,
+                self.quota,
+                self.prefetch,
+                self.health,
                 OrphanedPlacementCleaner(coordinator),
                 self.events,
             ],
-            Gatherer(log, node),
+            ReportCompactor(records, node),
         )
-        self.underway = Underway(
-            site, log, self.chunks, swarm, traffic.tracker
+        self.local_progress = LocalProgress(
+            site, records, self.chunks, ipfs, traffic.tracker
         )
-        self.underway.first = self.stager.deadlines
-        self.watching = Watching(
-            site, log, self.underway, exchange.syncs, contacts.nodes
+        self.local_progress.deadlines = self.prefetch.deadlines
+        self.cluster_progress = ClusterProgress(
+            site, records, self.local_progress, exchange.syncs, contacts.nodes
         )
-        self.watching.missing = self.copies.describe_missing
-        self.departure = DrainController(
+        self.cluster_progress.missing = self.health.describe_missing
+        self.drain = DrainController(
             site,
-            log,
+            records,
             store,
             exchange.syncs,
             contacts.nodes,
@@ -163,13 +167,17 @@ class Storage:
         )
 
     def start(self) -> None:
-        self.swarm.start()
-        self.follower.start()
+        """Start the IPFS probes, the image watcher and its controllers'
+        workers.
+        """
+        self.ipfs.start()
+        self.watcher.start()
 
     def stop(self) -> None:
-        self.departure.worker.stop()
-        self.follower.stop()
-        self.swarm.stop()
+        """Stop the drain, replication, IPFS and verification workers."""
+        self.drain.worker.stop()
+        self.watcher.stop()
+        self.ipfs.stop()
         self.evictor.stop()
 
     def ensure(
@@ -181,36 +189,39 @@ class Storage:
         priority: Priority = Priority.READ,
         reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
-        """Bring chunks for this node's glance-api; see ``ChunkSource``."""
-        # Who only tells where he reads waits for nothing.
+        """Fetch missing chunks of an image for this node's glance-api.
+
+        Implements ``ChunkSource.ensure``, which describes the parameters. The
+        read is also recorded for statistics and background fills.
+        """
+        # A request without chunk names only reports the read position.
         with (
             self.chunks.filler.track_read(image_id, manifest, priority),
             self.reads.waiting(priority)
             if names
             else contextlib.nullcontext(),
         ):
-            return self.passer.ensure(
+            return self.pass_through.ensure(
                 image_id, manifest, names, use_store, priority, reading
             )
 
-    # -- telling ----------------------------------------------------------
+    # -- status -----------------------------------------------------------
     @property
     def workers(self) -> Sequence[Worker]:
-        return [
-            *self.follower.workers,
-            *self.swarm.workers,
-            self.departure.worker,
-        ]
+        """All background workers of the service, for status reporting."""
+        return [*self.watcher.workers, *self.ipfs.workers, self.drain.worker]
 
     def status(self) -> dict[str, Any]:
-        """Return what ``glance-geo status`` shows of it."""
+        """Return the agent status of downloads, replicas, drain, store and
+        IPFS.
+        """
         return {
-            **self.underway.status(),
-            'under_replicated': self.copies.status(),
-            'drain': self.departure.status(),
-            'not_freed': dict(self.own_stores.failed),
+            **self.local_progress.status(),
+            'under_replicated': self.health.status(),
+            'drain': self.drain.status(),
+            'not_freed': dict(self.site_local_stores.failed),
             'not_materialized': dict(self.materializer.failed),
-            'chunks_passed_through': self.passer.chunks_passed_through,
+            'chunks_passed_through': self.pass_through.chunks_passed_through,
             'reads': self.reads.state(),
             'store': {
                 **status.chunk_store_status(self._store),
@@ -219,5 +230,5 @@ class Storage:
                 'scrub': self.chunks.scrubber.status(),
             },
             'evicted': dataclasses.asdict(self.evictor.stats),
-            'ipfs': self.swarm.status(),
+            'ipfs': self.ipfs.status(),
         }

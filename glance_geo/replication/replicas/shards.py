@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images that are spread over sites: each of them keeps its share
-(``core.placement.shards``), and the rest when there is room.
+"""Evicts and leases the data of images that are sharded across sites.
 
-A site gives up what is not in its share once all the others promise, durably,
-to keep theirs: then each part is at as many of them as it should be. They
-promise what they have read. Who is giving something up himself promises
-nothing meanwhile; see ``eviction``.
+Each site of the replica set keeps its shard (``core.placement.shards``), and
+caches other chunks while it has space. A site evicts chunks outside its shard
+only after all other sites have granted durable leases on their shards, so
+every chunk keeps its required number of replicas. A site verifies its shard
+before it grants a lease, and grants none while it is evicting; see
+``eviction``.
 """
 
 import contextlib
@@ -28,131 +29,157 @@ from glance_geo.core.placement.shards import Shard, replicas_per_chunk
 from glance_geo.core.records import fields
 from glance_geo.replication.replicas.verifier import (
     WAIT_SECONDS,
-    Verifier,
-    result,
+    ReplicaVerifier,
+    wait_for_verification,
 )
 from glance_geo.replication.rpc.peer_client import PeerClient
 
 CALL = '/v1/share'
-"""By which a node is asked to promise that it keeps its share."""
+"""RPC path for requesting a lease on a node's shard."""
 _SITES = 256
-# Other images that have the same chunks may go.
-_STAYS_SECONDS = 3600.0
+# How long unfreeable bytes are remembered. Other images that share the chunks
+# may be removed later.
+_UNFREEABLE_SECONDS = 3600.0
 _NAME_BYTES = 32
 
 Key = tuple[str, bytes]
-"""(id under which it is kept, manifest)"""
+"""(image ID under which the data is stored, manifest)"""
 
 
-def spread(log: RecordReader, bits: ImageInfo) -> ReplicaSet | None:
-    """Return which sites keep a share of an image; None: it is not spread."""
-    return decisions.Placement(log, bits, include_prefetch=False).spread
+def read_shard_set(
+    records: RecordReader, image_info: ImageInfo
+) -> ReplicaSet | None:
+    """Return the sites across which an image is sharded, or None if it is not."""
+    return decisions.Placement(
+        records, image_info, include_prefetch=False
+    ).spread
 
 
-def _surplus(view: ChunkView, share: Shard) -> int:
-    """Return the stored bytes of what is here and not in a share."""
-    return view.chunk_counts()[2] - view.chunk_counts(share.has)[2]
+def _surplus(view: ChunkView, shard: Shard) -> int:
+    """Return the stored bytes of the local chunks outside a shard."""
+    return view.chunk_counts()[2] - view.chunk_counts(shard.has)[2]
 
 
-def check_copies(bits: ImageInfo, found: ReplicaSet) -> None:
-    """Return if as many sites keep each chunk of an image as its owner asked
-    for. Where there are few sites, or some have no room, there are fewer: then
-    who has more than his share keeps it.
+def check_replica_count(image_info: ImageInfo, shard_set: ReplicaSet) -> None:
+    """Check that a sharded image has as many replicas per chunk as requested.
 
-    :raises BitsUnavailable: there are too few
+    There can be fewer if the cluster has too few sites with free space. Sites
+    must then keep the chunks outside their shards.
+
+    :raises ImageDataUnavailable: each chunk is assigned to too few sites
     """
-    asked = (
-        policy.parse_replica_count(bits.properties.get('geo_replicas')) or 1
+    requested = (
+        policy.parse_replica_count(image_info.properties.get('geo_replicas'))
+        or 1
     )
-    named = {*policy.parse_list(bits.properties.get('geo_sites'))}
-    # Who names two sites that share an image wants one copy of each part.
-    least = replicas_per_chunk(asked, len(named)) if named else asked
-    if found.chunk_replicas < least:
+    named = {*policy.parse_list(image_info.properties.get('geo_sites'))}
+    # Sharding across two named sites means one replica of each chunk.
+    minimum = replicas_per_chunk(requested, len(named)) if named else requested
+    if shard_set.chunk_replicas < minimum:
         raise errors.ImageDataUnavailable(
-            f'each part of image {bits.image} should be at {least} sites, and '
-            f'is to be at {found.chunk_replicas}: {found.reason}'
+            f'each chunk of image {image_info.image} needs replicas at {minimum} '
+            f'sites, but is assigned to only {shard_set.each}: {shard_set.why}'
         )
 
 
-class Shares:
-    """What one node gives up, and what it promises to others. Safe for several
-    threads.
+class ShardManager:
+    """Evicts chunks outside this site's shards, and grants leases on the
+    shards.
 
-    :param order: returns the peers that may have an image's bits, best first
-    :param lock: held while something is promised, or begins to be given up
-    :ivar given_up: what the next collection frees all but this share of
+    A shard is the subset of an image's chunks that placement assigns to one
+    site. A lease is a durable commitment to keep it. Thread-safe.
+
+    :param order: returns the peers that may have an image's data, best first
+    :param lock: held while a lease is granted or an eviction starts
+    :ivar trimmed: replica -> the only shard that the next garbage collection
+        keeps of it
     """
 
     def __init__(
         self,
         site: str,
-        log: RecordReader,
+        records: RecordReader,
         store: LocalChunks,
         order: Callable[[str, bytes], Sequence[PeerClient]],
         lock: threading.Lock,
-        verifier: Verifier,
+        verifier: ReplicaVerifier,
     ):
         self._site = site
-        self._log = log
+        self._records = records
         self._store = store
         self._order = order
         self._lock = lock
         self._leaving: set[Key] = set()
         self._verifier = verifier
-        self.given_up: dict[Key, Shard] = {}
-        # What could not be freed, in stored bytes, and until when that counts.
-        self._stays: dict[Key, tuple[int, float]] = {}
+        self.trimmed: dict[Key, Shard] = {}
+        # Replica -> (stored bytes that could not be freed, expiry time).
+        self._unfreeable: dict[Key, tuple[int, float]] = {}
 
-    # -- giving up --------------------------------------------------------
-    def give_up(self, image: str) -> int:
-        """Give up what is here of an image and not in this site's share.
+    # -- eviction ---------------------------------------------------------
+    def trim_to_shard(self, image: str) -> int:
+        """Evict the local chunks of an image that are outside this site's
+        shard.
 
-        :returns: stored bytes that the next collection frees
-        :raises BitsUnavailable: not all others promise to keep theirs, or
-            they would be too few
+        :returns: stored bytes that the next garbage collection frees
+        :raises ImageDataUnavailable: another site did not commit to keep its
+            shard, or chunks would have too few replicas
         """
         freed = 0
-        record = self._log.get('image', image)
-        bits = None if record is None else read_image_info(record)
-        found = None if bits is None else spread(self._log, bits)
-        if bits is None or found is None or self._site not in found.sites:
+        record = self._records.get('image', image)
+        image_info = None if record is None else read_image_info(record)
+        shard_set = (
+            None
+            if image_info is None
+            else read_shard_set(self._records, image_info)
+        )
+        if (
+            image_info is None
+            or shard_set is None
+            or self._site not in shard_set.sites
+        ):
             return 0
-        share = Shard(self._site, found.sites, found.chunk_replicas)
-        for manifest in bits.manifests:
-            holder = self._store.find_image_id(bits.names, manifest)
-            view = self._store.view(bits.names, manifest)
-            surplus = _surplus(view, share)
-            stays, until = self._stays.get((holder or '', manifest), (0, 0.0))
+        shard = Shard(self._site, shard_set.sites, shard_set.chunk_replicas)
+        for manifest in image_info.manifests:
+            stored_id = self._store.find_image_id(image_info.names, manifest)
+            view = self._store.view(image_info.names, manifest)
+            surplus = _surplus(view, shard)
+            unfreeable, until = self._unfreeable.get(
+                (stored_id or '', manifest), (0, 0.0)
+            )
             if time.monotonic() < until:
-                surplus -= stays
-            if holder is None or surplus <= 0:
+                surplus -= unfreeable
+            if stored_id is None or surplus <= 0:
                 continue
-            check_copies(bits, found)
-            with self.giving_up((holder, manifest)):
-                self.promised(bits, manifest, found)
+            check_replica_count(image_info, shard_set)
+            with self.evicting((stored_id, manifest)):
+                self.acquire_leases(image_info, manifest, shard_set)
                 with self._lock:
-                    self.given_up[holder, manifest] = share
-                self._store.mark_partial(holder, manifest)
+                    self.trimmed[stored_id, manifest] = shard
+                self._store.mark_partial(stored_id, manifest)
             freed += surplus
         return freed
 
-    def freed(self, given_up: Mapping[Key, Shard]) -> None:
-        """Note that a collection has freed what was given up, but for what
-        other images here have, too."""
-        for (holder, manifest), share in given_up.items():
-            self._stays[holder, manifest] = (
-                _surplus(self._store.view([holder], manifest), share),
-                time.monotonic() + _STAYS_SECONDS,
+    def mark_freed(self, trimmed: Mapping[Key, Shard]) -> None:
+        """Record that garbage collection has reduced these replicas to their
+        shards.
+
+        Chunks that other local images share remain, and are not counted as
+        evictable for the next hour.
+        """
+        for (stored_id, manifest), shard in trimmed.items():
+            self._unfreeable[stored_id, manifest] = (
+                _surplus(self._store.view([stored_id], manifest), shard),
+                time.monotonic() + _UNFREEABLE_SECONDS,
             )
         with self._lock:
-            for key, share in given_up.items():
-                # Not what was given up again since: another one frees that.
-                if self.given_up.get(key) is share:
-                    del self.given_up[key]
+            for key, shard in trimmed.items():
+                # Skip a replica trimmed again since; the next run frees it.
+                if self.trimmed.get(key) is shard:
+                    del self.trimmed[key]
 
     @contextlib.contextmanager
-    def giving_up(self, key: Key) -> Iterator[None]:
-        """Promise nothing for a copy while some or all of it is given up."""
+    def evicting(self, key: Key) -> Iterator[None]:
+        """Refuse leases on a replica while the block evicts all or part of it."""
         with self._lock:
             self._leaving.add(key)
         try:
@@ -161,93 +188,109 @@ class Shares:
             with self._lock:
                 self._leaving.discard(key)
 
-    def is_going(self, key: Key) -> bool:
-        """Say whether some or all of a copy is being given up, or was and is
-        not freed yet. The caller holds the lock."""
-        return key in self._leaving or key in self.given_up
+    def is_evicting(self, key: Key) -> bool:
+        """Return True if a replica is being evicted, or trimmed but not freed
+        yet.
 
-    def promised(
-        self, bits: ImageInfo, manifest: bytes, found: ReplicaSet
-    ) -> list[str]:
-        """Have all other sites promise to keep their shares; return their
-        names.
-
-        :raises BitsUnavailable: one does not
+        The caller must hold the lock.
         """
-        others = [site for site in found.sites if site != self._site]
-        asked = {
-            'image': bits.image,
+        return key in self._leaving or key in self.trimmed
+
+    def acquire_leases(
+        self, image_info: ImageInfo, manifest: bytes, shard_set: ReplicaSet
+    ) -> list[str]:
+        """Ask every other site of a sharded image to commit to keeping its
+        shard.
+
+        :returns: the names of those sites
+        :raises ImageDataUnavailable: a site did not grant the lease
+        """
+        others = [site for site in shard_set.sites if site != self._site]
+        request = {
+            'image': image_info.image,
             'manifest': manifest,
-            'sites': list(found.sites),
-            'each': found.chunk_replicas,
+            'sites': list(shard_set.sites),
+            'each': shard_set.chunk_replicas,
         }
         causes: dict[str, str] = {}
-        left = set(others)
-        for peer in self._order(bits.image, manifest):
-            if peer.site not in left:
-                continue  # another node of it has promised, say
+        remaining = set(others)
+        for peer in self._order(image_info.image, manifest):
+            if peer.site not in remaining:
+                continue  # not needed, or another of its nodes granted it
             try:
-                answer = peer.ask(CALL, asked).get('kept')
+                answer = peer.ask(CALL, request).get('kept')
             except errors.GeoError as error:
                 causes[peer.site] = str(error)
                 continue
             if answer is True:
-                left.remove(peer.site)
-        if left:
-            site = min(left)
+                remaining.remove(peer.site)
+        if remaining:
+            site = min(remaining)
             raise errors.ImageDataUnavailable(
-                f'site {site} does not promise to keep its share of image '
-                f'{bits.image}: {causes.get(site, "it can not be asked")}'
+                f'site {site} did not grant a lease on its shard of image '
+                f'{image_info.image}: '
+                f'{causes.get(site, "the site cannot be reached")}'
             )
         return others
 
-    # -- promising --------------------------------------------------------
-    def answer(self, caller: str, asked: Mapping[str, Any]) -> dict[str, Any]:
-        """Promise a site to keep this one's share of an image, durably.
+    # -- granting leases --------------------------------------------------
+    def grant_lease(
+        self, caller: str, request: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        """Verify this site's shard of an image, and commit durably to keep it.
 
-        :raises PeerMisbehaved: the question is malformed
-        :raises PeerRefused: it is not here, or about to go
+        :param caller: name of the requesting site
+        :param request: ``image``, ``manifest``, the ``sites`` that share the
+            image, and the replicas per chunk in ``each``
+        :raises PeerMisbehaved: the request is malformed
+        :raises PeerRefused: the shard is incomplete, unverified or being
+            evicted
         """
-        image, manifest, sites, each = _checked(asked)
-        bits = find_by_manifest(self._log.images_of(image), manifest)
-        if bits is None:
+        image, manifest, sites, per_chunk = _parse_request(request)
+        image_info = find_by_manifest(self._records.images_of(image), manifest)
+        if image_info is None:
             raise errors.PeerRefused(
-                f'site {self._site} does not list that data'
+                f'the metadata at site {self._site} does not list the '
+                f'requested data of image {image}'
             )
-        share = Shard(self._site, sites, each)
-        reads_well = result(
-            self._verifier.begin(bits.names, manifest, share),
+        shard = Shard(self._site, sites, per_chunk)
+        is_verified = wait_for_verification(
+            self._verifier.begin(image_info.names, manifest, shard),
             time.monotonic() + WAIT_SECONDS,
         )
         with self._lock:
-            holder = self._store.find_image_id(bits.names, manifest)
-            key = holder or '', manifest
-            if self.is_going(key):
+            stored_id = self._store.find_image_id(image_info.names, manifest)
+            key = stored_id or '', manifest
+            if self.is_evicting(key):
                 raise errors.PeerRefused(
-                    f'site {self._site} is giving up some of image {image}'
+                    f'site {self._site} is evicting part of image {image}'
                 )
-            here, total, _ = self._store.view(
-                bits.names, manifest
-            ).chunk_counts(share.has)
-            if holder is None or not reads_well or not here == total > 0:
+            present, total, _ = self._store.view(
+                image_info.names, manifest
+            ).chunk_counts(shard.has)
+            if (
+                stored_id is None
+                or not is_verified
+                or not present == total > 0
+            ):
                 raise errors.PeerRefused(
-                    f'site {self._site} has not read all of its share of '
+                    f'site {self._site} has no complete, verified shard of '
                     f'image {image}'
                 )
-            self._store.lease([(holder, manifest)], caller)
+            self._store.lease([(stored_id, manifest)], caller)
         return {'kept': True}
 
 
-def _checked(
-    asked: Mapping[str, Any],
+def _parse_request(
+    request: Mapping[str, Any],
 ) -> tuple[str, bytes, tuple[str, ...], int]:
-    """Return (image, manifest, sites, copies of each part) that are asked
-    about.
+    """Return (image ID, manifest, sites, replicas per chunk) of a lease
+    request.
 
-    :raises PeerMisbehaved: malformed
+    :raises PeerMisbehaved: the request is malformed
     """
-    image, manifest = asked.get('image'), asked.get('manifest')
-    sites, each = asked.get('sites'), asked.get('each')
+    image, manifest = request.get('image'), request.get('manifest')
+    sites, per_chunk = request.get('sites'), request.get('each')
     if (
         not fields.is_name(image)
         or not isinstance(manifest, bytes)
@@ -255,9 +298,11 @@ def _checked(
         or not isinstance(sites, list)
         or len(sites) > _SITES
         or not all(map(fields.is_name, sites))
-        or type(each) is not int
-        or not 0 < each <= len(sites)
+        or type(per_chunk) is not int
+        or not 0 < per_chunk <= len(sites)
     ):
-        raise errors.PeerMisbehaved('share is missing or malformed')
+        raise errors.PeerMisbehaved(
+            'invalid shard lease request: a field is missing or malformed'
+        )
     assert isinstance(image, str)
-    return image, manifest, tuple(sites), each
+    return image, manifest, tuple(sites), per_chunk

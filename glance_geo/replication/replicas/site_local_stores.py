@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Frees what this site's own stores (``file``, ``rbd``, …) hold of images that
-another site deleted.
+"""Deletes data from site-local stores after another site deleted the image.
 
-Where an image is deleted, Glance frees what it sees; bits in a store that is
-another site's own it does not. The agent there frees them, and notes it in the
-record, whose tombstone is kept until then.
+Glance deletes only the data that it can reach, which excludes another site's
+``file`` or ``rbd`` stores. The agent at that site deletes the data and
+acknowledges it in the image record, whose tombstone is kept until then.
 """
 
 import logging
@@ -25,7 +24,7 @@ from glance_geo.core.records.resolution import (
     acknowledge_deletion,
     resolved_values,
 )
-from glance_geo.replication.replicas.watcher import Holder
+from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.work_queue import WorkQueue
 from glance_geo.replication.runtime.worker import Worker
 
@@ -34,80 +33,93 @@ INCIDENTS = logs.Incidents(LOG)
 
 _RETRY_SECONDS = 30.0
 
-Free = Callable[[str, str | None], None]
-"""Frees a location, by its URL and store; raises StoreUnusable if the bits may
-still be there."""
+DeleteLocation = Callable[[str, str | None], None]
+"""Deletes the data at (location URL, store name). Raises StoreUnusable if the
+data may still exist.
+"""
 
 
 def no_stores(url: str, store: str | None) -> None:
-    """Free nothing: the node knows no store but ours."""
-    raise errors.StoreUnusable(f'this agent knows no store {store}')
+    """Always raise StoreUnusable; the deleter for agents with no other stores."""
+    raise errors.StoreUnusable(
+        f'store {store} is not configured for this agent'
+    )
 
 
-class OwnStores(Holder):
-    """Frees what deleted images have in stores of this site alone.
+class SiteLocalStoreCleaner(ImageController):
+    """Deletes the data of deleted images from stores that only this site can
+    use.
 
-    :param trash_days: days for which bits of some deleted images stay
+    :param free: deletes the data at (location URL, store name)
+    :param trash_days: days for which the data of an image in the trash is kept
     """
 
     def __init__(
-        self, site: str, log: RecordWriter, free: Free, trash_days: float
+        self,
+        site: str,
+        records: RecordWriter,
+        free: DeleteLocation,
+        trash_days: float,
     ):
         self._site = site
-        self._log = log
+        self._records = records
         self._free = free
         self._trash_us = int(trash_days * 86_400 * 1_000_000)
         self._queue: WorkQueue[str, None] = WorkQueue(
             'local-stores', self._work, _RETRY_SECONDS
         )
         self.failed: dict[str, str] = {}
-        self._later: set[str] = set()
+        self._in_trash: set[str] = set()
 
     @property
     def workers(self) -> Sequence[Worker]:
         return self._queue.workers
 
-    def image_changed(self, record: Record, bits: ImageInfo) -> None:
+    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
         self._queue_if_due(record)
 
     def _queue_if_due(self, record: Record) -> None:
-        self._later.discard(record.id)
+        self._in_trash.discard(record.id)
         if self._due(record):
             self._queue.put(record.id, None)
 
-    def tidy(self) -> None:
-        """Look at what waits for a while to pass: some leave the trash by
-        themselves."""
-        for image in sorted(self._later):
-            record = self._log.get('image', image)
+    def check_trash(self) -> None:
+        """Recheck the images in the trash, and queue deletion of the expired
+        ones.
+        """
+        for image in sorted(self._in_trash):
+            record = self._records.get('image', image)
             if record is None:
-                self._later.discard(image)
+                self._in_trash.discard(image)
             else:
                 self._queue_if_due(record)
 
     def _due(self, record: Record) -> list[SiteLocalLocation]:
-        owed = pending_deletions(record, (self._site,))
-        if not owed:
+        pending = pending_deletions(record, (self._site,))
+        if not pending:
             return []
         since = time.time_ns() // 1000 - self._trash_us
         if read_image_info(record, since).deleted:
-            return owed
+            return pending
         if read_image_info(record).deleted:
-            self._later.add(record.id)
+            self._in_trash.add(record.id)
         return []
 
     def free(self, record: Record) -> None:
-        """Free what is due of a deleted image, and note it.
+        """Delete a deleted image's site-local data, and acknowledge it in the
+        record.
 
-        :raises StoreUnusable: the bits may still be there
+        Does nothing while the image is in the trash.
+
+        :raises StoreUnusable: the data may still exist
         """
-        for own in self._due(record):
-            self._free(own.url, own.store)
-            self._freed(record.id, own)
+        for location in self._due(record):
+            self._free(location.url, location.store)
+            self._freed(record.id, location)
 
     def _work(self, image: str, _: None) -> bool:
-        record = self._log.get('image', image)
-        work = f'Freeing what a store of this site has of image {image}'
+        record = self._records.get('image', image)
+        work = f'Deleting the data of image {image} from a site-local store'
         try:
             if record is not None:
                 self.free(record)
@@ -119,17 +131,25 @@ class OwnStores(Holder):
         self.failed.pop(image, None)
         return True
 
-    def _freed(self, image: str, own: SiteLocalLocation) -> None:
-        LOG.info('Image %s was deleted: freed in store %s', image, own.store)
+    def _freed(self, image: str, location: SiteLocalLocation) -> None:
+        LOG.info(
+            'Image %s was deleted: removed its data from store %s',
+            image,
+            location.store,
+        )
 
         def change(present: Any) -> Mapping[str, Any] | None:
-            data = resolved_values(present).get(own.field) if present else None
+            data = (
+                resolved_values(present).get(location.field)
+                if present
+                else None
+            )
             if data is None or data['removed']:
                 return None
             return acknowledge_deletion(
                 present,
                 {
-                    own.field: {
+                    location.field: {
                         **data,
                         'status': 'deleted',
                         'removed': True,
@@ -138,4 +158,4 @@ class OwnStores(Holder):
                 },
             )
 
-        self._log.update('image', image, change)
+        self._records.update('image', image, change)

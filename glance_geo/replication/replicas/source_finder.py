@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which other nodes may have an image's bits, as far as is known here."""
+"""Ranks the nodes from which an image can be downloaded, from local state."""
 
 import hashlib
 import time
@@ -24,52 +24,52 @@ from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync.peer_sync import PeerSync
 
-# With hundreds of peers, what all of them told takes 50 ms to read.
+# Cache time of a ranking. Reading hundreds of peers' reports takes 50 ms.
 _SECONDS = 2.0
-_WHOLE, _HOME, _PART, _UNKNOWN = range(4)
-# How many are asked for an image that never answered, and of which nobody says
-# that they have it.
-_STRANGERS = 3
-# Of a pull that will not end by itself.
+_COMPLETE, _HOME, _PARTIAL, _UNKNOWN = range(4)
+# Maximum number of nodes tried that never responded and report no replica.
+_MAX_UNPROVEN = 3
+# States of a pull that will not finish without help.
 _STUCK = (str(State.FAILED), str(State.DOES_NOT_FIT))
 
 
 class _Node(NamedTuple):
-    """Somebody who may have bits.
+    """Another node that may have image data.
 
-    :ivar distance: seconds of a round trip to it, measured or estimated; 0:
-        not known
-    :ivar is_beside: it is of this site
-    :ivar is_silent: it did not answer last: others are asked first
-    :ivar is_down: that is more than an answer which got lost
+    :ivar distance: measured or estimated round-trip time in seconds; 0 if
+        unknown
+    :ivar is_same_site: whether the node belongs to this site
+    :ivar is_suspect: its last request failed, so other nodes are tried first
+    :ivar is_down: it is considered unreachable, beyond one lost response
     """
 
     name: NodeName
     peer: PeerClient
     distance: float
-    is_beside: bool
-    is_silent: bool
+    is_same_site: bool
+    is_suspect: bool
     is_down: bool
 
 
-class Holders:
-    """Ranks the other nodes.
+class SourceFinder:
+    """Ranks other nodes as download sources for an image, without network
+    calls.
 
-    :param node: this one
-    :param syncs: site -> how it answers the exchange of records
-    :param nodes: of sites that have several
-    :ivar is_full: says of a site whether its link carries all that it may
+    :param node: name of this node
+    :param syncs: site name -> metadata synchronization, for reachability
+    :param nodes: clients for the individual nodes of multi-node sites
+    :ivar is_full: returns True if the link to a site is saturated
     """
 
     def __init__(
         self,
         node: NodeName,
-        log: RecordReader,
+        records: RecordReader,
         syncs: Mapping[str, PeerSync],
         nodes: NodeClients,
     ):
         self._node = node
-        self._log = log
+        self._records = records
         self._syncs = syncs
         self._nodes = nodes
         self.is_full: Callable[[str], bool] = lambda site: False
@@ -92,181 +92,212 @@ class Holders:
         for sync in list(self._syncs.values()):
             for name, peer in self._nodes.for_site(sync.peer).items():
                 if peer is sync.peer:
-                    is_silent = sync.is_silent
+                    is_suspect = sync.is_silent
                     is_down = sync.reachable is False
                 else:
-                    is_silent = is_down = peer.is_unresponsive
+                    is_suspect = is_down = peer.is_unresponsive
                 distance = peer.rtt or sync.distance or 0.0
-                yield _Node(name, peer, distance, False, is_silent, is_down)
+                yield _Node(name, peer, distance, False, is_suspect, is_down)
 
     def _held(
-        self, nodes: Iterable[NodeName], bits: ImageInfo, manifest: bytes
+        self, nodes: Iterable[NodeName], image_info: ImageInfo, manifest: bytes
     ) -> dict[NodeName, ReplicaReport]:
-        """Return what some nodes say that they have of an image's data."""
+        """Return node -> its replica report for one manifest of an image."""
         return {
-            told.report['node']: told.report
-            for told in read_reports(self._log, bits, nodes)
-            if told.report['manifest'] == manifest.hex()
+            timed.report['node']: timed.report
+            for timed in read_reports(self._records, image_info, nodes)
+            if timed.report['manifest'] == manifest.hex()
         }
 
-    def _rank(self, bits: ImageInfo, manifest: bytes) -> dict[NodeName, int]:
+    def _rank(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> dict[NodeName, int]:
         rank = {
-            node.name: _HOME if node.peer.site == bits.home else _UNKNOWN
+            node.name: _HOME if node.peer.site == image_info.home else _UNKNOWN
             for node in self._others()
         }
-        for node, held in self._held(rank, bits, manifest).items():
-            if node in rank and held['total']:
-                # What it lacks of an image that is spread it says at once.
-                rank[node] = _WHOLE if is_healthy(held) else _PART
+        for node, report in self._held(rank, image_info, manifest).items():
+            if node in rank and report['total']:
+                # A complete shard ranks as complete: its node reports missing
+                # chunks at once.
+                rank[node] = _COMPLETE if is_healthy(report) else _PARTIAL
         return rank
 
     def _recent_rank(
-        self, bits: ImageInfo, manifest: bytes
+        self, image_info: ImageInfo, manifest: bytes
     ) -> dict[NodeName, int]:
-        """Return the same as a moment ago, while parts of one image come."""
-        wanted, until, rank = self._last
-        if wanted != (bits.image, manifest) or time.monotonic() >= until:
-            rank = self._rank(bits, manifest)
+        """Return the node ranks, cached briefly while one image is downloaded."""
+        cached_key, until, rank = self._last
+        if (
+            cached_key != (image_info.image, manifest)
+            or time.monotonic() >= until
+        ):
+            rank = self._rank(image_info, manifest)
             self._last = (
-                (bits.image, manifest),
+                (image_info.image, manifest),
                 time.monotonic() + _SECONDS,
                 rank,
             )
         return rank
 
-    def order(self, bits: ImageInfo, manifest: bytes) -> list[PeerClient]:
-        """Return the peers that may have an image's bits, best first."""
-        return [each.peer for each in self._ranked(bits, manifest)]
+    def order(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> list[PeerClient]:
+        """Return the peers that may have an image's data, best source first."""
+        return [source.peer for source in self._ranked(image_info, manifest)]
 
-    def candidates(self, bits: ImageInfo, manifest: bytes) -> list[Candidate]:
-        """Return the same, and how much each has."""
-        rank = self._recent_rank(bits, manifest)
+    def candidates(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> list[Candidate]:
+        """Return the nodes that may have an image's data, best source first.
 
-        def standing(node: _Node) -> SourceRank | None:
+        A candidate has a rank if it is reachable and either belongs to this
+        site or is expected to have the complete image.
+        """
+        rank = self._recent_rank(image_info, manifest)
+
+        def source_rank(node: _Node) -> SourceRank | None:
             if node.is_down:
                 return None
-            if node.is_beside:
+            if node.is_same_site:
                 return SourceRank.SAME_SITE
-            has_all = rank.get(node.name) in (_WHOLE, _HOME)
-            return SourceRank.COMPLETE if has_all else None
+            is_complete = rank.get(node.name) in (_COMPLETE, _HOME)
+            return SourceRank.COMPLETE if is_complete else None
 
         return [
-            Candidate(each.name, each.peer, standing(each))
-            for each in self._ranked(bits, manifest)
+            Candidate(source.name, source.peer, source_rank(source))
+            for source in self._ranked(image_info, manifest)
         ]
 
-    def _ranked(self, bits: ImageInfo, manifest: bytes) -> list[_Node]:
-        """Return the nodes that may have an image's bits, best first.
+    def _ranked(self, image_info: ImageInfo, manifest: bytes) -> list[_Node]:
+        """Return the nodes that may have an image's data, best first.
 
-        The nodes of this site; then those that hold it whole, the nearest
-        first of those whose links are not full, then its home, then those with
-        a part, then the others: what is known of holdings may be old.
+        The order is: nodes of this site, complete replicas, the home site,
+        partial replicas, and all others, because reports can be out of date.
+        Within a group, unsaturated links and nearer nodes come first. Suspect
+        nodes come last.
         """
-        rank = self._recent_rank(bits, manifest)
-        found = sorted(
+        rank = self._recent_rank(image_info, manifest)
+        ranked = sorted(
             self._others(),
             key=lambda node: (
-                node.is_silent,
-                not node.is_beside,
+                node.is_suspect,
+                not node.is_same_site,
                 rank.get(node.name, _UNKNOWN),
                 self.is_full(node.peer.site),
                 node.distance,
                 node.name,
             ),
         )
-        # Each costs a timeout, and somebody may have made many up.
-        strangers = [
+        # Each costs a timeout, and a malicious site could invent many.
+        unproven = [
             node
-            for node in found
+            for node in ranked
             if node.is_down
             and node.peer.rtt is None
             and rank.get(node.name, _UNKNOWN) == _UNKNOWN
         ]
-        return [node for node in found if node not in strangers[_STRANGERS:]]
+        return [
+            node for node in ranked if node not in unproven[_MAX_UNPROVEN:]
+        ]
 
-    def check(self, bits: ImageInfo, manifest: bytes) -> None:
-        """Return unless all sites that are known to have some of an image are
-        away. Asks nobody: who waits for many images would ask in vain, and
-        others would wait behind it.
+    def check(self, image_info: ImageInfo, manifest: bytes) -> None:
+        """Raise an error if every site known to have an image's data is down.
 
-        :raises BitsUnavailable: naming them
+        Makes no network calls, so that many pulls do not queue up behind
+        timeouts.
+
+        :raises ImageDataUnavailable: the message names the unreachable sites
         """
-        rank = self._rank(bits, manifest)
+        rank = self._rank(image_info, manifest)
         likely = [
             node
             for node in self._others()
             if rank.get(node.name, _UNKNOWN) != _UNKNOWN
         ]
-        # Who answers, and wrongly, may still have bits.
+        # A node that responds with an error may still have the data.
         if likely and all(
             node.is_down and node.peer.last_error is not None
             for node in likely
         ):
-            away = sorted({node.peer.site for node in likely})
+            down_sites = sorted({node.peer.site for node in likely})
             raise errors.ImageDataUnavailable(
-                f'image {bits.image} is at no site that can be reached: '
-                f'{", ".join(away)}',
-                '; '.join(f'site {site} is unreachable' for site in away),
+                f'image {image_info.image} is stored only at unreachable sites: '
+                f'{", ".join(down_sites)}',
+                '; '.join(
+                    f'site {site} is unreachable' for site in down_sites
+                ),
             )
 
     def check_links(
         self,
-        bits: ImageInfo,
+        image_info: ImageInfo,
         manifest: bytes,
         copy_by: Callable[[str], str | None],
     ) -> None:
-        """Return if there is a link by which a planned copy may come now, as
-        far as is known of who has some of the image.
+        """Raise an error if other pulls saturate the links to all known
+        sources.
 
-        :param copy_by: returns the image whose copy takes all that the link to
-            a site may carry
-        :raises ComesLater: naming that image
+        :param copy_by: returns the ID of the image whose pull saturates the
+            link to a site, or None
+        :raises FetchDeferred: the message names the image to wait for
         """
-        rank = self._rank(bits, manifest)
+        rank = self._rank(image_info, manifest)
         taken = {
             node.peer.site: copy_by(node.peer.site)
             for node in self._others()
             if rank.get(node.name, _UNKNOWN) != _UNKNOWN and not node.is_down
         }
         first = next(iter(taken.values()), None)
-        if first and first not in bits.names and all(taken.values()):
+        if first and first not in image_info.names and all(taken.values()):
             raise errors.FetchDeferred(
-                f'image {bits.image}: image {first} comes first, by the link '
-                f'to site {next(iter(taken))}',
-                f'image {first} comes first',
+                f'the pull of image {image_info.image} is deferred: image {first} '
+                f'is using the link to site {next(iter(taken))}',
+                f'waiting for image {first}',
             )
 
-    # -- the nodes of this site -------------------------------------------
-    def is_beside(self, bits: ImageInfo, manifest: bytes) -> bool:
-        """Say whether another node of this site has all of an image."""
+    # -- other nodes of this site -----------------------------------------
+    def is_on_other_node(self, image_info: ImageInfo, manifest: bytes) -> bool:
+        """Return True if another node of this site reports a complete replica."""
         return any(
             map(
                 is_complete_replica,
-                self._held(self._nodes.same_site(), bits, manifest).values(),
+                self._held(
+                    self._nodes.same_site(), image_info, manifest
+                ).values(),
             )
         )
 
-    def comes_beside(self, bits: ImageInfo, manifest: bytes) -> bool:
-        """Say whether another node of this site has all of an image that
-        nobody has to have, or brings it. Of several that would, the first by
-        its name does."""
-        beside = self._nodes.same_site()
+    def is_filled_by_other_node(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> bool:
+        """Return True if this node can skip a background fill.
+
+        That is the case if another node of the site has a complete replica, or
+        is filling one and has a name that sorts before this node's.
+        """
+        same_site = self._nodes.same_site()
         return any(
-            is_complete_replica(its)
+            is_complete_replica(report)
             or (
-                fill_mode(its)
-                and its['pull'].get('state') not in _STUCK
+                fill_mode(report)
+                and report['pull'].get('state') not in _STUCK
                 and node < self._node
-                and beside[node].last_error is None
+                and same_site[node].last_error is None
             )
-            for node, its in self._held(beside, bits, manifest).items()
+            for node, report in self._held(
+                same_site, image_info, manifest
+            ).items()
         )
 
-    def check_turn(self, bits: ImageInfo, manifest: bytes) -> None:
-        """Return if this node is to bring an image to its site, or can have
-        it from another one of it: it comes over the links once.
+    def check_turn(self, image_info: ImageInfo, manifest: bytes) -> None:
+        """Raise an error if another node of this site should fetch the image
+        first.
 
-        :raises ComesBeside: another node brings it
+        One node, chosen by hash, downloads an image from other sites, and the
+        rest copy it locally. So the image crosses the WAN only once.
+
+        :raises FetchedByOtherNode: the chosen node is still downloading it
         """
         nodes = [
             self._node,
@@ -279,15 +310,15 @@ class Holders:
         first = min(
             nodes,
             key=lambda node: hashlib.blake2b(
-                f'{bits.image} {node}'.encode()
+                f'{image_info.image} {node}'.encode()
             ).digest(),
         )
-        if first == self._node or self.is_beside(bits, manifest):
+        if first == self._node or self.is_on_other_node(image_info, manifest):
             return
-        held = self._held([first], bits, manifest).get(first, {})
-        if (held.get('pull') or {}).get('state') not in _STUCK:
+        report = self._held([first], image_info, manifest).get(first, {})
+        if (report.get('pull') or {}).get('state') not in _STUCK:
             raise errors.FetchedByOtherNode(
-                f'image {bits.image}: node {first} fetches it first, for all '
-                f'nodes of this site',
+                f'the pull of image {image_info.image} is deferred: node {first} '
+                'fetches it first for all nodes of this site',
                 f'node {first} fetches it first',
             )

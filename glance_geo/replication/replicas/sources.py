@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether an image may be read here, and whom its bits are asked of."""
+"""Decides whether this site may read an image, and from which peers."""
 
 from glance_geo.core import decisions, errors, user_messages
 from glance_geo.core.images.image_info import (
@@ -9,59 +9,75 @@ from glance_geo.core.images.image_info import (
 )
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.replication.replicas.source_finder import Holders
+from glance_geo.replication.replicas.source_finder import SourceFinder
 from glance_geo.replication.rpc.peer_client import PeerClient
 
 
-class Sources:
-    """Answers by what the records say now.
+class SourceResolver:
+    """Looks up read permission and download sources by image ID and manifest.
 
-    Each method raises BitsUnavailable if the image lists no such data.
+    Every method raises ImageDataUnavailable if the current image record does
+    not list the manifest.
 
-    :param site_wide: whether all projects share chunks
+    :param site_wide: whether chunks are deduplicated across all projects
     """
 
     def __init__(
-        self, site: str, log: RecordReader, holders: Holders, site_wide: bool
+        self,
+        site: str,
+        records: RecordReader,
+        finder: SourceFinder,
+        site_wide: bool,
     ):
         self._site = site
-        self._log = log
-        self._holders = holders
+        self._records = records
+        self._finder = finder
         self._site_wide = site_wide
 
-    def _bits(self, image: str, manifest: bytes) -> ImageInfo:
-        bits = find_by_manifest(self._log.images_of(image), manifest)
-        if bits is None:
+    def _find_image(self, image: str, manifest: bytes) -> ImageInfo:
+        image_info = find_by_manifest(self._records.images_of(image), manifest)
+        if image_info is None:
             raise errors.ImageDataUnavailable(
-                f'image {image} lists no such data at site {self._site}',
-                'it lists no such data',
+                f'the record of image {image} at site {self._site} does not '
+                'list the requested data',
+                'the image record does not list the requested data',
             )
-        return bits
+        return image_info
 
     def permit(self, image: str, manifest: bytes) -> str:
-        """Return the project among whose chunks an image's are kept.
+        """Check that this site may store an image; return its deduplication
+        scope.
 
-        :raises BitsElsewhere: placement refuses the image to this site
+        :returns: the project with whose chunks the image's chunks are stored
+        :raises PlacementForbidden: the placement policy excludes this site
         """
-        bits = self._bits(image, manifest)
+        image_info = self._find_image(image, manifest)
         decision = decisions.decide(
-            self._log, bits, self._site, include_prefetch=False
+            self._records, image_info, self._site, include_prefetch=False
         )
         if not decision.allowed:
             raise user_messages.read_forbidden_error(
                 image, self._site, decision.reason
             )
-        return chunk_project(bits, self._site_wide)
+        return chunk_project(image_info, self._site_wide)
 
     def tenant(self, image: str, manifest: bytes) -> str:
-        """Return the project whose image it is, however chunks are shared; ''
-        for a public one."""
-        return chunk_project(self._bits(image, manifest), site_wide=False)
+        """Return the project that owns an image, or '' for a public image.
+
+        The result does not depend on site-wide deduplication.
+        """
+        return chunk_project(
+            self._find_image(image, manifest), site_wide=False
+        )
 
     def order(self, image: str, manifest: bytes) -> list[PeerClient]:
-        """Return the peers that may have an image's bits, best first."""
-        return self._holders.order(self._bits(image, manifest), manifest)
+        """Return the peers that may have an image's data, best source first."""
+        return self._finder.order(self._find_image(image, manifest), manifest)
 
     def candidates(self, image: str, manifest: bytes) -> list[Candidate]:
-        """Return the same, and how much each has."""
-        return self._holders.candidates(self._bits(image, manifest), manifest)
+        """Return the nodes that may have an image's data, best first, with
+        their rank.
+        """
+        return self._finder.candidates(
+            self._find_image(image, manifest), manifest
+        )

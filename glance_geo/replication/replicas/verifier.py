@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reading what a node has of images before it promises to keep that."""
+"""Reads and verifies a local replica before the node grants a lease on it."""
 
 import threading
 import time
@@ -11,57 +11,62 @@ from glance_geo.core.images.manifest import all_chunks
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.placement.shards import Shard
 
-# A promise is made on bytes that were read, at most so long ago.
+# A lease is granted only on data that was verified within this period.
 _FRESH_SECONDS = 600.0
-_REMEMBERED = 1000
-# How long whoever asks waits for them to be read.
+_CACHE_SIZE = 1000
+# How long a lease request waits for the verification.
 WAIT_SECONDS = 3.0
 
-_Read = tuple[str, bytes, Shard | None]
+_VerificationKey = tuple[str, bytes, Shard | None]
 
 
-class Verifier:
-    """Reads one image at a time. Safe for several threads."""
+class ReplicaVerifier:
+    """Verifies local replicas one at a time in the background. Thread-safe."""
 
     def __init__(self, store: LocalChunks):
         self._store = store
         self._lock = threading.Lock()
         self._reader = ThreadPoolExecutor(1, 'verify')
         self._stopped = False
-        self._reading: dict[_Read, Future[bool]] = {}
-        self._read: dict[_Read, float] = {}
+        self._verifications: dict[_VerificationKey, Future[bool]] = {}
+        self._read: dict[_VerificationKey, float] = {}
 
     def begin(
         self,
         names: Collection[str],
         manifest: bytes,
-        share: Shard | None = None,
+        shard: Shard | None = None,
     ) -> Future[bool] | None:
-        """Begin to read all of an image, if that was not done of late; None:
-        too much is being read, or the verifier was stopped.
+        """Start verifying a replica, or reuse a verification of the last 10
+        minutes.
 
-        :param names: the ids under which it may be kept
-        :param share: what is read of it; None: all
+        :param names: the image IDs under which the replica may be stored
+        :param shard: verify only these chunks; None verifies all
+        :returns: a future that is True if the data is complete and intact;
+            None if too many verifications are queued or the verifier was
+            stopped
         """
-        key = (min(names), manifest, share)
+        key = (min(names), manifest, shard)
         with self._lock:
-            reading = self._reading.get(key)
-            if reading is not None and (
-                not reading.done()
+            verification = self._verifications.get(key)
+            if verification is not None and (
+                not verification.done()
                 or time.monotonic() <= self._read.get(key, 0) + _FRESH_SECONDS
             ):
-                return reading
+                return verification
             for old in [
-                old for old, each in self._reading.items() if each.done()
-            ][: max(0, len(self._reading) - _REMEMBERED)]:
-                del self._reading[old]
+                old
+                for old, future in self._verifications.items()
+                if future.done()
+            ][: max(0, len(self._verifications) - _CACHE_SIZE)]:
+                del self._verifications[old]
                 self._read.pop(old, None)
-            if self._stopped or len(self._reading) > _REMEMBERED:
+            if self._stopped or len(self._verifications) > _CACHE_SIZE:
                 return None
-            reading = self._reading[key] = self._reader.submit(
+            verification = self._verifications[key] = self._reader.submit(
                 self._reads_well, names, key
             )
-            return reading
+            return verification
 
     def stop(self) -> None:
         """Cancel waiting verifications and let the reader thread exit."""
@@ -69,27 +74,33 @@ class Verifier:
             self._stopped = True
         self._reader.shutdown(wait=False, cancel_futures=True)
 
-    def _reads_well(self, names: Collection[str], key: _Read) -> bool:
-        _, manifest, share = key
-        whole = self._store.find_image_id(
+    def _reads_well(
+        self, names: Collection[str], key: _VerificationKey
+    ) -> bool:
+        _, manifest, shard = key
+        is_intact = self._store.find_image_id(
             names, manifest
         ) is not None and self._store.view(names, manifest).verify(
-            share.has if share else all_chunks
+            shard.has if shard else all_chunks
         )
-        if whole:
-            # What was not whole is read again when somebody asks again.
+        if is_intact:
+            # Cache only successes, so that a failed replica is verified again.
             self._read[key] = time.monotonic()
-        return whole
+        return is_intact
 
 
-def result(reading: Future[bool] | None, ends: float) -> bool | None:
-    """Return whether an image could be read; None: that goes on.
+def wait_for_verification(
+    verification: Future[bool] | None, deadline: float
+) -> bool | None:
+    """Wait for a replica verification and return whether the data is intact.
 
-    :param ends: until when to wait, by the monotonic clock
+    :param deadline: monotonic time at which to stop waiting
+    :returns: None if the verification is unfinished, was cancelled or was
+        never started
     """
-    if reading is None:
+    if verification is None:
         return None
     try:
-        return reading.result(max(0.0, ends - time.monotonic()))
+        return verification.result(max(0.0, deadline - time.monotonic()))
     except (FutureTimeout, CancelledError):
         return None

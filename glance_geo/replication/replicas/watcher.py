@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Follows the records of images, for all that a node holds of them.
+"""Watches the record store and notifies controllers of changed images.
 
-Everything is derived from the records and from the stores, so a restart
-begins anew.
+Controllers derive all their state from records and stores. After a restart the
+watcher replays every record, which rebuilds that state.
 """
 
 import functools
@@ -15,135 +15,164 @@ from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, Record
-from glance_geo.replication.replicas.report_compaction import Gatherer
+from glance_geo.replication.replicas.report_compaction import ReportCompactor
 from glance_geo.replication.runtime.worker import Worker
 
 _DUE_SECONDS = 2.0
-# Several writes in a row make one look.
-_GATHER_SECONDS = 0.05
+# Debounce period: consecutive writes are handled in one pass.
+_DEBOUNCE_SECONDS = 0.05
 
 
-class Holder(ABC):
-    """Keeps what a node has of images, in a store of one kind, in line with
-    their records."""
+class ImageController(ABC):
+    """A component that reacts to changes of image, placement and site records.
+
+    ``ImageWatcher`` calls its methods from a single thread.
+    """
 
     @property
     @abstractmethod
     def workers(self) -> Sequence[Worker]:
-        """What works for it; the follower starts and stops them."""
+        """The controller's background workers, which the watcher starts and
+        stops.
+        """
 
     @abstractmethod
-    def image_changed(self, record: Record, bits: ImageInfo) -> None:
-        """An image's record is new, or changed: do what follows, or leave it
-        to a worker. May be repeated; raises nothing of one image alone."""
+    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
+        """Handle a new or changed image record, directly or through a worker.
+
+        Must be idempotent, and must not raise an error that concerns only this
+        image.
+        """
 
     def begin(self) -> None:  # noqa: B027
-        """Prepare what the workers do first."""
+        """Queue any initial work. Called once, before the workers start."""
 
-    def holding_changed(self, holding: ReplicaReport | None) -> None:  # noqa: B027
-        """A node told what it holds of an image. May be repeated."""
+    def report_changed(self, report: ReplicaReport | None) -> None:  # noqa: B027
+        """Handle a node's new or changed replica report. Must be idempotent.
+
+        :param report: how much of an image the node stores; None if removed
+        """
 
     def record_changed(self, record: Record) -> None:  # noqa: B027
-        """A site's record is new, or changed, or the decision which sites
-        hold an image; the image is shown after it. May be repeated."""
+        """Handle a new or changed site or placement record. Must be
+        idempotent.
+
+        A placement record is followed by ``image_changed`` for its image.
+        """
 
     def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:
-        """Return what is to be done every two seconds, before records are
-        followed: its name for the log, and the work."""
+        """Return the periodic tasks to run now, as (name for the log,
+        function).
+
+        The watcher calls this at least every two seconds, before it processes
+        changed records.
+        """
         return ()
 
 
-class ImageFollower:
-    """Shows each holder every image that changed.
+class ImageWatcher:
+    """Delivers each changed image, site and replica record to all controllers.
 
-    :param gatherer: puts what this node holds into pages; None: nobody does
-    :ivar worker: does
-    :ivar noted: is shown every record that changed, of whatever kind
+    :param compactor: compacts this node's replica reports into index pages; if
+        None, this node writes no pages
+    :ivar worker: the background worker that polls for changes
+    :ivar on_record: called with every changed record, of any kind
     """
 
     def __init__(
         self,
-        log: SiteRecords,
-        holders: Sequence[Holder],
-        gatherer: Gatherer | None = None,
+        records: SiteRecords,
+        controllers: Sequence[ImageController],
+        compactor: ReportCompactor | None = None,
     ):
-        self._log = log
-        self._holders = holders
-        self._gatherer = gatherer or Gatherer(log, '')
+        self._records = records
+        self._controllers = controllers
+        self._gatherer = compactor or ReportCompactor(records, '')
         self._cursor: Context = {}
-        self.noted: Callable[[Record], None] = lambda record: None
-        self.worker = Worker('watcher', self._work, debounce=_GATHER_SECONDS)
+        self.on_record: Callable[[Record], None] = lambda record: None
+        self.worker = Worker('watcher', self._work, debounce=_DEBOUNCE_SECONDS)
 
     @property
     def workers(self) -> Sequence[Worker]:
-        """Its own, and those of the holders."""
+        """The workers of all controllers, followed by the watcher's own."""
         return [
-            *(worker for holder in self._holders for worker in holder.workers),
+            *(
+                worker
+                for controller in self._controllers
+                for worker in controller.workers
+            ),
             self.worker,
         ]
 
     @property
     def has_begun(self) -> bool:
-        """Whether the records that were there at the start have been shown."""
+        """Whether the records that existed at startup have been processed."""
         return bool(self._cursor)
 
     def start(self) -> None:
-        for holder in self._holders:
-            holder.begin()
+        """Initialize the controllers, then start their workers and the
+        watcher.
+        """
+        for controller in self._controllers:
+            controller.begin()
         for worker in self.workers:
             worker.start()
 
     def stop(self) -> None:
+        """Stop the watcher and all controller workers, and wait for them."""
         for worker in self.workers:
             worker.stop(0)
         for worker in self.workers:
             worker.stop()
 
     def changed(self) -> None:
-        """Records changed: look at them soon."""
+        """Wake the watcher, so that it processes changed records soon."""
         self.worker.wake()
 
     def _work(self) -> float:
-        for holder in self._holders:
-            for name, work in holder.due():
+        for controller in self._controllers:
+            for name, work in controller.due():
                 self.worker.attempt(name, work)
-        self.worker.attempt('Following the records of images', self.once)
+        self.worker.attempt('Processing changed image records', self.run_once)
         self.worker.attempt(
-            'Gathering what is held',
-            lambda: self._gatherer.gather(self._cursor),
+            'Compacting replica reports',
+            lambda: self._gatherer.compact(self._cursor),
         )
         return _DUE_SECONDS
 
-    def once(self) -> int:
-        """Look at every record that is new since the last time; return how
-        many of images there were."""
-        # What is closed may still come, by an audit.
-        vector = vectors.without_seals(self._log.vector())
+    def run_once(self) -> int:
+        """Notify the controllers of all records changed since the last call.
+
+        :returns: the number of image records processed
+        """
+        # Writes of a sealed incarnation can still arrive by anti-entropy.
+        vector = vectors.without_seals(self._records.vector())
         seen = 0
-        for record in self._log.newer(self._cursor):
+        for record in self._records.newer(self._cursor):
             if not isinstance(record, Record):
                 continue
             self.worker.attempt(
-                'Noting a record', functools.partial(self.noted, record)
+                'Processing a changed record',
+                functools.partial(self.on_record, record),
             )
             if record.kind == 'holding':
-                for holding in self._gatherer.told(record):
-                    for holder in self._holders:
-                        holder.holding_changed(holding)
+                for report in self._gatherer.process_record(record):
+                    for controller in self._controllers:
+                        controller.report_changed(report)
             if record.kind in ('site', 'placement'):
-                for holder in self._holders:
-                    holder.record_changed(record)
+                for controller in self._controllers:
+                    controller.record_changed(record)
             if record.kind == 'image':
                 seen += 1
-                self._show(record)
+                self._notify(record)
             if record.kind == 'placement':
-                for image in self._log.states([f'image/{record.id}']):
+                for image in self._records.states([f'image/{record.id}']):
                     if isinstance(image, Record):
-                        self._show(image)
+                        self._notify(image)
         self._cursor = vector
         return seen
 
-    def _show(self, image: Record) -> None:
-        bits = read_image_info(image)
-        for holder in self._holders:
-            holder.image_changed(image, bits)
+    def _notify(self, image: Record) -> None:
+        image_info = read_image_info(image)
+        for controller in self._controllers:
+            controller.image_changed(image, image_info)

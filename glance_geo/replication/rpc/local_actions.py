@@ -114,7 +114,7 @@ class LocalActions:
         return {}
 
     def _free_space(self) -> dict[str, Any]:
-        return {'made': self._chunks.maintenance.make_room()}
+        return {'made': self._chunks.maintenance.free_space()}
 
     def _probe_sites(self) -> dict[str, Any]:
         return {

@@ -15,8 +15,8 @@ from glance_geo.core.interfaces.sources import Candidate, ChunkProvider
 from glance_geo.core.topology import site_of
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
-from glance_geo.replication.replicas.source_finder import Holders
-from glance_geo.replication.replicas.sources import Sources
+from glance_geo.replication.replicas.source_finder import SourceFinder
+from glance_geo.replication.replicas.sources import SourceResolver
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.transfer.image_fetcher import ImageFetcher
@@ -49,9 +49,11 @@ class TransferService:
         self._ipfs = ipfs
         site, nodes = contacts.site, contacts.nodes
         self.traffic = Traffic(site, records.local_state, nodes.notify_soon)
-        self.source_finder = Holders(contacts.node, records, syncs, nodes)
+        self.source_finder = SourceFinder(contacts.node, records, syncs, nodes)
         self.source_finder.is_full = self.traffic.incoming.is_saturated
-        self.sources = Sources(site, records, self.source_finder, site_wide)
+        self.sources = SourceResolver(
+            site, records, self.source_finder, site_wide
+        )
         self.fetcher = ImageFetcher(
             store,
             self.sources.permit,
